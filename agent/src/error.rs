@@ -1,4 +1,4 @@
-//! Turns errors into text for users and logs, and recognizes those of a full disk.
+//! Turns errors into text for users and logs, and recognizes errors that a full disk causes.
 
 use std::io::{self, ErrorKind};
 

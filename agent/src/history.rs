@@ -109,7 +109,7 @@ impl History {
         history
     }
 
-    /// Returns the messages for a new session. Those that exist are marked as changed.
+    /// Returns the messages for a new session. Messages that exist are marked as changed.
     pub(crate) fn subscribe(&self) -> HistoryNews {
         let mut news =
             HistoryNews { usage: self.recent_usage.subscribe(), names: self.stored_names.subscribe() };

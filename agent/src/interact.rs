@@ -132,7 +132,7 @@ async fn run(
         TaskHandle { worker, task, container_id: task.to_string(), name, owner: &request.owner };
     let exits = worker.subscribe_exits(task);
     let result = interact_with_task(&task_handle, builder, what, client, sender).await;
-    // The end of the copy on this node is not that of the program.
+    // The container was moved: its copy on this node has ended, but its process continues on another node.
     if exits.is_some_and(|exits| *exits.borrow() == MOVED_AWAY) {
         return Err(refusal(Code::Unavailable, format!("task {} has left this node", task_handle.name)));
     }

@@ -126,7 +126,7 @@ fn write_page(node: &MeasuredNode, usage: &NodeUsage) -> String {
             stack: &task.stack,
             spec,
             resources: &task.resources,
-            // The time of the status is that of its last change, which may be later than the start.
+            // The status only has the time of its last change, which may be later than the start.
             started: None,
         };
         add_container(&mut page, &labels, &container, counters);

@@ -131,17 +131,18 @@ pub trait Network: Send + Sync + 'static {
         None
     }
 
-    /// Returns the ports that every node publishes, including this one.
+    /// Returns the ports that every node publishes, including this node.
     fn ingress_ports(&self) -> BTreeSet<(Protocol, u16)> {
         BTreeSet::new()
     }
 
-    /// Returns the allowed sources of those [`Network::ingress_ports`] that are limited.
+    /// Returns the allowed sources of the [`Network::ingress_ports`] that are limited.
     fn ingress_limits(&self) -> BTreeMap<ports::NodePort, Vec<AddressRange>> {
         BTreeMap::new()
     }
 
-    /// Returns those of [`Network::ingress_ports`] that other programs of the node keep; `None` if it publishes no ports.
+    /// Returns the [`Network::ingress_ports`] that other processes on the node occupy; `None` if this network
+    /// publishes no ports.
     fn watch_taken_ports(&self) -> Option<watch::Receiver<BTreeSet<ports::NodePort>>> {
         None
     }

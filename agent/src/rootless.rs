@@ -82,8 +82,8 @@ pub fn enter(settings: &Settings) -> Result<Namespaces> {
             holder::start(&directory, &setup)?
         }
     };
-    // Without root, the agent can only move processes within its own part of the cgroup tree. So it joins that of the holder,
-    // which also contains the containers' cgroups.
+    // Without root, the agent can only move processes within its own part of the cgroup tree. So it joins the
+    // cgroup of the holder, which also contains the containers' cgroups.
     holder.join_cgroup()?;
     let has_own_network = holder.has_own_network()?;
     // The uplink is not running if the holder has just been started, or if the program has exited since.

@@ -116,8 +116,8 @@ pub fn create_container_spec(
     container.hosts_file = Some(context.files.join(HOSTS));
     container.resolv_conf_file = Some(context.files.join(RESOLV_CONF));
     container.hostname_file = container.hostname.is_some().then(|| context.files.join(HOSTNAME));
-    // Labels are no annotations: OCI runtimes act on some annotations. `crun`, for example, replaces the seccomp filter by
-    // that of an annotation, and the author of an image chooses its labels.
+    // Labels are not passed as annotations, because OCI runtimes act on some annotations, and the author of
+    // an image chooses its labels. `crun`, for example, lets an annotation replace the seccomp filter.
     container.annotations.clone_from(&spec.annotations);
     container.annotations.extend([
         ("wharf.stack".to_owned(), task.stack.clone()),

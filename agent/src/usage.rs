@@ -17,7 +17,7 @@ const SECTOR_SIZE: u64 = 512;
 /// Beginnings of the names of the interfaces that Wharf creates.
 const OWN_INTERFACES: [&str; 2] = ["wh", "vx"];
 
-/// Returns the counters. Those that cannot be read are missing.
+/// Returns the counters. Counters that cannot be read are missing.
 pub(crate) async fn read_usage(worker: &Worker) -> NodeUsage {
     let (runtime, mut containers) = (worker.runtime(), BTreeMap::new());
     for (task, state) in worker.states() {
@@ -105,7 +105,7 @@ fn read_file_system(path: &Path) -> Option<FileSystemUsage> {
 }
 
 fn read_disks() -> BTreeMap<String, DiskUsage> {
-    // Partitions and virtual devices have no `device`. Their traffic is part of that of a disk.
+    // Partitions and virtual devices have no `device`. Their traffic is part of a disk's traffic.
     let is_disk = |name: &str| Path::new("/sys/block").join(name).join("device").exists();
     let disks = procfs::diskstats().unwrap_or_default().into_iter().filter(|disk| is_disk(&disk.name));
     let convert = |disk: procfs::DiskStat| {

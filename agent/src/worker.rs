@@ -320,7 +320,7 @@ impl Worker {
                 let entry = tasks
                     .entry(id)
                     .or_insert_with(|| TaskEntry::for_new_task(self.status(id).map(|status| status.state)));
-                // The desired state only moves forward, also if a controller sends an earlier one.
+                // The desired state only moves forward, also if a controller sends an earlier state.
                 let current = entry.assignment.borrow().desired();
                 task.desired = current.map_or(task.desired, |current| current.max(task.desired));
                 entry.assignment.send_replace(Assignment(Some(Arc::new(task))));

@@ -87,7 +87,7 @@ fn find_user_keys(files: &[EncryptedFile]) -> UserKeys {
     let in_home = if cfg!(target_os = "macos") { "Library/Application Support" } else { ".config" };
     let directory = variable("XDG_CONFIG_HOME").or_else(|| Some(format!("{}/{in_home}", variable("HOME")?)));
     let file = directory.map(|directory| PathBuf::from(directory).join("sops/age/keys.txt"));
-    // A file with a passphrase is no text. The cluster's key may still fit.
+    // A file with a passphrase is not text. The cluster's key may still fit.
     let text = file.and_then(|file| read_text(&file).ok());
     keys.identities.extend(Identity::parse_all(&text.unwrap_or_default()));
     let Some(command) = variable("SOPS_AGE_KEY_CMD") else { return keys };

@@ -288,8 +288,8 @@ async fn send_input(
     pending().await
 }
 
-/// Completes environment variables: those without `=VALUE` get the value from this process, or are omitted if it has
-/// none.
+/// Completes environment variables: variables without `=VALUE` get the value from this process, or are
+/// omitted if it has none.
 pub fn resolve_env(variables: Vec<String>) -> Vec<String> {
     let with_value = |variable: String| {
         if variable.contains('=') {

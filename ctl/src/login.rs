@@ -48,7 +48,7 @@ impl GlobalOptions<'_> {
     }
 }
 
-/// Returns the addresses through which a login went, and then those of the other controllers.
+/// Returns the addresses through which a login went, and then the addresses of the other controllers.
 pub fn list_addresses(client: &LoginClient, logged_in: &LoggedIn) -> Vec<String> {
     let known = &client.cluster.addresses;
     known

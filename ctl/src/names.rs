@@ -1,6 +1,7 @@
-//! Resolves the names that users type: `web` is `shop/web` if no other stack has a `web`, and `shop` is a stack. The
-//! name of a task is that of its service, a dot and the slot, such as `shop/web.1`. Names of services can contain dots
-//! as well, so only the list of services tells whether `my.app` is a service or a task.
+//! Resolves the names that users type: `web` is `shop/web` if no other stack has a `web`, and `shop` is a
+//! stack. The name of a task is the name of its service, a dot and the slot, such as `shop/web.1`. Names of
+//! services can contain dots as well, so only the list of services tells whether `my.app` is a service or a
+//! task.
 
 use crate::{
     client::{Client, into_services, list_request},
@@ -29,7 +30,7 @@ pub enum ResolvedName {
 /// # Errors
 /// If a name is ambiguous.
 pub(crate) async fn resolve(client: &Client, names: &[String]) -> Result<Vec<ResolvedName>> {
-    // A full name without a dot can only be that of a service.
+    // A full name without a dot can only refer to a service.
     let needs_services = |name: &String| name.rsplit_once('/').is_none_or(|(_, last)| last.contains('.'));
     let services = if names.iter().any(needs_services) { list_services(client).await? } else { Vec::new() };
     let mut resolved = Vec::with_capacity(names.len());
@@ -60,14 +61,16 @@ pub(crate) async fn resolve_object(client: &Client, name: &str) -> Result<Option
     Ok(resolved.pop())
 }
 
-/// Returns a request for the objects of a stack, including those that only name it in a label. The stack `run` has all containers.
+/// Returns a request for the objects of a stack, including objects that only name it in a label. The stack
+/// `run` has all containers.
 pub(crate) fn select_stack(kind: Kind, stack: String) -> GetRequest {
     GetRequest { by_owner: !stack.is_empty() && stack != RUN_STACK, stack, ..list_request(kind) }
 }
 
-/// Returns the containers of a project that `docker compose` has started. Each one is a service in the stack `run`. If a project
-/// was started at the socket of a node, the names of its containers end in that of the node: `run/shop-db-1@a2`. Its name is
-/// then `shop@a2`, or `shop` for the projects of this name on all nodes.
+/// Returns the containers of a project that `docker compose` has started. Each one is a service in the stack
+/// `run`. If a project was started at the socket of a node, the names of its containers end in the name of
+/// the node: `run/shop-db-1@a2`. Its name is then `shop@a2`, or `shop` for the projects of this name on all
+/// nodes.
 fn find_project(services: &[Service], name: &str) -> Vec<ResolvedName> {
     let is_member = |service: &&Service| {
         let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
@@ -199,7 +202,7 @@ fn find_service(services: &[Service], name: &str) -> Result<String> {
     }
 }
 
-/// Returns the error for the name of a stack where a service is required; `None` if `name` is no stack.
+/// Returns the error for the name of a stack where a service is required; `None` if `name` is not a stack.
 fn stack_error(services: &[Service], name: &str) -> Option<Failure> {
     let members: Vec<&str> = services
         .iter()

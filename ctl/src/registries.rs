@@ -1,8 +1,8 @@
-//! Registry settings of the cluster, for commands that access registries from this machine: the default registry for
-//! image names without one, mirrors, and registries without TLS.
+//! Registry settings of the cluster, for commands that access registries from this machine: the default
+//! registry for unqualified image names, mirrors, and registries without TLS.
 //!
-//! A user can also choose a registry for a context, the stored connection to a cluster. Images without a registry in their
-//! names are pushed there.
+//! A user can also choose a registry for a context, the stored connection to a cluster. Images without a
+//! registry in their names are pushed there.
 
 use crate::{
     client::{Client, into_registries, list_request},

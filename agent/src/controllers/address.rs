@@ -1,5 +1,6 @@
-//! Follows changes of the machine's address. A detected address is replaced by the new one. An address from `--advertise` is
-//! not, because it may be that of a VPN, outside of which the cluster's packets must not travel: the node then reports its loss.
+//! Follows changes of the machine's address. A detected address is replaced when it changes. An address from
+//! `--advertise` is never replaced, because it may belong to a VPN that the cluster's packets must not leave:
+//! the node reports the loss of the address instead.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,7 +26,7 @@ const FILE: &str = "advertised-address";
 /// another site for a moment after each start of its agent.
 const TRANSLATION_FILE: &str = "translated-address";
 
-/// Address at which other nodes reach this one.
+/// Address at which other nodes reach this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeAddress {
     address: IpAddr,
@@ -163,8 +164,9 @@ impl NodeAddress {
         }
     }
 
-    /// Finds out whether a router replaces the node's address by `seen` on the way to the controllers. A node that
-    /// advertises another address than that of its connections, such as one in a VPN, is reached in another way.
+    /// Detects whether a NAT gateway translates the node's address to `seen` on the way to the controllers.
+    /// This is irrelevant if the node advertises an address from which it does not connect, such as its
+    /// address in a VPN.
     fn detect_translation(&mut self, seen: IpAddr, controllers: &[String]) {
         let is_own = seen == self.address || self.former.contains(&seen) || is_local(seen);
         let translated = (!is_own && find_address(controllers) == Some(self.address)).then_some(seen);

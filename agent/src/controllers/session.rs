@@ -64,7 +64,7 @@ pub enum SessionError {
     /// The controller does not lead. Holds the leader's address, which is empty if there is no leader.
     #[error("{}", if .0.is_empty() { "the cluster has no leader at present".to_owned() } else { format!("the leader is {}", .0) })]
     Redirected(String),
-    /// The controller's term is older than that of the current assignment.
+    /// The controller's term is older than the term of the current assignment.
     #[error(
         "the controller leads in term {controller_term}, but the agent has an assignment of term {assignment_term}"
     )]

@@ -76,7 +76,7 @@ impl Responder {
     /// response is a failure, and the container has to retry.
     pub async fn forward(&self, query: &DnsQuery, client: IpAddr, transport: Transport) -> Vec<u8> {
         let data = self.data.borrow().clone();
-        // Name servers from the container's `dns` key. Without them, those of the node are used.
+        // Name servers from the container's `dns` key. Without them, the name servers of the node are used.
         let servers = data.client_name_servers.get(&client).map(Vec::as_slice);
         let domains = data.client_search_domains.get(&client).map(Vec::as_slice).unwrap_or_default();
         let mut answer = match self.limiter.acquire(client) {

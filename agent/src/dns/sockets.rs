@@ -26,7 +26,7 @@ pub struct ServerSockets {
 }
 
 impl ServerSockets {
-    /// Binds the sockets. They share the port with those of a previous server.
+    /// Binds the sockets. They share the port with the sockets of a previous server.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let udp = bind_socket(address, SockType::Datagram)?;
         // Without privileges, the buffer has its default size.

@@ -94,7 +94,8 @@ impl SampleFiles {
         }
     }
 
-    /// Returns the end of the newest sample; 0 if there is none. Those after `now` are from a wrong clock, and do not count.
+    /// Returns the end of the newest sample; 0 if there is none. Samples after `now` are from a wrong clock,
+    /// and do not count.
     pub(super) fn find_end(&self, now: u64) -> u64 {
         let newest = self.list().into_iter().rev().find_map(|(_, path)| {
             let content = fs::read(path).ok()?;
@@ -103,8 +104,8 @@ impl SampleFiles {
         newest.map_or(0, |start| align(start, self.resolution) + self.resolution)
     }
 
-    /// Deletes the files that exceed a limit. Those of the future stay within the limit of the size, because a machine without a
-    /// battery starts with a clock in the past.
+    /// Deletes the files that exceed a limit. Files dated in the future are only subject to the size limit,
+    /// because a machine without a battery starts with a clock in the past.
     pub(super) fn prune(&self, now: u64) -> io::Result<()> {
         let (mut files, mut bytes) = (self.list(), 0);
         files.sort_by_key(|(start, _)| (*start > now, now.abs_diff(*start)));

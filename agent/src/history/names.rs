@@ -1,4 +1,5 @@
-//! Lists the names of which this node has measurements or logs. They are hashes, so the leader can keep those of all nodes.
+//! Lists the names of which this node has measurements or logs. They are hashes, so the leader can keep the
+//! names of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,8 @@ impl MeasuredNames {
         }
     }
 
-    /// Returns these names, those of the logs of removed tasks, and those of tasks and routes that are in no sample yet.
+    /// Returns these names, the names of the logs of removed tasks, and the names of tasks and routes that
+    /// are in no sample yet.
     pub(super) fn list(&mut self, now: u64, worker: &Worker, unsampled: &[Series]) -> StoredNames {
         let is_stored = |seen: u64| now.saturating_sub(seen) < MAX_AGE;
         self.last_seen.retain(|_, seen| is_stored(*seen));

@@ -159,7 +159,7 @@ impl RecentMeter {
                 outcomes: Some(history.outcomes.clone()),
             });
         }
-        // If there are too many, those with recent failures matter most.
+        // If there are too many routes, the routes with recent failures matter most.
         routes.sort_by_key(|route| {
             route.outcomes.as_ref().map(|last| Reverse((last.last_failure, last.last_success)))
         });

@@ -41,7 +41,7 @@ impl<'a> Summary<'a> {
         *self.measured.entry(at).or_default() += sample.millis;
         for Series { subject, totals } in &sample.series {
             let is_wanted = subject.kind == query.kind && is_named(subject, &query.names);
-            // The marks of a node include those of its services.
+            // The marks of a node include the marks of its services.
             if !(is_wanted || query.kind() == Kind::Node) || !may_read(query, subject, sample.start) {
                 continue;
             }
@@ -89,7 +89,8 @@ fn is_named(subject: &Subject, names: &[String]) -> bool {
 }
 
 fn may_read(query: &UsageQuery, subject: &Subject, start: u64) -> bool {
-    // A route has no creation time, so a sample that began before its stack may contain requests of an earlier one.
+    // A route has no creation time, so a sample that began before its stack may contain requests of an
+    // earlier stack of the same name.
     let origin = if subject.is(Kind::Service) { subject.created } else { start };
     subject.is(Kind::Node)
         || query.readable.as_ref().is_some_and(|readable| readable.allows(&subject.stack, origin))

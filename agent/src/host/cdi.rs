@@ -36,7 +36,7 @@ const UNIQUE_ID_PREFIXES: [&str; 2] = ["GPU-", "MIG-"];
 const HOOK_POINTS: [&str; 6] =
     ["prestart", "createRuntime", "createContainer", "startContainer", "poststart", "poststop"];
 
-/// Devices of this node. Those from later directories replace devices of the same name from earlier ones.
+/// Devices of this node. Devices from later directories replace devices of the same name from earlier ones.
 #[derive(Debug, Clone, Default)]
 pub struct DeviceCatalogue {
     /// Devices by their full names.
@@ -53,7 +53,8 @@ struct KnownDevice {
 }
 
 impl DeviceCatalogue {
-    /// Reads the specifications in these directories. Those that cannot be used are ignored with a warning.
+    /// Reads the specifications in these directories. Specifications that cannot be used are ignored with a
+    /// warning.
     #[must_use]
     pub fn read(directories: &[PathBuf]) -> Self {
         let mut catalogue = DeviceCatalogue::default();

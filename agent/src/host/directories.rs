@@ -1,4 +1,5 @@
-//! Creates and locks the agent's directories, and returns the paths of those that several modules use.
+//! Creates and locks the agent's directories, and returns the paths of the directories that several modules
+//! use.
 
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;

@@ -13,14 +13,14 @@ use wharf_image::rootfs::mounts::UserNamespace;
 const DEFAULT_COUNT: u32 = 65_536;
 /// First id that `auto` considers as free. Tools that create user accounts assign ranges below it.
 const FIRST_FREE_ID: u32 = 1 << 20;
-/// User whose range `auto` takes, if `/etc/subuid` and `/etc/subgid` have one.
+/// User whose range `auto` takes, if `/etc/subuid` and `/etc/subgid` list a range for this user.
 const DEFAULT_USER: &str = "wharf";
 
 /// Value of `--userns-remap`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UsernsRemap {
-    /// Use the range of `wharf` in `/etc/subuid` and `/etc/subgid`, or else the first range after all those in these
-    /// files.
+    /// Use the range of `wharf` in `/etc/subuid` and `/etc/subgid`, or else the first range after all ranges
+    /// in these files.
     Auto,
     /// Use the range of this user.
     User(String),

@@ -1,5 +1,5 @@
-//! Handles requests of `wharf image` for the images of a node. Those of the Docker Engine API are interactions
-//! (`interact::images`).
+//! Handles requests of `wharf image` for the images of a node. Requests of the Docker Engine API are
+//! interactions (`interact::images`).
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

@@ -82,7 +82,7 @@ impl<'a> SharedImages<'a> {
     /// Returns the image with this id, without its names. `text` is the id as the user wrote it, for the error.
     async fn find_by_id(&self, id: &Digest, text: &str) -> ImageResult<ImageDetails> {
         let found = self.describe(&build_shared_name_from_id(self.registry, id)?).await?;
-        // Nodes push these images, so a tag could refer to another one.
+        // Nodes push these images, so a tag could refer to another image.
         let found = found.filter(|details| details.id == id.to_string());
         Ok(found.ok_or_else(|| FindImageError::NotFound(text.to_owned()))?)
     }
@@ -259,8 +259,8 @@ impl<'a> SharedImages<'a> {
         Ok(removed)
     }
 
-    /// Removes names, and leaves those in other repositories, which may belong to other stacks. An image is removed if it has no
-    /// name any more.
+    /// Removes names, and leaves the names in other repositories, which may belong to other stacks. An image
+    /// is removed if it has no name any more.
     pub(super) async fn remove_only_names(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         let mut names = self.list_names().await?;
         let mut removed = RemovedImages::default();
@@ -339,7 +339,7 @@ pub(super) fn has_reference(name: &str) -> bool {
     name.contains('@') || name.rsplit('/').next().is_some_and(|last| last.contains(':'))
 }
 
-/// Adds those of `names` that refer to the manifest of `details`.
+/// Adds the `names` that refer to the manifest of `details`.
 fn add_names(details: &mut ImageDetails, names: &[NamedManifest]) {
     let manifest = details.manifest.clone();
     for (name, _) in names.iter().filter(|(_, other)| *other == manifest) {

@@ -1,4 +1,5 @@
-//! Images that users of the Docker Engine API manage: those of the node, or those of the cluster's endpoint.
+//! Images that users of the Docker Engine API manage: the images of the node, or the images of the cluster's
+//! endpoint.
 
 use std::sync::Arc;
 
@@ -38,13 +39,13 @@ pub(crate) enum ExistingImage {
 }
 
 impl<'a> UserImages<'a> {
-    /// Returns the images of the endpoint that stores them in the registry `store`, or those of the node if it is
-    /// empty.
+    /// Returns the images of the endpoint that stores them in the registry `store`, or the node's images if
+    /// `store` is empty.
     pub(crate) fn new(images: &'a Images, store: &'a str) -> Self {
         UserImages { images, shared: (!store.is_empty()).then(|| SharedImages::new(images, store)) }
     }
 
-    /// Makes new images leave those with the same id at the cluster's endpoint unchanged.
+    /// Keeps a new image from changing an image with the same id at the cluster's endpoint.
     pub(crate) fn keep_ids(&mut self) {
         self.shared.iter_mut().for_each(|shared| shared.keeps_ids = true);
     }

@@ -51,7 +51,7 @@ pub(super) async fn attach(
     forward(streams, client, sender).await
 }
 
-/// Attaches the client to the program of a standalone container: to the running one, or to that of the next
+/// Attaches the client to the process of a standalone container. If no process runs, waits for the next
 /// start.
 async fn attach_to_container(
     task_handle: &TaskHandle<'_>,

@@ -53,7 +53,7 @@ pub(super) async fn build(
     // Tasks on this node would run the image instead of the one in the name's registry, even if it is not pushed.
     let keeps_names = names.iter().all(|name| limits.may_write(name));
     let stored_name = if keeps_names { name.clone() } else { create_temporary_name() };
-    // Commands of the build can use SSH agents of the client. `messages` are those that the client gets for this.
+    // Commands of the build can use SSH agents of the client. `messages` carry this traffic to the client.
     let (ssh, messages) = SshAgents::new(request.ssh.iter().cloned());
     let (context, contexts) = connection.receive_contexts(builder, request.contexts.keys()).await?;
     let spec = BuildSpec {

@@ -68,7 +68,7 @@ fn find_paths(worker: &Worker, task: TaskId) -> ContainerPaths {
     let directory = worker.task_dir(task);
     let assigned = worker.assignment(task);
     let spec = assigned.as_ref().and_then(|task| task.container.as_ref().ok());
-    // The volumes that the image adds follow those of the spec, so the image does not matter.
+    // The volumes that the image adds follow the volumes of the spec, so the image does not matter.
     let mounts = spec.and_then(|spec| {
         spec::list_mount_requests(task, spec, &ImageConfig::default(), worker.volumes_dir()).ok()
     });

@@ -139,7 +139,8 @@ impl<'a> Layers<'a> {
         Ok(Ended::default())
     }
 
-    /// Returns the settings of the new image: those of the request or of the base image, with the requested changes.
+    /// Returns the settings of the new image: the settings of the request or of the base image, with the
+    /// requested changes.
     fn change_settings(&self, base: &ImageRecord, request: &Commit) -> Result<ImageConfig, Refusal> {
         let current = if request.config.is_empty() {
             self.read_config(base)?.config
@@ -149,8 +150,8 @@ impl<'a> Layers<'a> {
         change_config(current, &request.changes).map_err(invalid_argument)
     }
 
-    /// Creates the configuration of the new image, which is that of the base image with other `settings` and one more
-    /// layer. `layer` is `None` if the task has changed no files.
+    /// Creates the configuration of the new image, which is the configuration of the base image with other
+    /// `settings` and one more layer. `layer` is `None` if the task has changed no files.
     fn create_config(
         &self,
         base: &ImageRecord,

@@ -1,4 +1,5 @@
-//! Limits that the leader sets for a user who is no admin. It cannot see the messages of a build, nor which image a name refers to.
+//! Enforces the limits that the leader sets for a non-admin user. The leader cannot enforce them itself,
+//! because it sees neither the messages of a build nor which image a name refers to.
 
 use tonic::Code;
 use wharf_build::exec::UserLimits;

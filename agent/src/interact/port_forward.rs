@@ -22,7 +22,8 @@ use super::{InteractionResult, TaskHandle, invalid_request, refusal, run_blockin
 
 /// Longest wait for the task to accept. A connection inside a namespace only waits if the task's backlog is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest number of addresses that are tried. A task in the node's network has those of all the node's links.
+/// Largest number of addresses that are tried. A task in the node's network has the addresses of all the
+/// node's links.
 const MAX_ADDRESSES: usize = 16;
 
 /// Connects to the port, and copies both directions until they have ended.

@@ -1,5 +1,6 @@
-//! Forwards calls of the node's Docker socket to the `NodeApi` of a controller. Its methods have the same names and
-//! messages as those of `ControlApi`, which the socket uses, so calls are forwarded without decoding them.
+//! Forwards calls of the node's Docker socket to the `NodeApi` of a controller. Its methods have the same
+//! names and messages as the methods of `ControlApi`, which the socket uses, so calls are forwarded without
+//! decoding them.
 
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};

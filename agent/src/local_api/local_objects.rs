@@ -145,7 +145,8 @@ pub(super) fn update_containers(
 
 /// Sets the state of a task to the one in a report.
 fn set_state(task: &mut v1::Task, report: TaskReport) {
-    // A standalone container's report has the time of the program's last start, not that of the last change.
+    // A standalone container's report has the time of the program's last start, not the time of the last
+    // change.
     let has_started = report.container.as_ref().is_none_or(|container| container.phase != "created");
     task.state = report.state;
     task.message = report.message;

@@ -72,7 +72,7 @@ struct Record {
     list: PluginList,
     /// Name of the interface inside the container.
     interface: String,
-    /// Values for `runtimeConfig`, from which each plugin gets those that it supports.
+    /// Values for `runtimeConfig`, from which each plugin gets the values that it supports.
     runtime: Value,
     /// Result of the last plugin; null before any plugin ran.
     result: Value,

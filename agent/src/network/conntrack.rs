@@ -38,7 +38,7 @@ const STATUS: u16 = 3;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const STATUS_MASK: u16 = 26;
-/// Attributes of the packets of one direction, and those in them.
+/// Attributes of the packets of one direction, and the attributes nested in them.
 const ADDRESSES: u16 = 1;
 const TRANSPORT: u16 = 2;
 const SOURCE_IPV4: u16 = 1;
@@ -81,7 +81,7 @@ struct Entry {
     destination: IpAddr,
     /// Port that the client sends to.
     port: u16,
-    /// Address that the replies come from: that of the target.
+    /// Source address of the replies, which is the target's address.
     target: IpAddr,
     is_answered: bool,
 }
@@ -92,8 +92,8 @@ impl ConntrackCleaner {
         Ok(ConntrackCleaner { pending: Mutex::default(), socket, failure_logged: AtomicBool::new(false) })
     }
 
-    /// Makes the next run delete the entries of stopped tasks, and those of published ports that do not lead to the port's
-    /// current `targets`.
+    /// Makes the next run delete the entries of stopped tasks, and the entries of published ports that do not
+    /// lead to the port's current `targets`.
     pub(super) fn add_changes(&self, targets: UdpTargets, stopped: StoppedTasks) {
         let mut pending = self.pending.lock();
         pending.targets.extend(targets);

@@ -275,7 +275,8 @@ impl<'a> Comparison<'a> {
             };
             let name = tunnel.device_name(vni);
             let mac_address = Some(derive_mac_address(tunnel.node_subnet.network_address()));
-            // The MTU follows the paths between the nodes, and is corrected together with that of containers.
+            // The MTU follows the paths between the nodes, and is corrected together with the MTU of
+            // containers.
             let settings = LinkSettings { mac_address, group: Some(self.bridge.tunnel_group()), mtu: None };
             let role = LinkRole::Tunnel(vni, tunnel.clone(), transport);
             let Some(link) = self.add_link(&name, role, settings) else { continue };
@@ -323,7 +324,8 @@ impl<'a> Comparison<'a> {
             .extend(sysctls.iter().filter(|sysctl| !is_set(sysctl)).cloned().map(Difference::ChangedSysctl));
         entries.sort_unstable();
         entries.dedup();
-        // While a container moves, its address belongs to this node and to another one. The move decides on the route.
+        // While a container moves, its address belongs to this node and to another node. The move decides on
+        // the route.
         let mut claims: BTreeMap<(u32, Cidr), usize> = BTreeMap::new();
         for entry in &entries {
             if let Entry::Route(route) = entry {

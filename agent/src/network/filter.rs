@@ -142,8 +142,8 @@ impl PacketFilter {
         self.mark_unrecorded(tasks.flat_map(TaskEndpoint::list_addresses));
     }
 
-    /// Notes that these addresses may have connections although the table has no record of them. It records only those to
-    /// other nodes.
+    /// Notes that these addresses may have connections although the table has no record of them. The table
+    /// records only connections to other nodes.
     pub(super) fn mark_unrecorded(&self, addresses: impl Iterator<Item = IpAddr>) {
         self.unrecorded.lock().extend(addresses);
     }

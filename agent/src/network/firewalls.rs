@@ -29,7 +29,8 @@ use ruleset::{Probe, Ruleset};
 const FIREWALLD_TABLE: &str = "inet firewalld";
 const TRUST_LINKS: &str = "firewall-cmd --permanent --zone=trusted --add-interface=wh+ --add-interface=vx+";
 
-/// Makes other packet filters accept the traffic of containers, and finds those that block it nevertheless.
+/// Makes other packet filters accept the traffic of containers, and finds the filters that block this traffic
+/// nevertheless.
 #[derive(Debug)]
 pub(super) struct Firewalls {
     bridge: String,
@@ -168,7 +169,8 @@ impl Firewalls {
         let (listed, program) = match read.await {
             Ok(read) => read,
             Err(error) => {
-                // `nft` shows the rules of the other backend, and they are examined like those of any table.
+                // `nft` shows the rules of the other backend, and they are examined like the rules of any
+                // table.
                 if tool.backend == Backend::Legacy {
                     self.warn_of_unread_rules(&error);
                 }

@@ -1,5 +1,5 @@
-//! Follows the routes of the machine that the agent has not added, such as those of a VPN. New networks avoid their
-//! subnets, and a network that overlaps one is a limitation of the node.
+//! Follows the routes of the machine that the agent has not added, such as a VPN's routes. New networks avoid
+//! their subnets. If a network overlaps such a route, the node reports a limitation.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -38,7 +38,7 @@ pub struct MachineRoute {
     pub is_replaceable: bool,
 }
 
-/// Routes of the agent, and those of others.
+/// The machine's routes, divided into the agent's own routes and foreign routes.
 #[derive(Debug, Default)]
 pub struct RouteTable {
     own: BTreeSet<Subnet>,

@@ -11,7 +11,7 @@ use rtnetlink::packet_core::{
     DefaultNla, Emitable, NLA_F_NESTED, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NlasIterator,
 };
 
-/// Sizes of the header of each netlink message, of netfilter's header after it, and of that of an attribute.
+/// Sizes of three headers: of a netlink message, of netfilter (which follows it), and of an attribute.
 const NETLINK_HEADER_BYTES: usize = 16;
 const NETFILTER_HEADER_BYTES: usize = 4;
 const ATTRIBUTE_HEADER_BYTES: usize = 4;
@@ -134,7 +134,8 @@ pub(super) fn encode_nested(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
     encode_bytes(kind | NLA_F_NESTED, &attributes.concat())
 }
 
-/// Returns the value of an attribute. `path` has its type, after those of the attributes that it is nested in.
+/// Returns the value of an attribute. `path` has its type, after the types of the attributes that it is
+/// nested in.
 pub(super) fn find_attribute<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(attributes, |attributes, kind| {
         let found =

@@ -62,7 +62,8 @@ impl NetworkConfig {
         NetworkConfig { encrypted, peers: BTreeMap::new(), ..*self }
     }
 
-    /// Returns the configuration of the device that reaches a peer. Addresses on the WireGuard device are those of IPv6.
+    /// Returns the configuration of the device that reaches a peer. Addresses on the WireGuard device are
+    /// IPv6 addresses.
     pub(super) fn find_tunnel_to(&self, peer: &PeerNode) -> NetworkConfig {
         self.select_tunnel(peer.address.is_ipv6())
     }
@@ -276,7 +277,7 @@ pub(super) fn list_steps(desired: &NetworkConfigs, observed: &NetworkConfigs) ->
     steps
 }
 
-/// Returns the entry of a node in `peers`, if its route is the same as that of `peer`.
+/// Returns the entry of a node in `peers`, if its route is the same as the route of `peer`.
 fn find_same_route<'a>(
     peers: &'a BTreeMap<NodeId, PeerNode>,
     id: NodeId,

@@ -18,7 +18,8 @@ use super::wireguard::WIREGUARD_PORT;
 
 /// Largest number of working paths whose check begins in one round. So a node's cost does not grow with the cluster.
 const CHECKS_PER_ROUND: usize = 10;
-/// The same for broken paths. They have a share of their own, so that a repair is noticed soon.
+/// Largest number of broken paths whose check begins in one round. They have a share of their own, so that a
+/// repair is noticed soon.
 const RECHECKS_PER_ROUND: usize = 5;
 /// Rounds from the beginning of a path's check to the next one, unless there are too many paths.
 const ROUNDS_PER_CHECK: u64 = 2;
@@ -118,7 +119,7 @@ impl Detours {
             .iter()
             .flat_map(|own| view.tasks.iter().filter(move |(_, task)| task.node == *own));
         for (id, task) in cut_off.chain(own) {
-            // The tasks of a damaged node are better than those that it does not reach.
+            // A damaged node prefers its own tasks to tasks that it cannot reach.
             let mut others = self.reached.range((task.service, TaskId(0))..=(task.service, TaskId(u64::MAX)));
             if others.any(|(_, other)| view.tasks.get(other).is_some_and(|other| other.node != task.node)) {
                 usable.tasks.remove(id);
@@ -162,7 +163,8 @@ struct Progress {
 }
 
 impl Schedule {
-    /// Begins a round, and returns the paths to check in it: those that have waited longest, and new ones before them.
+    /// Begins a round, and returns the paths to check in it: new paths first, then the paths that have waited
+    /// longest.
     pub(super) fn begin_round(&mut self, paths: &BTreeSet<Path>) -> Vec<Path> {
         self.round += 1;
         self.paths.retain(|path, _| paths.contains(path));

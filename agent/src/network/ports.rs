@@ -117,7 +117,7 @@ pub struct PortAllocator<B: PortBinder> {
     allocated: BTreeMap<PortKey, (TaskId, Option<B::Binding>)>,
     /// Ports that every node publishes. The reservation is missing while another socket has the port.
     ingress_ports: BTreeMap<NodePort, Option<B::Binding>>,
-    /// Those of them that other programs keep.
+    /// Ingress ports that other processes occupy.
     taken: TakenPorts,
     /// Port of the default range at which the next search for a free one starts.
     next_port: u16,
@@ -151,8 +151,8 @@ impl<B: PortBinder> PortAllocator<B> {
         self.taken = TakenPorts::restore(ports, Instant::now());
     }
 
-    /// Reserves exactly these ports, which every node publishes, except those that programs of the node keep.
-    /// `list_listening` returns the ports at which programs listen.
+    /// Reserves exactly these ports, which every node publishes, except ports that other processes on the
+    /// node occupy. `list_listening` returns the ports at which programs listen.
     pub fn set_ingress_ports(
         &mut self,
         wanted: &BTreeSet<NodePort>,

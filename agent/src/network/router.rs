@@ -98,7 +98,7 @@ pub struct Router {
     damage: Damage,
     node: Option<NodeId>,
     underlay: Mutex<Underlay>,
-    /// Set if the MTU for packets to other nodes does not follow that of a link.
+    /// Set if the MTU for packets to other nodes does not follow the MTU of a link.
     has_fixed_mtu: bool,
     /// Ports that programs of the node keep, as they were last reported and stored.
     taken_ports: watch::Sender<BTreeSet<NodePort>>,
@@ -255,9 +255,9 @@ impl Router {
         self.dns_data.subscribe()
     }
 
-    /// Starts the DNS server for the node's containers, in a process that outlives this one, and returns its address.
-    /// External names are forwarded to the name servers in the file `upstream`.
-    /// If the process cannot be started, the node is troubled until [`Router::run_maintenance`] succeeds in starting it.
+    /// Starts the DNS server for the node's containers, in a process that outlives the agent, and returns its
+    /// address. External names are forwarded to the name servers in the file `upstream`. If the process
+    /// cannot be started, the node is troubled until [`Router::run_maintenance`] succeeds in starting it.
     pub async fn start_dns_server(&self, upstream: PathBuf) -> IpAddr {
         let address = IpAddr::V4(self.gateway());
         let options = dns_supervisor::DnsServerOptions {

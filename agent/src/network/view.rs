@@ -120,7 +120,7 @@ pub struct PeerNode {
     pub addresses: Vec<IpAddr>,
     /// Addresses of the node's containers in the network.
     pub subnet: Subnet,
-    /// Further addresses of its containers: those that users chose, and that are not in `subnet`.
+    /// Further addresses of its containers: addresses that users chose, and that are not in `subnet`.
     #[serde(default)]
     pub fixed_addresses: BTreeSet<Ipv4Addr>,
     /// Public keys of the node, if packets to it are encrypted. Without them, nothing is sent to the node.
@@ -187,7 +187,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// Returns the ports that every node publishes: the published port, its protocol, and that of the container.
+    /// Returns the ports that every node publishes: the published port, its protocol, and the port of the
+    /// container.
     pub(crate) fn list_ports(&self) -> impl Iterator<Item = (u16, Protocol, u16)> {
         let ports = self.ports.iter().chain(&self.limited_ports);
         ports.map(|((published, protocol), target)| (*published, *protocol, *target))
@@ -345,7 +346,8 @@ impl ClusterView {
         self.find_network(name).is_some() || self.cni_networks.values().any(|network| network.name == name)
     }
 
-    /// Splits networks to join into those that the node routes and those that CNI plugins create.
+    /// Splits networks to join into the networks that the node routes and the networks that CNI plugins
+    /// create.
     pub fn split_by_driver<'a>(
         &self,
         networks: &[RequestedNetwork<'a>],
@@ -474,7 +476,7 @@ fn read_network(message: v1::NodeNetwork) -> Option<(u32, NodeNetwork)> {
         encrypted: message.encrypted,
         mtu: Some(message.mtu).filter(|mtu| *mtu != 0),
         spans_sites: message.peers.iter().any(|peer| read_way(peer) != Way::Plain),
-        // A peer without a known address is reported again as soon as it has one.
+        // A peer without a known address is reported again as soon as its address is known.
         peers: message.peers.iter().filter_map(read_peer).collect(),
     };
     Some((message.vni, network))

@@ -192,7 +192,7 @@ impl Peer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Peers {
     pub(super) nodes: Vec<Peer>,
-    /// Set if the node is a relay or may need one. Only the encryption process can do that.
+    /// Set if the node is a relay or may need a relay. Only the encryption process can do that.
     pub(super) needs_process: bool,
 }
 

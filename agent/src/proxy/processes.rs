@@ -1,5 +1,5 @@
-//! Processes of the proxy. One accepts connections. Those that it has replaced keep their connections until these end, so they get
-//! all changes, too.
+//! Supervises the proxy's processes. Only the newest process accepts connections. Replaced processes serve
+//! their connections until these end, so they also get all changes.
 
 use std::collections::BTreeMap;
 use std::fs;

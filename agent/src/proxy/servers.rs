@@ -26,7 +26,8 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
     }
     for task in view.tasks.values().chain(view.canaries()) {
         let Some(Reach::Network(preferred)) = table.services.get(&task.service.0) else { continue };
-        // Until this node is in the chosen network, requests must not take another one, which may not be encrypted.
+        // Until this node is in the chosen network, requests must not take another network, which may not be
+        // encrypted.
         let candidates = task.addresses.iter().filter(|_| view.networks.contains_key(preferred));
         let candidates =
             candidates.filter_map(|(vni, address)| Some((vni, *address, view.networks.get(vni)?)));

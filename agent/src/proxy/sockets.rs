@@ -64,7 +64,8 @@ pub(super) fn bind_for_proxy<T>(
     let directory = File::open(directory)?;
     // The whole path may be too long for the address of a socket.
     let path = format!("/proc/self/fd/{}/{name}", directory.as_raw_fd());
-    // Only an earlier agent has left one. After any other failure, binding fails too.
+    // A socket file exists only if an earlier agent has left it. If the removal fails for another reason,
+    // binding fails too.
     let _ = fs::remove_file(&path);
     let socket = bind(&path)?;
     // The directory belongs to the proxy, so root follows no link in it.

@@ -77,7 +77,7 @@ impl HolderClient {
         self.pid
     }
 
-    /// Returns whether the holder's network namespace differs from that of this process.
+    /// Returns whether the holder's network namespace differs from the namespace of this process.
     pub(super) fn has_own_network(&self) -> Result<bool> {
         let network_namespace = |process: &str| {
             let path = format!("/proc/{process}/ns/net");

@@ -47,7 +47,7 @@ struct ForwardingNetwork {
     holder: HolderClient,
     /// Ports that every node publishes, and the limit of each that could be opened here.
     ingress_ports: Mutex<BTreeMap<PortForward, Option<SourceLimit>>>,
-    /// Those of them that programs of the machine have.
+    /// Ingress ports that other processes on the machine occupy.
     taken_ports: watch::Sender<BTreeSet<NodePort>>,
     /// Tasks whose ports have yet to be forwarded to their current address: the one that their connections to the outside
     /// come from.
@@ -110,9 +110,9 @@ impl ForwardingNetwork {
         ports.map(|port| (forward(port), limits.remove(&port))).collect()
     }
 
-    /// Opens the ports that every node publishes, and closes ports that are no longer published. If a port is in use,
-    /// every update tries to open it again, but only the first failure is logged. The holder accepts ports that are already
-    /// open, such as those of a previous agent process.
+    /// Opens the ports that every node publishes, and closes ports that are no longer published. If a port is
+    /// in use, every update tries to open it again, but only the first failure is logged. The holder accepts
+    /// ports that are already open, such as the ports of a previous agent process.
     async fn update_ingress_forwards(&self) -> io::Result<()> {
         let mut ingress_ports = self.ingress_ports.lock().await;
         let wanted = self.desired_ingress_forwards();
@@ -143,7 +143,7 @@ impl ForwardingNetwork {
         Ok(())
     }
 
-    /// Closes a task's ports, also those that are still forwarded to an earlier address of the task.
+    /// Closes a task's ports, including ports that are still forwarded to an earlier address of the task.
     async fn close_ports(&self, attached: &Attachment) -> Result<(), NetworkError> {
         let ports: BTreeSet<_> =
             list_port_forwards(attached).map(|(forward, _)| (forward.protocol, forward.from)).collect();

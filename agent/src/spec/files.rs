@@ -88,8 +88,8 @@ pub fn create_network_resolv_conf(node: &str, server: IpAddr, dns: &Dns) -> Stri
     adapt_resolv_conf(node, own_namespace, &dns)
 }
 
-/// Adapts the node's `/etc/resolv.conf` for a container. Settings of the task replace those of the node. Name servers
-/// on loopback cannot be reached from another network namespace, and are left out.
+/// Adapts the node's `/etc/resolv.conf` for a container. Settings of the task replace the settings of the
+/// node. Name servers on loopback cannot be reached from another network namespace, and are left out.
 pub fn adapt_resolv_conf(node: &str, own_namespace: bool, dns: &Dns) -> String {
     let kept = node.lines().filter(|line| {
         let mut words = line.split_whitespace();

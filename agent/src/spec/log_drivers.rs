@@ -256,7 +256,7 @@ fn decode_percent(text: &str) -> Option<Vec<u8>> {
     Some(decoded)
 }
 
-/// Returns whether a string can be part of an HTTP header without starting another one.
+/// Returns whether a string can be part of an HTTP header without starting another header.
 fn is_header_text(text: &str) -> bool {
     text.chars().all(|c| c.is_ascii_graphic() || c == ' ')
 }

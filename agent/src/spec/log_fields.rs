@@ -1,5 +1,5 @@
-//! Names, ids, labels and variables of a container, which log drivers add to its lines. They are those that clients of
-//! Docker show, so that queries and dashboards for Docker's logs work.
+//! Names, ids, labels and variables of a container, which log drivers add to its lines. The values are the
+//! same that clients of Docker show, so that queries and dashboards for Docker's logs work.
 
 use std::collections::BTreeMap;
 
@@ -74,8 +74,8 @@ impl<'a> LogFields<'a> {
         &self.source.id
     }
 
-    /// Returns the attributes of each line: those that the driver always adds, and the labels and variables that the
-    /// options select.
+    /// Returns the attributes of each line: the attributes that the driver always adds, and the labels and
+    /// variables that the options select.
     pub(super) fn list_attributes(
         &self,
         driver: LogDriver,

@@ -1,4 +1,4 @@
-//! Converts Docker's log options into those of the runtime.
+//! Converts Docker's log options into the options of the runtime.
 
 use anyhow::anyhow;
 use wharf_cluster::model::ContainerSpec;

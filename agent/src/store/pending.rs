@@ -33,8 +33,8 @@ impl Pending {
         self.additions += 1;
     }
 
-    /// Returns how often changes were added. The writer compares this number with that of the last written batch, to find
-    /// out whether a change is on the disk.
+    /// Returns how often changes were added. The writer compares this number with the number of the last
+    /// written batch, to find out whether a change is on the disk.
     pub(super) fn count(&self) -> u64 {
         self.additions
     }

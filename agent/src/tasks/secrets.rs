@@ -28,7 +28,7 @@ use super::project_files::ProjectFiles;
 const CONTENTS_DIR: &str = "contents";
 /// Directory with a subdirectory for the files of each task.
 const TASKS_DIR: &str = "tasks";
-/// Directory of the files of projects, also within that of a task.
+/// Directory of the files of projects, both for the node and within a task's directory.
 const PROJECTS_DIR: &str = "projects";
 
 /// Secrets and configs of this node's tasks.

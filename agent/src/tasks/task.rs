@@ -212,7 +212,8 @@ pub struct Status {
     pub at: u64,
     /// Reason, for users; often empty.
     pub message: String,
-    /// Exit status of the container. For a standalone container, that of its last exit, unless it runs.
+    /// Exit status of the container. For a standalone container, the status of its last exit, unless it runs
+    /// again.
     pub exit: Option<Exit>,
     /// Process id of the container's first process.
     pub pid: Option<u32>,

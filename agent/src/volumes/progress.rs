@@ -1,5 +1,5 @@
-//! Notices whether the work on a volume advances. The kernel's counters show that for any kind of work, also for that of restic,
-//! which prints no progress for most commands.
+//! Notices whether the work on a volume advances. The kernel's counters show that for any kind of work, also
+//! for restic, which prints no progress for most commands.
 
 use std::fs;
 

@@ -78,7 +78,7 @@ impl Method {
         fs::set_permissions(directory, Permissions::from_mode(0o755))
     }
 
-    /// Sets the limit of a directory. Returns false if the directory cannot have one.
+    /// Sets the limit of a directory. Returns false if the directory cannot have a limit.
     fn set_limit(self, parent: &File, directory: &Path, bytes: u64) -> io::Result<bool> {
         let Some(directory) = if_exists(File::open(directory))? else { return Ok(false) };
         match self {

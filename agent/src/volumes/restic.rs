@@ -33,7 +33,7 @@ const BY_HAND_TAG: &str = "started=by-hand";
 const SPARSE_TAG: &str = "sparse-bytes=";
 /// Time to wait for the lock of another program. That of a machine that has died ends after 30 minutes.
 const LOCK_WAIT: Duration = Duration::from_secs(35 * 60);
-/// The same for work that can be done after the next backup.
+/// Longest wait for a locked repository, for work that can be done after the next backup.
 const SHORT_LOCK_WAIT: Duration = Duration::from_secs(120);
 /// Longest delay between the attempts to get a lock.
 const MAX_LOCK_DELAY: Duration = Duration::from_secs(30);

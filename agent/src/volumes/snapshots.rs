@@ -10,7 +10,7 @@ use wharf_proto::v1::SavedCopy;
 
 use crate::tasks::task::to_millis;
 
-/// Directory of the snapshots in that of their volume. This name is stored on the disks of nodes.
+/// Directory of the snapshots in the directory of their volume. This name is stored on the disks of nodes.
 const SNAPSHOTS_DIR: &str = "snapshots";
 
 /// Snapshots of one volume. All methods block.
@@ -58,7 +58,7 @@ impl Snapshots {
     /// Makes a directory with complete data a snapshot, and returns its new path.
     pub(crate) fn add(&self, name: &str, copy: &Path) -> io::Result<PathBuf> {
         let path = self.build_path(name)?;
-        // The time of the directory is that of the snapshot.
+        // The directory's modification time records when the snapshot was taken.
         File::open(copy)?.set_modified(std::time::SystemTime::now())?;
         fs::create_dir_all(&self.directory)?;
         match rustix::fs::renameat_with(

@@ -1,4 +1,5 @@
-//! State of the session with the leading controller, as the worker needs it. The node's tasks continue without one.
+//! State of the session with the leading controller, as the worker needs it. The node's tasks continue
+//! without a session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ pub(super) struct SessionStatus {
     releases_tasks: bool,
     /// Time of the last start or end of a session.
     since: Instant,
-    /// Set if a controller has refused the node since then: it was removed from the cluster, or is a copy of another one.
+    /// Set if a controller has refused the node since then: it was removed from the cluster, or is a copy of
+    /// another node.
     is_refused: bool,
 }
 

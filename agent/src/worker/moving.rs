@@ -51,7 +51,7 @@ struct SavedTask {
     started_at: SystemTime,
     /// Present for a standalone container.
     record: Option<ContainerRecord>,
-    /// All addresses of the container, also those that it does not keep.
+    /// All addresses of the container, including addresses that it does not keep.
     addresses: BTreeSet<IpAddr>,
     connections: Vec<ServiceConnection>,
 }

@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct NetworkState {
     /// Addresses in the cluster's networks, by the networks' numbers (VNI).
     pub(super) addresses: BTreeMap<u32, Ipv4Addr>,
-    /// Reason why the networks differ from those of the assignment; empty if they do not.
+    /// Reason why the networks differ from the assigned networks; empty if they do not.
     pub(super) problem: String,
 }
 

@@ -51,7 +51,8 @@ pub(super) struct Runner {
     pub(super) started: Option<Started>,
     /// Exit status of the container.
     pub(super) exit: Option<Exit>,
-    /// Set while it is certain that the program was never started. An agent cannot tell this about the tasks of an earlier one.
+    /// Set while it is certain that the program was never started. An agent cannot tell this about tasks that
+    /// it took over from an earlier agent process.
     pub(super) never_started: bool,
     /// Reason why the agent itself decided to stop the container; `None` if the cluster requested the stop.
     pub(super) failure: Option<String>,

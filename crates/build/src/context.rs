@@ -133,7 +133,7 @@ impl ContextManifest {
     pub fn child_names(&self, directory: &str) -> Vec<String> {
         let start = if directory.is_empty() { String::new() } else { format!("{directory}/") };
         let mut names: Vec<String> = Vec::new();
-        // The paths are sorted, so those in the directory follow each other.
+        // The paths are sorted, so the paths in the directory follow each other.
         for path in self.entries.range(start.clone()..).map(|(path, _)| path) {
             let Some(rest) = path.strip_prefix(&start) else { break };
             if !rest.contains('/') {

@@ -27,10 +27,10 @@ pub(crate) struct TargetFile {
     /// Path relative to the destination of the step. Empty for the destination itself.
     pub target: String,
     pub node: FileNode,
-    /// Set for a source directory whose content is copied. The destination keeps its owner and permissions if it exists
-    /// already, and otherwise gets those of a new directory.
+    /// Set for a source directory whose content is copied. The destination keeps its owner and permissions if
+    /// it exists already, and otherwise gets the defaults of a new directory.
     pub is_source_root: bool,
-    /// Target of an earlier file that this one is a hard link to.
+    /// Target of an earlier file that this file is a hard link to.
     pub link_to: Option<String>,
 }
 

@@ -112,7 +112,7 @@ pub struct BuildGraph {
     pub notes: Vec<String>,
     /// Numbers of the stages by name. If several stages have the same name, the last one counts.
     stages_by_name: BTreeMap<String, usize>,
-    /// Names of all stages that have one, also of those that are not in the graph yet.
+    /// Names of all stages, including stages that are not in the graph yet; `None` for an unnamed stage.
     stage_names: Vec<Option<String>>,
 }
 
@@ -178,7 +178,7 @@ impl BuildGraph {
         by_name.or_else(|| wanted.parse().ok()).filter(|index| *index < end)
     }
 
-    /// Lists how the stages can be selected: by their names, or by the numbers of those without a name.
+    /// Lists how the stages can be selected: by their names, or by number if they have no name.
     fn list_stages(&self) -> String {
         let mut stages: Vec<String> = (0..self.stages.len()).map(|index| index.to_string()).collect();
         for (name, index) in &self.stages_by_name {
@@ -309,7 +309,7 @@ impl BuildGraph {
         images
     }
 
-    /// Adds a stage, and all stages that it depends on, to those to build.
+    /// Adds a stage, and all stages that it depends on, to the stages to build.
     fn mark_needed(&mut self, stage: usize) {
         let mut waiting = vec![stage];
         while let Some(stage) = waiting.pop() {

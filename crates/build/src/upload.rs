@@ -135,7 +135,8 @@ impl<F: Send> Upload<F> {
             chunk.truncate(count);
             remaining -= count as u64;
             hasher.update(&chunk);
-            // The node never gets the end of a changed file, so the user sees this error and not that of the node.
+            // The node never gets the end of a changed file, so the user sees this error and not the node's
+            // error.
             if remaining == 0 && hasher.clone().finish() != digest {
                 return Err(changed());
             }

@@ -11,7 +11,7 @@ use tokio::{
 use tonic::{Code, Response, Status, metadata::MetadataMap};
 use wharf_identity::{Connected, CredentialsCell, DialError, Dialer};
 
-/// Timeout of a call with its retries, unless the program sets another one.
+/// Timeout of a call with its retries, unless the caller sets another timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before the first retry of a call.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -85,8 +85,8 @@ impl From<Error> for Status {
     }
 }
 
-/// Describes a lost connection. Returns `None` for a status that a controller sent: only those that this client creates
-/// have a source. The innermost source names the cause.
+/// Describes a lost connection. Returns `None` for a status that a controller sent: only statuses that this
+/// client creates have a source. The innermost source names the cause.
 fn describe_lost_connection(status: &Status) -> Option<String> {
     let causes = std::iter::successors(status.source(), |cause| (*cause).source());
     Some(format!("lost the connection to the controller: {}", causes.last()?))

@@ -1,5 +1,5 @@
-//! Images of a stack: gives their names a registry, and pins their tags to digests, so that all nodes run the same image,
-//! including those that start tasks later.
+//! Images of a stack: gives their names a registry, and pins their tags to digests, so that all nodes run the
+//! same image, including nodes that start tasks later.
 
 use crate::{Client, Error, ErrorKind, Result, objects::list_request};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
@@ -142,12 +142,12 @@ pub fn list_unpinned(spec: &mut StackSpec) -> Vec<Image<'_>> {
     list_images(spec).into_iter().filter(|image| !image.container.image.contains('@')).collect()
 }
 
-/// Returns the registry for image names without one.
+/// Returns the registry for unqualified image names.
 pub fn find_default_registry<'a>(registries: impl IntoIterator<Item = &'a Registry>) -> &'a str {
     registries.into_iter().find(|registry| registry.default).map_or(DOCKER_HUB, |registry| &registry.host)
 }
 
-/// Adds the default registry to the names without one, unless it is Docker Hub.
+/// Adds the default registry to unqualified image names, unless it is Docker Hub.
 pub fn qualify_images(images: Vec<Image<'_>>, default_registry: &str) {
     for Image { container, .. } in images {
         container.image = qualify_image_name(&container.image, default_registry).into_owned();
@@ -195,7 +195,7 @@ pub struct ImageProblem {
     pub is_error: bool,
 }
 
-/// Registry that has precedence for image names without one, such as that of a context.
+/// Registry that has precedence for unqualified image names, such as the registry of a context.
 pub struct PreferredRegistry<'a> {
     /// Its host.
     pub host: &'a str,
@@ -212,9 +212,9 @@ impl PreferredRegistry<'_> {
         (is_short && self.host != self.default_registry).then(|| format!("{}/{image}", self.host))
     }
 
-    /// Adds this registry to the names without one, if it has the image, or the stack uses the image from there. Returns the
-    /// services for which the registry does not answer. That is an error unless the service already uses the default
-    /// registry, which may have a stranger's image of the same name.
+    /// Adds this registry to unqualified image names, if it has the image, or the stack uses the image from
+    /// there. Returns the services for which the registry does not answer. That is an error unless the
+    /// service already uses the default registry, which may have a stranger's image of the same name.
     pub async fn apply(
         &self,
         images: Vec<Image<'_>>,

@@ -28,7 +28,7 @@ pub struct EncryptedVariables {
     names: MarkNames,
 }
 
-/// Names of marks: that of the variable, with a number from its second occurrence on.
+/// Names the marks. A mark has its variable's name, with a number from the second occurrence on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MarkNames {
     counts: BTreeMap<String, usize>,
@@ -114,7 +114,7 @@ impl EncryptedVariables {
         self.files.iter().map(|marked| (marked.name.as_str(), &marked.file)).collect()
     }
 
-    /// Returns whether a name is that of a mark.
+    /// Returns whether a mark has this name.
     pub(crate) fn has_mark(&self, name: &str) -> bool {
         self.names.names.contains(name)
     }
@@ -209,7 +209,7 @@ impl EncryptedVariables {
         }
     }
 
-    /// Reports a mark in a text that others can read. Returns whether there is one.
+    /// Reports a mark in a text that others can read. Returns whether the text has a mark.
     pub(crate) fn reject_mark(&self, text: &str, pos: Pos, place: &str, report: &mut Report) -> bool {
         let Some(variable) = self.find_variable(text) else { return false };
         report.error_hint(
@@ -246,7 +246,8 @@ impl MarkedFile {
         }
     }
 
-    /// Reads the variables as Compose would read the output of `sops decrypt`. Those of YAML and JSON are literal.
+    /// Reads the variables as Compose would read the output of `sops decrypt`. Values in YAML and JSON are
+    /// literal.
     fn parse(&self, variables: &[wharf_sops::Variable], outer: &Variables) -> Result<EnvFile, LineError> {
         let convert = |variable: &wharf_sops::Variable| Variable {
             name: variable.name.clone(),
@@ -265,7 +266,7 @@ impl MarkedFile {
         env_file::parse(&text, self.format, outer)
     }
 
-    /// Returns the values of its marks. `known` has those of earlier files.
+    /// Returns the values of its marks. `known` has the values of earlier files.
     fn decrypt(
         &self,
         key: &DataKey,

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::interpolate::{InterpolationError, Variables, substitute};
 
-/// Largest size of all values of a file in bytes. A short line can repeat the long value of an earlier one.
+/// Largest size of all values of a file in bytes. A short line can repeat the long value of an earlier line.
 const MAX_VALUE_BYTES: usize = 16 << 20;
 
 /// Syntax error in a line.

@@ -58,7 +58,7 @@ pub(crate) fn add_to_services(root: &mut Map) {
         let no_dependencies = Node::new(*first_pos, Value::Map(Map::new()));
         let empty = Entry { key_pos: *first_pos, value: no_dependencies.clone() };
         let declared = &mut service.entry("depends_on".to_owned()).or_insert(empty).value;
-        // The key may have no value, or that of an empty variable.
+        // The key may have no value, or the value of an empty variable.
         if declared.is_null() || declared.as_text() == Some("") {
             *declared = no_dependencies;
         }

@@ -134,8 +134,8 @@ fn parse_paths(
     (found.len() == items.len() && !found.is_empty()).then_some(found)
 }
 
-/// Returns the variables of an included project: those of its env files and those of the including project, which
-/// have precedence.
+/// Returns the variables of an included project: the variables of its env files and the variables of the
+/// including project, which have precedence.
 fn read_variables(session: &mut Session<'_>, include: &Include, outer: &Variables) -> Variables {
     let (files, missing) = match &include.env_files {
         Some(files) => (files.clone(), MissingFile::Error),

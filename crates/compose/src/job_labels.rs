@@ -1,5 +1,5 @@
-//! Reads the labels with which other programs start jobs by time: [`cronjob`] those of swarm-cronjob, and [`ofelia`] those of
-//! ofelia. They come from Compose files, or from clients of Docker's API.
+//! Reads the labels with which other programs schedule jobs: [`cronjob`] for swarm-cronjob, and [`ofelia`]
+//! for ofelia. The labels come from Compose files, or from clients of Docker's API.
 
 pub mod cronjob;
 pub mod ofelia;

@@ -32,8 +32,8 @@ fn remove_reset_values_below(node: &mut Node) {
     }
 }
 
-/// Merges the value `over` of a later file with the value `base` of an earlier one. `kind` and `rule` are those of the
-/// key in the schema.
+/// Merges the value `over` of a later file with the value `base` of an earlier file. `kind` and `rule`
+/// describe the key in the schema.
 fn merge(base: Node, over: Node, kind: Kind, rule: Merge) -> Node {
     // A value with the tag `!reset` or `!override` replaces the earlier value. The result keeps the tag, because after
     // `extends` it is merged over earlier files as well. If the earlier value has the tag `!reset`, only the later one counts.

@@ -113,7 +113,7 @@ impl<'a> Session<'a> {
                         Some(warning.hint.to_owned()),
                     );
                 }
-                // The cost of a variable is that of a scalar, as in `Node::weight`.
+                // A variable costs as much as a scalar, as in `Node::weight`.
                 let cost: usize = parsed.variables.iter().map(|variable| 1 + variable.value.len() / 32).sum();
                 if !self.budget.spend(cost) {
                     self.report.error(pos, "the project is too large after replacing variables");
@@ -131,7 +131,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Returns the variables of `.env` files. Those of `outer` take precedence, and the files may refer to them.
+    /// Returns the variables of `.env` files. The variables of `outer` take precedence, and the files may
+    /// refer to them.
     pub(crate) fn read_variables(
         &mut self,
         files: impl IntoIterator<Item = (PathBuf, Pos)>,

@@ -41,7 +41,7 @@ impl Reply {
     }
 }
 
-/// Executes an action. `registry` is that of the visitor's context.
+/// Executes an action. `registry` is the registry of the visitor's context.
 pub(crate) fn execute<'a>(
     visitor: &'a Visitor,
     action: &'a str,

@@ -65,7 +65,7 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
     Ok(Reply::Show(html! { (show_plan(visitor, draft).await?) (notice) }))
 }
 
-/// Parsing is work for the controller that the API does not see, so only those who could deploy may cause it.
+/// Parsing is work for the controller that the API does not see, so only users who could deploy may cause it.
 async fn parse(visitor: &Visitor, edit: &Edit) -> Result<Draft> {
     visitor.require(Action::Deploy)?;
     parse_edit(edit).await

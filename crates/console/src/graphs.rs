@@ -193,7 +193,8 @@ async fn read_history(visitor: &Visitor, selection: &Selection) -> Result<UsageH
     Ok(history)
 }
 
-/// Returns what the nodes use now, by their ids. Those that have not reported it are missing, and all if the leader does not answer.
+/// Returns what the nodes use now, by their ids. Nodes without a report are missing, and the map is empty if
+/// the leader does not answer.
 pub(crate) async fn load_node_use(visitor: &Visitor) -> BTreeMap<String, NodeUse> {
     let mut api = HistoryApiClient::new(visitor.transport.clone());
     match timeout(PAGE_TIMEOUT, api.list_node_use(NodeUseRequest {})).await {

@@ -1,4 +1,5 @@
-//! WebSockets of open pages. Each message is HTML, whose elements replace those of the page with the same ids.
+//! WebSockets of open pages. Each message is HTML, whose elements replace the elements of the page with the
+//! same ids.
 
 mod colours;
 pub(crate) mod logs;

@@ -23,7 +23,8 @@ pub fn serve_asset(uri: &Uri) -> Option<Response<Body>> {
     find_asset(name).map(|(media_type, content)| create_asset_response(media_type, content))
 }
 
-/// Returns the page, with the reason of a refusal if that has one. After a login at a provider, the browser gets `page`.
+/// Returns the page, with the reason of a refusal if a reason is known. After a login at a provider, the
+/// browser gets `page`.
 #[must_use]
 pub fn show_login(refusal: Option<&Status>, providers: &[String], page: &str) -> Response<Body> {
     let link_provider = |name: &str| {

@@ -51,7 +51,7 @@ pub(crate) struct View {
 pub(crate) enum Outlook {
     #[default]
     Changes,
-    /// This controller knows no leader, but another one may.
+    /// This controller knows no leader, but another controller may.
     OtherController,
     /// Only another refusal, which would be an entry of the audit log.
     Nothing,

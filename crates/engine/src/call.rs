@@ -64,8 +64,8 @@ impl Call {
         self.param(name).map(parse).transpose()
     }
 
-    /// Returns whether the client can send input for a process: on an upgraded connection, or in the body. Some clients send
-    /// their options again as a body with JSON, which is no input.
+    /// Returns whether the client can send input for a process: on an upgraded connection, or in the body.
+    /// Some clients send their options again as a body with JSON, which is not input.
     pub(crate) fn can_stream_input(&mut self) -> bool {
         let has_json = self
             .headers

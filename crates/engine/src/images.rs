@@ -115,7 +115,8 @@ async fn select_image_registry(engine: &Engine) -> Result<Option<String>, ApiErr
     Ok(found.map(|registry| registry.host.clone()))
 }
 
-/// Starts an action on images: for the endpoint of a node on this node, for that of the cluster on any node.
+/// Starts an action on images. A node's endpoint runs it on this node, and the cluster's endpoint on any
+/// node.
 pub(crate) async fn start_action(engine: &Engine, what: image_action::What) -> Result<Session, ApiError> {
     let registry = match what {
         // These actions concern no stored images.

@@ -1,4 +1,4 @@
-//! Networks: those of the cluster, and `bridge`, `host` and `none`, which every node has.
+//! Networks: the networks of the cluster, and `bridge`, `host` and `none`, which every node has.
 
 mod describe;
 mod settings;

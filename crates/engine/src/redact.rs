@@ -46,8 +46,8 @@ fn redact_variable(variable: &mut Value) {
     }
 }
 
-/// Returns the settings of a service as a client wrote them, without those that contain such values. Clients then read these
-/// in Wharf's form.
+/// Returns the settings of a service as a client wrote them, without the settings that contain such values.
+/// Clients then read these in Wharf's form.
 #[must_use]
 pub fn redact_written_settings(stored: &str) -> String {
     let Ok(mut differences) = serde_json::from_str::<Vec<Value>>(stored) else { return String::new() };

@@ -87,8 +87,9 @@ fn split_version(path: &str) -> Result<(Option<ApiVersion>, String), ApiError> {
     Ok((Some(version), rest.to_owned()))
 }
 
-/// Calls the function for a path. The returned future is on the heap, because agents have small stacks. Otherwise, the
-/// futures of all these functions would take space in the future of this function, and in those of its callers.
+/// Calls the function for a path. The returned future is on the heap, because agents have small stacks.
+/// Otherwise, the futures of all these functions would take space in the future of this function, and in the
+/// futures of its callers.
 fn dispatch(engine: &Arc<Engine>, call: Call) -> BoxFuture<'_, Reply> {
     if call.method == Method::OPTIONS {
         return ready(Ok(reply::empty(StatusCode::OK))).boxed();

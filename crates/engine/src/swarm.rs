@@ -113,7 +113,8 @@ fn settings_version(settings: &impl Hash) -> u64 {
     hasher.finish() >> 11
 }
 
-/// Checks the version that a client sends with a change. It is that of the object that the client has read.
+/// Checks the version that a client sends with a change. It is the version of the object that the client has
+/// read.
 fn check_version(call: &Call, current: u64) -> Result<(), ApiError> {
     match call.number::<u64>("version")? {
         None => Err(ApiError::invalid("invalid version '': it is missing")),

@@ -67,7 +67,8 @@ pub(crate) fn anonymous_spec() -> v1::VolumeSpec {
     v1::VolumeSpec { labels: [(ANONYMOUS.to_owned(), String::new())].into(), ..v1::VolumeSpec::default() }
 }
 
-/// Gives a volume that is created for a container or service to the stack of that one, whose users then have access to both.
+/// Gives a volume that is created for a container or service to the stack of this container or service, whose
+/// users then have access to both.
 pub(crate) fn put_into_stack(volume: &mut v1::VolumeSpec, stack: &str) {
     if wharf_cluster::access::find_labelled_stack(&volume.labels).is_none() {
         volume.labels.insert(wharf_cluster::access::STACK_LABEL.to_owned(), stack.to_owned());
@@ -116,7 +117,8 @@ pub(crate) async fn create_missing(
     Ok(warn_about_misspelt(&new, &read(engine).await.unwrap_or_default(), &engine.scope))
 }
 
-/// Returns a warning for each of the `new` volumes whose name differs only by a typing error from an earlier one.
+/// Returns a warning for each of the `new` volumes whose name differs only by a typing error from the name of
+/// an existing volume.
 fn warn_about_misspelt(new: &[&str], volumes: &[v1::Volume], scope: &Scope) -> Vec<String> {
     let (new, earlier): (Vec<_>, Vec<_>) =
         volumes.iter().partition(|volume| new.contains(&volume.name.as_str()));
@@ -308,7 +310,7 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
         engine.scope == Scope::Cluster || shown_name(volume, &engine.scope) != volume.name
     };
     let unused = read(engine).await?.into_iter().filter(|volume| volume.used_by.is_empty() && is_own(volume));
-    // Names in the cluster, with those that clients see.
+    // Names in the cluster, with the names that clients see.
     let selected: BTreeMap<String, String> = unused
         .filter(|volume| {
             let spec = volume.spec.clone().unwrap_or_default();

@@ -139,7 +139,7 @@ impl Authority {
         signed.collect::<Result<_, _>>().map_err(AuthorityError::Sign)
     }
 
-    /// Signs a certificate with the identity and names of an earlier one.
+    /// Signs a certificate with the identity and names of an earlier certificate.
     pub fn reissue(
         &self,
         csr_pem: &str,
@@ -155,7 +155,7 @@ impl Authority {
         &self.cluster
     }
 
-    /// Returns the authority's certificate, followed by that of its successor.
+    /// Returns the authority's certificate, followed by the certificate of its successor.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
@@ -165,7 +165,8 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Returns the hash that join tokens contain. It is that of the successor, so that new tokens outlast the rotation.
+    /// Returns the hash that join tokens contain. It is the hash of the successor, so that new tokens outlast
+    /// the rotation.
     pub fn hash(&self) -> CaHash {
         CaHash::of_der(&self.successor.as_deref().unwrap_or(self).certificate_der)
     }

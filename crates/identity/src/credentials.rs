@@ -27,7 +27,8 @@ pub struct Credentials {
     authorities: Vec<CertificateDer<'static>>,
     /// Hashes of these authorities.
     ca_hashes: Vec<CaHash>,
-    /// False if a crash has interrupted the saving of a renewal, so that the certificates are those of other authorities.
+    /// False if a crash has interrupted the saving of a renewal, so that the certificates belong to other
+    /// CAs.
     is_consistent: bool,
     leaf: Leaf,
     certified_key: Arc<CertifiedKey>,
@@ -113,7 +114,8 @@ impl Credentials {
         remove_clock_allowance(self.leaf.not_after.duration_since(self.leaf.not_before).unwrap_or_default())
     }
 
-    /// Returns the hash of the authority's certificate, as in join tokens. During a rotation, it is that of the new one.
+    /// Returns the hash of the authority's certificate, as in join tokens. During a rotation, it is the hash
+    /// of the new CA.
     pub fn ca_hash(&self) -> CaHash {
         self.ca_hashes[self.ca_hashes.len() - 1]
     }
@@ -187,7 +189,7 @@ impl fmt::Debug for Credentials {
 #[derive(Clone)]
 pub struct CredentialsCell {
     current: watch::Sender<Arc<Credentials>>,
-    /// True if a controller has shown other authorities than those of the credentials.
+    /// True if a controller has shown CAs that differ from the CAs in the credentials.
     is_outdated: watch::Sender<bool>,
 }
 

@@ -58,12 +58,12 @@ impl Peer {
         authorize(self.leaf(), allowed, SystemTime::now())
     }
 
-    /// Returns the identity in the client certificate, or `None` without one.
+    /// Returns the identity in the client certificate, or `None` without a certificate.
     pub fn identity(&self) -> Option<&Identity> {
         self.leaf().map(|leaf| &leaf.identity)
     }
 
-    /// Returns the content of the client certificate, or `None` without one.
+    /// Returns the content of the client certificate, or `None` without a certificate.
     pub fn leaf(&self) -> Option<&Leaf> {
         self.leaf.as_deref()
     }

@@ -55,7 +55,7 @@ pub(crate) enum PinError {
     /// No certificate that the server has sent has the hash in the token.
     #[error("it does not belong to the token's cluster")]
     OtherCluster,
-    /// The CA has signed the server's certificate, but it is not that of a controller.
+    /// The CA has signed the server's certificate, but the certificate does not belong to a controller.
     #[error("it is not a controller")]
     NotAController,
 }

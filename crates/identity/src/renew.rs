@@ -158,8 +158,8 @@ async fn wait_for_response<T>(
     })
 }
 
-/// Renews the certificate through any controller. If that controller cannot do it, the next attempt starts with another
-/// one.
+/// Renews the certificate through any controller. If that controller cannot do it, the next attempt starts
+/// with another controller.
 async fn renew_through(dialer: &Dialer, current: &Credentials) -> Result<Credentials, RenewError> {
     let connected = dialer.connect().await?;
     let renewed = renew(current, connected.channel).await;

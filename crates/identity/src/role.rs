@@ -20,7 +20,8 @@ pub enum Role {
     Registry,
     /// Holder of a controller's `admin.json`, who has all rights without an account.
     Admin,
-    /// Person or program with an account. The id is that of the account, whose roles are in the cluster's state.
+    /// Person or program with an account. The id identifies the account, whose roles are in the cluster's
+    /// state.
     User,
 }
 

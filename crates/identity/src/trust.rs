@@ -86,8 +86,8 @@ impl ServerTrust for ServerVerifier {
     }
 }
 
-/// Returns a verifier for servers that accepts clients without a certificate, and those with a certificate of the cell's
-/// current authorities.
+/// Returns a verifier for servers that accepts clients without a certificate, and clients with a certificate
+/// of the cell's current authorities.
 pub fn client_verifier(cell: &CredentialsCell) -> Result<Arc<dyn ClientCertVerifier>, Error> {
     Ok(Arc::new(ClientVerifier {
         // All authorities of a cluster have the same name.

@@ -1,5 +1,6 @@
-//! Checks the join token of a member that already has an identity. A member that was off when a rotation of the authority began
-//! does not know the authority in the current token, just as if the token were that of another cluster.
+//! Checks the join token of a member that already has an identity. A member that was off when a rotation of
+//! the authority began does not know the authority in the current token, just as if the token belonged to
+//! another cluster.
 
 use tokio::task::JoinSet;
 use tracing::warn;

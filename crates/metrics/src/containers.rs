@@ -11,7 +11,8 @@ use wharf_proto::{
     v1::Usage,
 };
 
-/// Labels of Compose, which dashboards use beside those of Swarm. Others could have any number of values.
+/// Labels of Compose, which dashboards use beside the labels of Swarm. Others could have any number of
+/// values.
 const COMPOSE_LABELS: [&str; 2] = ["com.docker.compose.project", "com.docker.compose.service"];
 /// Period of the limits of CPU time, in microseconds.
 const CPU_PERIOD: u64 = 100_000;

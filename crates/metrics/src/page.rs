@@ -12,7 +12,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub struct Labels(String);
 
 impl Labels {
-    /// Returns these labels and another one. For Prometheus, an empty value is the same as no label.
+    /// Returns these labels with an additional label. For Prometheus, an empty value is the same as no label.
     pub fn with(&self, name: &str, value: &str) -> Self {
         let mut text = self.0.clone();
         if !value.is_empty() {

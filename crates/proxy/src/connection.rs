@@ -203,7 +203,7 @@ async fn open(
         Entrance::Http => (Transport::Plain(socket), None),
         Entrance::Https => {
             let accepted = handshakes::accept(place.proxy, socket).await;
-            // Other errors are those of clients that have left, such as health checks.
+            // Other errors come from clients that have left, such as health checks.
             if let Some(error) =
                 accepted.as_ref().err().filter(|error| error.kind() == ErrorKind::InvalidData)
             {

@@ -28,7 +28,8 @@ pub fn serve(socket: &UnixListener, threads: usize) -> anyhow::Result<()> {
     let mut control = Control { proxy, listeners: Vec::new(), reloads: 0, reloaded: 0 };
     loop {
         match socket.accept() {
-            // The agent repeats a request that has failed. It also connects without one, to see whether the process lives.
+            // The agent repeats a request that has failed. It also connects without a request, to see whether
+            // the process lives.
             Ok((stream, _)) => drop(control.answer(&stream)),
             // Clients may have taken all file descriptors.
             Err(_) => std::thread::sleep(Duration::from_millis(10)),

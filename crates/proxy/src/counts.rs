@@ -52,7 +52,7 @@ impl RouteCounts {
     }
 }
 
-/// Names of a stack, a route and its backend. Those that are not told apart are empty.
+/// Names of a stack, a route and its backend. Names that are not told apart are empty.
 type Names = [String; 3];
 
 /// Counts of all routes that the process has had.

@@ -39,7 +39,7 @@ pub(crate) struct Profile {
 }
 
 impl Handshakes {
-    /// Prepares options. Those that have not changed keep their sessions.
+    /// Prepares options. Options that have not changed keep their sessions.
     pub(crate) fn compile(
         declared: tls::Handshakes,
         previous: &Handshakes,

@@ -58,7 +58,7 @@ fn write_log(proxy: &Proxy) {
     }
 }
 
-/// The file is opened each time, because a process that this one has replaced writes and renames it, too.
+/// The file is opened each time, because a process that this process has replaced writes and renames it, too.
 fn append(lines: &[u8]) -> io::Result<()> {
     let [newest, older] = LOG_FILES;
     let mut file = File::options().append(true).create(true).mode(0o600).open(newest)?;

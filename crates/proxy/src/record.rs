@@ -162,8 +162,8 @@ impl Record {
     }
 }
 
-/// Logs a connection that ends without a readable request. `status` is that of its answer, or 0. `start` are the first bytes of the
-/// request, if they are known.
+/// Logs a connection that ends without a readable request. `status` is the status of its answer, or 0.
+/// `start` are the first bytes of the request, if they are known.
 pub(crate) fn log_refused_connection(
     worker: &Worker,
     entrance: Entrance,

@@ -67,7 +67,8 @@ pub(crate) fn handle(
         if is_head && !is_http1 {
             *response.body_mut() = ResponseBody::from_text(String::new());
         }
-        // The client's next request belongs to the process that has replaced this one, or cannot be told from the rest of a body.
+        // The client's next request belongs to the process that has replaced this process, or cannot be told
+        // from the rest of a body.
         if is_http1
             && (record.client().place.proxy.is_retiring() || record.client().has_unread_body.load(Relaxed))
         {

@@ -162,7 +162,7 @@ impl Routes {
         if self.is_draining { Some("draining") } else { self.all.is_empty().then_some("no routes") }
     }
 
-    /// Returns the first matching route among those for HTTPS, or among those for HTTP.
+    /// Returns the first matching route among the routes for HTTPS, or among the routes for HTTP.
     pub(crate) fn find(&self, subject: &Subject<'_>, is_https: bool) -> Option<&Arc<Route>> {
         let matches = |position: &&usize| {
             let route = &self.all[**position];

@@ -27,7 +27,7 @@ use crate::{
 use canary::Sample;
 use demand::Absence;
 
-/// Interval at which a request that waits for a task looks for one.
+/// Interval at which a waiting request polls for a task.
 const WAIT_INTERVAL: Duration = Duration::from_millis(25);
 /// Longest time for which a request looks for a task.
 const MAX_WAIT: Duration = Duration::from_secs(30);

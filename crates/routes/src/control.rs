@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::table::Table;
 
-/// Upper limits of the buckets for the duration of requests, in seconds. They are those of Traefik.
+/// Upper limits of the buckets for the duration of requests, in seconds. They are the same as in Traefik.
 pub const DURATION_BUCKETS: [f64; 4] = [0.1, 0.3, 1.2, 5.0];
 /// Times in milliseconds by which the answers of canaries are compared. Each is about 1.4 times the one before.
 pub const ANSWER_TIMES: [u64; 16] =
@@ -112,7 +112,7 @@ pub struct Certificate {
     pub rank: u32,
     /// End of its validity, in milliseconds since 1970.
     pub expires: u64,
-    /// The certificate and those of its issuers, as PEM.
+    /// The certificate and the certificates of its issuers, as PEM.
     pub chain: String,
     /// Private key, as PEM.
     pub key: String,
@@ -169,7 +169,7 @@ pub struct CanaryCounters {
 pub struct Answers {
     /// Number of requests.
     pub requests: u64,
-    /// Number of those with a status of 500 or more.
+    /// Number of responses with a status of 500 or more.
     pub errors: u64,
     /// Number of the errors that were refused connections. Older proxies do not count them.
     #[serde(default)]
@@ -204,11 +204,11 @@ impl Answers {
 pub struct Demand {
     /// Number of requests that have begun.
     pub requests: u64,
-    /// Number of those that have not ended.
+    /// Number of requests that have not ended.
     pub open: u64,
 }
 
-/// Requests of a route. For those without a route, the names are empty.
+/// Requests of a route. For requests without a route, the names are empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RouteCounters {
     /// Stack of the route.

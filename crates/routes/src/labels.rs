@@ -1,6 +1,8 @@
-//! Reads the routes that the labels of a service declare: those of Traefik 2 and 3, and Wharf's short form.
+//! Reads the routes that the labels of a service declare: the labels of Traefik 2 and 3, and Wharf's short
+//! form.
 //!
-//! A label that could protect a route is never ignored. If it is invalid or not supported, the route serves nobody.
+//! A label that could protect a route is never ignored. If it is invalid or not supported, the route serves
+//! nobody.
 
 mod balancer;
 mod entry_points;
@@ -34,8 +36,8 @@ pub const EXPOSED_PORT_LABEL: &str = "wharf.route.exposed";
 pub const DRAIN_LABEL: &str = "wharf.route.drain";
 /// Label with a rule for the requests of uptime monitors, in the syntax of routers.
 pub const MONITOR_LABEL: &str = "wharf.route.monitor";
-/// Label that the leader gives to services of users who are no admins. Their routes need permits, and other stacks cannot use their
-/// middlewares.
+/// Label that the leader gives to services of non-admin users. Their routes need permits, and other stacks
+/// cannot use their middlewares.
 pub const LIMITED_LABEL: &str = "wharf.route.limited";
 /// Beginning of Traefik's labels.
 const TRAEFIK_PREFIX: &str = "traefik.";
@@ -202,8 +204,8 @@ pub fn has_route_labels(labels: [&Labels; 2]) -> bool {
     labels.iter().flat_map(|labels| labels.keys()).any(|name| name == ROUTE_LABEL || is_traefik_label(name))
 }
 
-/// Reads the labels of a service's containers, and those of the service, which take precedence. `service` is its name within
-/// the stack.
+/// Reads the labels of a service's containers, and the labels of the service, which take precedence.
+/// `service` is its name within the stack.
 #[must_use]
 pub fn read_labels(service: &str, labels: [&Labels; 2], reads_traefik: bool) -> Declarations {
     let mut found = Declarations::default();

@@ -23,13 +23,13 @@ pub enum Rule<R = String> {
     Host(String),
     /// The host matches.
     HostRegex(R),
-    /// The path is this one.
+    /// The path equals this text.
     Path(String),
     /// The path begins with this text.
     PathPrefix(String),
     /// The path matches.
     PathRegex(R),
-    /// The method is this one.
+    /// The method equals this text.
     Method(String),
     /// A header with this name has this value.
     Header(String, String),

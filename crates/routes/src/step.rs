@@ -12,7 +12,7 @@ pub enum Step {
     RedirectScheme {
         /// `http` or `https`.
         scheme: String,
-        /// Port; `None` for that of the proxy.
+        /// Port; `None` for the port of the proxy.
         port: Option<u16>,
         /// True if clients may remember the redirect.
         is_permanent: bool,
@@ -122,11 +122,11 @@ pub struct UsersFile {
 /// Requests that count together for a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestGroup {
-    /// Those for one host.
+    /// Requests for one host.
     Host,
-    /// Those of one client.
+    /// Requests of one client.
     Client,
-    /// Those with one value of this header.
+    /// Requests with one value of this header.
     Header(String),
 }
 

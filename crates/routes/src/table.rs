@@ -112,7 +112,7 @@ impl Default for Options {
 pub enum AccessLog {
     /// All.
     All,
-    /// Those that the proxy could not pass on, or refused.
+    /// Requests that the proxy could not pass on, or refused.
     Problems,
     /// None.
     Off,
@@ -121,7 +121,8 @@ pub enum AccessLog {
 /// Way to the tasks of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reach {
-    /// Their addresses in the network with this VNI. A task that is not in it is reached in another one.
+    /// The tasks' addresses in the network with this VNI. A task outside this network is reached through
+    /// another network.
     Network(u32),
     /// The addresses of their nodes, whose network they use.
     Nodes(Vec<Ipv4Addr>),
@@ -153,8 +154,8 @@ pub enum Target {
     Tasks(Box<Backend>),
     /// None, because the middlewares answer.
     Nobody,
-    /// None, for this reason. The route stays in the table, so that another one does not get the requests that its middlewares
-    /// should protect.
+    /// No receiver, for this reason. The route stays in the table, so that no other route gets the requests
+    /// that its middlewares should protect.
     Broken(String),
 }
 
@@ -169,7 +170,7 @@ pub struct Backend {
     pub replaces_host: bool,
     /// Cookie that keeps a client with one task.
     pub sticky: Option<StickyCookie>,
-    /// Rule for the requests of uptime monitors. They are no load, and wake no service.
+    /// Rule for the requests of uptime monitors. They do not count as load, and wake no service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor: Option<Rule>,
 }

@@ -24,7 +24,8 @@ pub trait Checkpoints: Send + Sync {
     /// Saves a paused container in an empty directory. It stays paused, and cannot be resumed meanwhile.
     async fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError>;
 
-    /// Creates a container whose processes are those of a checkpoint. A failed call leaves nothing behind.
+    /// Creates a container whose processes are restored from a checkpoint. A failed call leaves nothing
+    /// behind.
     async fn restore(&self, request: CreateRequest, restore: Restore) -> Result<Started, CreateError>;
 
     /// Lets the processes run that were restored for a move. Succeeds if they run already.

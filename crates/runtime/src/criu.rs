@@ -18,8 +18,8 @@ use nix::sched::{CloneFlags, setns};
 use crate::checkpoint::Connections;
 use crate::client::SHIM_PATH;
 
-/// File of a checkpoint with the inodes of the pipes of stdin, stdout and stderr. The restored processes get those of their new
-/// shim instead.
+/// File of a checkpoint with the inodes of the pipes of stdin, stdout and stderr. The restored processes get
+/// the pipes of their new shim instead.
 pub(crate) const PIPES: &str = "pipes.json";
 
 /// Run of CRIU with a checkpoint.

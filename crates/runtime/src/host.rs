@@ -271,8 +271,9 @@ fn has_v2_swap_accounting(root: &Path, own_cgroup: &str) -> bool {
     group.is_none_or(|group| group.join("memory.swap.max").exists())
 }
 
-/// Returns a group that has the limits of a controller, of which `file` is one. The root group has no limits, and other
-/// groups have them only if their parent enables the controller. `own_cgroup` is the content of `/proc/self/cgroup`.
+/// Returns a cgroup that has the limit files of a cgroup controller; `file` is such a file. The root group
+/// has no limits, and other groups have them only if their parent enables the controller. `own_cgroup` is the
+/// content of `/proc/self/cgroup`.
 fn find_v2_group(root: &Path, own_cgroup: &str, file: &str) -> Option<PathBuf> {
     let own_cgroup =
         own_cgroup.lines().find_map(|line| line.strip_prefix("0::/")).map(|path| root.join(path));

@@ -124,7 +124,8 @@ pub(crate) struct RestoreConfig {
     pub(crate) mounts: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Cgroup v2 and the devices that its processes may open, in addition to those of every container.
+/// Cgroup v2 and the devices that its processes may open, in addition to the default devices of every
+/// container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeviceCgroup {
     pub(crate) path: PathBuf,
@@ -168,7 +169,7 @@ pub(crate) struct StartedRecord {
     pub(crate) pipes: [Option<u64>; 3],
 }
 
-/// Exit of a container, stored in a file and sent by the shim. The fields are those of `api::Exit`, with times in
+/// Exit of a container, stored in a file and sent by the shim. The fields match `api::Exit`, with times in
 /// nanoseconds since 1970.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ExitRecord {

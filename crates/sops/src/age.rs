@@ -42,7 +42,8 @@ impl Identity {
         Ok(Identity(bytes.expose().into()))
     }
 
-    /// Returns the X25519 keys in a text such as that of `age-keygen`. Comments and other kinds of keys are left out.
+    /// Returns the X25519 keys in a text such as the output of `age-keygen`. Comments and other kinds of keys
+    /// are left out.
     #[must_use]
     pub fn parse_all(text: &str) -> Vec<Self> {
         let parse = |word: &str| {

@@ -22,7 +22,7 @@ pub enum HttpError {
     /// There is no response, for this innermost cause.
     #[error("{0}")]
     Request(String),
-    /// The status of the response is no success.
+    /// The response has an unsuccessful status.
     #[error("the server responds with {0}")]
     Status(StatusCode),
 }

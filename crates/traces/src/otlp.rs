@@ -1,4 +1,5 @@
-//! The part of OTLP's messages that spans with text attributes need. The numbers of the fields are those of `opentelemetry.proto.trace.v1`.
+//! The part of OTLP's messages that spans with text attributes need. The numbers of the fields are from
+//! `opentelemetry.proto.trace.v1`.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

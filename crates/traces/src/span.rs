@@ -57,7 +57,7 @@ impl fmt::Display for SpanContext {
     }
 }
 
-/// Role of a span. The numbers are those of OTLP.
+/// Role of a span. The numbers are defined by OTLP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpanKind {
     /// Work within a program.

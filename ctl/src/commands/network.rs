@@ -93,7 +93,8 @@ async fn create(client: &Client, args: CreateNetwork) -> Result<()> {
     ))
 }
 
-/// Returns the name of a task. The name of a service is accepted if it has a single task, as those of `wharf run` have.
+/// Returns the name of a task. The name of a service is accepted if it has a single task, as the services of
+/// `wharf run` have.
 async fn resolve_task(client: &Client, target: &str) -> Result<String> {
     let mut found = list_running_tasks_of(client, target).await?;
     match found.pop() {

@@ -44,7 +44,7 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             print_line(&format!("source {name} added"))?;
             print_deploy_key(&source)?;
             if !source.error.is_empty() {
-                // The user had no key to add so far, so this is no failure.
+                // The user had no key to add so far, so this is not a failure.
                 eprintln!(
                     "{}\nThe cluster keeps trying. To follow it: wharf get sources -w",
                     sanitize(&source.error)
@@ -240,7 +240,8 @@ async fn remove(client: &Client, name: String) -> Result<()> {
     Ok(())
 }
 
-/// Prints the states of a stack's newest deployment, until it has ended or needs a person. Those before `first_number` do not count.
+/// Prints the states of a stack's newest deployment, until it has ended or needs a person. Deployments before
+/// `first_number` do not count.
 async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
     let (mut updates, mut printed) = (pin!(Watch::new(client, select(name)).updates()), String::new());
     while let Some(update) = updates.next().await {

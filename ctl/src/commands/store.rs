@@ -1,5 +1,5 @@
-//! `wharf secret` and `wharf config-object`: stored secrets and configs. The subcommands of `wharf config` are the same as
-//! those of `config-object`; without one, `wharf config` prints the Compose file.
+//! `wharf secret` and `wharf config-object`: stored secrets and configs. The subcommands of `wharf config`
+//! are the same as for `config-object`; without a subcommand, `wharf config` prints the Compose file.
 
 use super::{queries::get, stacks::rm::remove_object};
 use crate::{

@@ -1,4 +1,5 @@
-//! `wharf volume`: manages volumes. `copies` has the commands for snapshots and backups, and `moves` those for other nodes.
+//! `wharf volume`: manages volumes. `copies` has the commands for snapshots and backups, and `moves` the
+//! commands that move volumes between nodes.
 
 mod copies;
 mod csi;
@@ -166,7 +167,7 @@ async fn remove_all(client: &Client, names: &[String], force: bool, node: Option
     csi::wait_until_deleted(client, in_drivers).await
 }
 
-/// Returns whether a name is that of a task with bind mounts. Names of volumes contain no slash.
+/// Returns whether a name refers to a task with bind mounts. Names of volumes contain no slash.
 fn is_task(name: &str) -> bool {
     name.contains('/')
 }

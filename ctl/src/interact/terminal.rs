@@ -34,7 +34,7 @@ impl Terminal {
         Ok(tty.then_some(Terminal { original: None, input }))
     }
 
-    /// Returns the terminal if standard input is one, for a task that has a terminal.
+    /// Returns the terminal if standard input is a terminal, for a task that has a terminal.
     pub(super) fn detect(input: bool) -> Option<Self> {
         stdin().is_terminal().then_some(Terminal { original: None, input })
     }

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, stdout};
 
-/// Width of the tables that people read, if standard output is no terminal.
+/// Width of the tables that people read, if standard output is not a terminal.
 pub(super) const DEFAULT_WIDTH: usize = 100;
 /// Spaces between two columns.
 pub(super) const SPACING: usize = 2;
@@ -82,8 +82,9 @@ impl Grid {
         (texts + SPACING * self.headers.len().saturating_sub(1)).saturating_sub(width)
     }
 
-    /// Makes the table as narrow as `width`, as far as possible: leaves out columns without texts, then those whose texts are all
-    /// the same, shortens the remaining ones, and at last leaves out columns that do tell rows apart.
+    /// Makes the table as narrow as `width`, as far as possible: leaves out columns without texts, then
+    /// columns whose texts are all the same, shortens the remaining columns, and at last leaves out columns
+    /// that do tell rows apart.
     pub fn fit(&mut self, width: usize) {
         self.remove_columns(width, |texts| texts.iter().all(|text| text.is_empty()));
         self.shorten_images(width);

@@ -42,7 +42,7 @@ pub(super) fn list_rows(objects: &[Object]) -> impl Iterator<Item = Row> {
 fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
     let Some(mut grid) = create_grid(list_rows(objects), wide) else { return Table::without_headers() };
     match width {
-        // The user has asked for all columns. Those that do not fit go below their rows.
+        // The user has asked for all columns. Columns that do not fit go below their rows.
         Some(width) if wide => grid.shorten_images(width),
         Some(width) => {
             grid.fit(width);
@@ -59,7 +59,7 @@ fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
     grid.into_table(None)
 }
 
-/// Returns the texts of the rows with the headings of the first one, or `None` if there is no row.
+/// Returns the texts of the rows with the headings of the first row, or `None` if there is no row.
 fn create_grid(rows: impl IntoIterator<Item = Row>, wide: bool) -> Option<Grid> {
     let mut rows = rows.into_iter().peekable();
     let headers =

@@ -44,7 +44,7 @@ pub struct Exchange<'a> {
     /// Queue of the messages to the controller.
     pub to_controller: mpsc::Sender<AgentMessage>,
     inbound: Streaming<ControllerMessage>,
-    /// Result of a look at `inbound` that is not handled yet.
+    /// Result of an earlier poll of `inbound`, not handled yet.
     received: Option<Result<Option<ControllerMessage>, Status>>,
     reports: &'a Reports,
     /// Last change of the assignment that was accepted.

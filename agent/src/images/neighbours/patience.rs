@@ -8,7 +8,8 @@ const SILENT_PORT_MEMORY: Duration = Duration::from_secs(600);
 /// Number of silent ports from which a firewall is assumed to be in the way to all nodes.
 const MAX_SILENT_PORTS: usize = 2;
 
-/// Lowest speed of a transfer. Only the time in which the node waits for the neighbour counts, not that of its own disk.
+/// Enforces the minimum throughput of a transfer. Only the time spent waiting for the neighbour counts, not
+/// the time spent writing to the local disk.
 #[derive(Debug)]
 pub(super) struct Pace {
     /// The neighbour has to send this number of bytes within `window`, again and again.

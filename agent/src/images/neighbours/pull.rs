@@ -160,7 +160,7 @@ impl PullNeighbours {
                     *answers = Some(call);
                     return Some((found, channel));
                 }
-                // The image is not that of a task of the cluster, or the leader is too old.
+                // No task of the cluster uses the image, or the leader is too old.
                 Err(status)
                     if matches!(
                         status.code(),
@@ -235,7 +235,7 @@ impl Neighbours for PullNeighbours {
     }
 
     fn report_image(&self, image: &ImageRecord) {
-        // The new offer travels in the session, and may arrive after the end of the call.
+        // The new offer is sent through the session, and may arrive after the end of the call.
         self.send(News::StoredImage(build_key(&image.name, &image.target, &image.manifest.digest)));
         *self.news.lock() = None;
         if let Some(mut call) = self.answers.try_lock().ok().and_then(|mut answers| answers.take()) {

@@ -1,5 +1,5 @@
-//! Changes the agent's table through netlink. The messages are those that `nft` sends for the same elements and rules.
-//! The numbers of attributes are from `linux/netfilter/nf_tables.h`.
+//! Changes the agent's table through netlink. The messages are the same that `nft` sends for the same
+//! elements and rules. The numbers of attributes are from `linux/netfilter/nf_tables.h`.
 
 use std::io;
 use std::net::IpAddr;
@@ -171,7 +171,7 @@ impl Nftables {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Transactions {
     pub(super) all: u32,
-    /// Those that did not use this connection.
+    /// Transactions that did not use this connection.
     pub(super) of_others: u32,
 }
 
@@ -220,7 +220,7 @@ fn encode_address(address: IpAddr, bits: u128) -> Vec<u8> {
     }
 }
 
-/// Returns the address after this one, if there is one.
+/// Returns the next higher address, or `None` for the highest address.
 fn increment(mut address: Vec<u8>) -> Option<Vec<u8>> {
     let position = address.iter().rposition(|byte| *byte < u8::MAX)?;
     address[position] += 1;

@@ -11,11 +11,13 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 const RENEWAL_TICKS: u32 = 5;
 /// Silence after which the node with the rank 0 takes the address.
 const SILENCE_TICKS: u32 = 12;
-/// Additional silence for each further rank, in which the node hears the announcement of an earlier one.
+/// Additional silence for each further rank, in which the node hears the announcement of a node with a lower
+/// rank.
 const RANK_TICKS: u32 = 2;
 /// Additional silence for a node without a session. Its view of the tasks may be old, so it comes after all others.
 const DISCONNECTED_TICKS: u32 = 7;
-/// Duration of a conflict after which the holder with the rank 0 yields. Those with other ranks yield sooner.
+/// Duration of a conflict after which the holder with the rank 0 yields. Holders with other ranks yield
+/// sooner.
 const CONFLICT_TICKS: u32 = 20;
 
 /// Circumstances of a tick.

@@ -191,8 +191,8 @@ impl Netlink {
         self.set_mtu(name, mtu).await
     }
 
-    /// Changes the addresses and routes of a connected container to those that [`Netlink::connect_container`] would
-    /// set, and removes the addresses in `removed`.
+    /// Changes the addresses and routes of a connected container to the values that
+    /// [`Netlink::connect_container`] would set, and removes the addresses in `removed`.
     pub(in crate::network) async fn update_container(
         &self,
         link: &ContainerLink<'_>,

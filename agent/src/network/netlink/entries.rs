@@ -17,8 +17,8 @@ use crate::network::NetworkError;
 use crate::network::address::Cidr;
 use crate::network::sysctl::supports_ipv6;
 
-/// Entry in a table of the kernel. `link` is the index of a link. Entries are ordered so that each comes after those that
-/// it needs.
+/// Entry in a table of the kernel. `link` is the index of a link. Entries are ordered so that each comes
+/// after the entries that it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::network) enum Entry {
     Address {
@@ -103,7 +103,8 @@ impl Netlink {
             }
             Entry::TunnelEndpoint { link, mac_address, endpoint } => {
                 let add = self.handle.neighbours().add_bridge(link, &mac_address).destination(endpoint);
-                // `Own` puts the entry into the table of the VXLAN device itself, not into that of a bridge.
+                // `Own` puts the entry into the table of the VXLAN device itself, not into the table of a
+                // bridge.
                 add.flags(NeighbourFlags::Own).replace().execute().await
             }
             Entry::Neighbour { link, address, mac_address } => {

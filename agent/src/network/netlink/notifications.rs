@@ -18,7 +18,8 @@ use super::entries::find_local_address;
 use super::routes::{find_route_destination, find_route_link};
 use crate::network::address::Cidr;
 
-/// Multicast groups of the notifications. Those of `NETCONF` report changes of `forwarding` and `rp_filter`.
+/// Multicast groups of the notifications. The groups of `NETCONF` report changes of `forwarding` and
+/// `rp_filter`.
 const GROUPS: [u32; 10] = [
     libc::RTNLGRP_LINK,
     libc::RTNLGRP_NEIGH,

@@ -21,12 +21,12 @@ pub(in crate::network) const REPLY_MARK: u32 = 0x5700_0000;
 const REPLY_MASK: u32 = 0xff00_ffff;
 /// Bits of a packet mark of which a reply has some, and nearly all other packets have none.
 const SKIP_MASK: u32 = 0xff00_0000;
-/// Priority of the rules for replies. They come before the rules with which VPNs take all packets to their peers, such as
-/// those of Tailscale, which begin at 5210.
+/// Priority of the rules for replies. They come before the rules with which VPNs take all packets to their
+/// peers, such as the rules of Tailscale, which begin at 5210.
 const PRIORITY: u32 = 748;
 /// Priorities of the rules that agents added up to feature level 6. These rules expect other marks.
 const FORMER_PRIORITIES: [u32; 3] = [7480, 7481, 7482];
-/// Mask of the marks in those rules.
+/// Mask of the marks in the rules with these priorities.
 const FORMER_MASK: u32 = 0xffff_0000;
 
 /// Routing rule for IPv4 or IPv6.

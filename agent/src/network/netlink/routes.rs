@@ -1,4 +1,5 @@
-//! Builds the messages for routes that [`Netlink`](super::Netlink) sends, and reads those of the kernel.
+//! Builds the messages for routes that [`Netlink`](super::Netlink) sends, and reads the route messages of the
+//! kernel.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

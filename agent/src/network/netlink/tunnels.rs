@@ -143,7 +143,8 @@ impl Netlink {
         }
     }
 
-    /// Sets the WireGuard device up, with this node's addresses and the route to those of other nodes.
+    /// Sets the WireGuard device up, with this node's addresses and the route to the addresses of other
+    /// nodes.
     pub(in crate::network) async fn configure_wireguard(
         &self,
         name: &str,

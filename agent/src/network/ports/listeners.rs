@@ -61,8 +61,8 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// Returns whether the rules of a published port apply to an address (`published_ports` in `rules/table.rs`). They spare
-/// loopback addresses other than 127.0.0.1, such as that of systemd-resolved.
+/// Returns whether the rules of a published port apply to an address (`published_ports` in `rules/table.rs`).
+/// They spare loopback addresses other than 127.0.0.1, such as the address of systemd-resolved.
 fn is_redirected(address: SocketAddr, gateway: Ipv4Addr) -> bool {
     let is_spared = address.ip().is_loopback() && address.ip() != Ipv4Addr::LOCALHOST;
     let is_dns_server = address.ip() == gateway && [DNS_PORT, OWN_DNS_PORT].contains(&address.port());

@@ -18,7 +18,7 @@ use crate::network::paths::{Path, PathFault, Schedule, list_targets};
 const ROUND: Duration = Duration::from_secs(1);
 
 impl Router {
-    /// Checks the paths in turn, and tells `report` the nodes that this one does not reach. Never returns.
+    /// Checks the paths in turn, and tells `report` the nodes that this node does not reach. Never returns.
     pub async fn watch_paths(&self, report: impl Fn(BTreeSet<NodeId>)) {
         let (mut schedule, mut checks, mut rounds) =
             (Schedule::default(), FuturesUnordered::new(), interval_at(find_next_tick(ROUND), ROUND));
@@ -46,7 +46,8 @@ impl Router {
                     }
                     schedule.end_check(path, fault == Some(PathFault::Broken));
                     faults.extend(fault.map(|fault| (path, fault)));
-                    // Checks that began together end together, and each change of the faults costs a look at all peers.
+                    // Checks that began together end together, and each change of the faults costs a scan of
+                    // all peers.
                     if !checks.is_empty() {
                         continue;
                     }

@@ -84,7 +84,8 @@ impl Router {
             wait_for_tick(RETRY_INTERVAL).await;
             self.log_missing_keys();
             let reconciled = self.reconcile_encryption(&mut *self.configured_networks.lock().await).await;
-            // This is no damage. A network that no node can set up must not keep all nodes from running the other stacks.
+            // This does not mark the node as damaged. A network that no node can set up must not keep all
+            // nodes from running the other stacks.
             if let Err(error) = reconciled {
                 tracing::warn!(%error, "cannot configure the node's networks");
             }
@@ -135,8 +136,8 @@ impl Router {
         self.reconcile_networks().await
     }
 
-    /// Routes the addresses of a task that is being detached to the other nodes that have them. If the task has failed to move here, the routes
-    /// to its link have replaced those.
+    /// Routes the addresses of a task that is being detached to the other nodes that have them. If the task
+    /// has failed to move here, the routes to its link have replaced the routes to these nodes.
     pub(super) async fn restore_peer_routes(&self, attached: &Attachment) {
         let mut is_replaced = false;
         for (vni, network) in self.configured_networks.lock().await.iter_mut() {

@@ -380,9 +380,9 @@ impl State {
         }
         target.addresses.extend(&allocated);
 
-        // The source address of connections to the outside only changes if the container leaves its network, or if this
-        // network is internal and another one is not. Without another network, the container gets an address in the
-        // node's own subnet, which it then keeps.
+        // The source address of connections to the outside only changes if the container leaves its network,
+        // or if this network is internal and another network is not. Without another network, the container
+        // gets an address in the node's own subnet, which it then keeps.
         let preferred = requested.first().filter(|(.., (name, _))| *name != INGRESS_NETWORK);
         let current = requested.iter().find(|(vni, ..)| target.addresses.get(vni) == Some(&previous.address));
         let is_replaceable = |internal| internal && preferred.is_some_and(|(_, internal, _)| !internal);

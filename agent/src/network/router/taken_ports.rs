@@ -22,8 +22,8 @@ pub(super) fn load_taken_ports(file: &Path) -> BTreeSet<NodePort> {
 }
 
 impl Router {
-    /// Publishes ports that have become free, and gives up those without a reservation at which a program listens now. Never
-    /// returns.
+    /// Publishes ports that have become free, and gives up unreserved ports on which another process now
+    /// listens. Never returns.
     pub(super) async fn maintain_ports(&self) {
         loop {
             self.publish_taken_ports();

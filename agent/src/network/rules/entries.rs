@@ -31,7 +31,7 @@ pub(in crate::network) enum Field {
 /// Key of an element, with its map or set.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::network) struct Key {
-    /// Name of the map or set, without the `6` of those for IPv6.
+    /// Name of the map or set, without the `6` that marks its IPv6 variant.
     pub(super) set: &'static str,
     pub(super) ipv6: bool,
     pub(in crate::network) fields: Vec<Field>,
@@ -101,9 +101,9 @@ pub(in crate::network) struct Selection {
 pub(in crate::network) enum Change {
     DeleteElement(Key),
     AddChain(Chain),
-    /// Replace the rules of a chain: those that select a target, and one that drops. A packet that meets
-    /// a transaction may find the old rule without its target. Dropping it makes the sender retry, whereas a rejection
-    /// would report that the service is down.
+    /// Replace the rules of a chain: the rules that select a target, and a rule that drops. A packet that
+    /// meets a transaction may find the old rule without its target. Dropping it makes the sender retry,
+    /// whereas a rejection would report that the service is down.
     SetRules(Chain, Vec<Selection>),
     AddElement(Key, Value),
     DeleteChain(Chain),

@@ -38,7 +38,7 @@ pub(super) enum Owner {
     /// Another node in the network with this VNI.
     Peer(u32, NodeId),
     Service(ServiceId),
-    /// A task on any node, and its container if that is on this one.
+    /// A task on any node, and its container if the task runs on this node.
     Task(TaskId),
     /// All ports that are limited to source addresses.
     Limits,
@@ -135,7 +135,8 @@ impl Inputs {
         needs.list
     }
 
-    /// Returns the ports of a service that this node publishes: the published port, its protocol, and that of the container.
+    /// Returns the ports of a service that this node publishes: the published port, its protocol, and the
+    /// port of the container.
     fn list_ports(&self, service: &Service) -> Vec<(u16, Protocol, u16)> {
         service
             .list_ports()
@@ -223,8 +224,8 @@ impl Needs<'_> {
                 self.add_element("hairpin_clients", address.is_ipv6(), &key, Value::Member);
             }
         }
-        // The node may accept connections to published ports, and forward them to tasks of this one. Its mark makes the
-        // answers return through it.
+        // The peer may accept connections to published ports, and forward them to tasks of this node. The
+        // peer's mark routes the replies back through the peer.
         let key = [Field::MacAddress(derive_mac_address(peer.subnet.network_address()))];
         let mark = calculate_origin_mark(network.subnet, peer.subnet);
         let zone = (mark >> ORIGIN_MASK.trailing_zeros()) as u16;
@@ -269,7 +270,7 @@ impl Needs<'_> {
     fn add_ingress_ports(&mut self, service: &Service, task: &TaskEndpoint, attached: Option<&Attachment>) {
         let inputs = self.inputs;
         let Some((vni, _)) = inputs.view.find_network(INGRESS_NETWORK) else { return };
-        // A service with `local` prefers tasks on the node that accepted the connection, which is this one.
+        // A service with `local` prefers tasks on the node that accepted the connection, which is this node.
         let is_local = service.local && Some(task.node) == inputs.node;
         for address in inputs.view.task_addresses(task, vni) {
             let ipv6 = address.is_ipv6();

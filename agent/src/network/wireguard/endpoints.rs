@@ -21,7 +21,8 @@ pub(super) const NO_TAG: Tag = [0; 3];
 const HANDSHAKE_INITIATION: u8 = 1;
 /// Interval between datagrams that keep a way through NAT open. Linux forgets one after 30 s.
 pub(super) const KEEPALIVE_SECONDS: u16 = 10;
-/// The same where a relay is involved. It decides how soon the loss of a way is noticed, and another one is used.
+/// Keepalive interval where a relay is involved. It decides how soon the loss of a path is noticed, and
+/// another path is used.
 const RELAY_KEEPALIVE: Duration = Duration::from_secs(2);
 /// Time after the last packet in which two nodes behind NAT look for a direct way, or keep it open.
 const IDLE_TIME: Duration = Duration::from_secs(30);

@@ -117,8 +117,8 @@ impl<'a> KernelDevice<'a> {
         self.initiate_handshakes(&keys).await
     }
 
-    /// Initiates handshakes with these keys. The kernel does that when a persistent keepalive is set, so this function
-    /// sets one and removes it again. The next check restores those of nodes beyond NAT.
+    /// Initiates handshakes with these keys. The kernel does that when a persistent keepalive is set, so this
+    /// function sets one and removes it again. The next check restores the keepalives of nodes beyond NAT.
     async fn initiate_handshakes(&mut self, keys: &[Key]) -> Result<(), NetworkError> {
         for seconds in [1, 0] {
             for chunk in keys.chunks(PEERS_PER_MESSAGE) {

@@ -72,7 +72,8 @@ pub(super) fn list_changes(peers: &[Peer], current: &KernelPeers) -> Vec<Change>
     changes
 }
 
-/// Returns the UDP address for a key of a node. The kernel learns that of a node behind NAT from its packets, and it must stay.
+/// Returns the UDP address for a key of a node. The kernel learns the address of a node behind NAT from its
+/// packets, and this address must not be overwritten.
 fn choose_endpoint(peer: &Peer, key: Key, current: &KernelPeers) -> SocketAddrV4 {
     if peer.way.has_fixed_endpoint() {
         return peer.endpoint;

@@ -6,7 +6,7 @@ use std::net::SocketAddrV4;
 use super::batch::Batch;
 use super::endpoints::Tag;
 
-/// The nodes for which this one is a relay, as far as they have proven their address recently.
+/// Nodes that use this node as a relay, and have proven their address recently.
 #[derive(Debug, Default)]
 pub(super) struct RelayClients {
     senders: HashSet<SocketAddrV4>,

@@ -1,5 +1,6 @@
-//! Records which tasks may use a mounted volume. A mount alone permits nothing: the volume may have gone to another node while
-//! this one was cut off. The files are in memory, so they outlive an agent, but not the mounts.
+//! Records which tasks may use a mounted volume. A mount alone permits nothing: the volume may have gone to
+//! another node while this node was cut off. The files are in memory, so they outlive an agent, but not the
+//! mounts.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -262,7 +262,7 @@ impl Merge<'_> {
         let old_mode =
             self.base.get(path).filter(|old| old.content == Content::Directory).map(|old| old.mode);
         let directory = match found {
-            // One that was not delivered may be that of uploaded data, or of a mount within it.
+            // A directory that the project did not deliver may hold uploaded data, or be a mount point.
             Found::Entry(file) if file.metadata().is_dir() => {
                 Some(file).filter(|_| old_mode.is_some_and(|mode| mode != entry.mode))
             }

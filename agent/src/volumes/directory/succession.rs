@@ -1,5 +1,6 @@
-//! Decides which version of the project's files a shared directory has after a task has ended: that of the newest remaining task.
-//! Otherwise a failed migration, or a job of another version, would leave its files to the tasks that keep running.
+//! Decides which version of the project's files a shared directory has after a task has ended: the version of
+//! the newest remaining task. Otherwise a failed migration, or a job of another version, would leave its
+//! files to the tasks that keep running.
 
 use std::path::Path;
 
@@ -9,8 +10,8 @@ fn covers(outer: &DirectoryMount, inner: &DirectoryMount) -> bool {
     outer.volume == inner.volume && Path::new(&inner.subpath).starts_with(&outer.subpath)
 }
 
-/// Returns the positions in `remaining` of the mounts to merge again, in this order. `ended` are the mounts of the ended task, and
-/// `remaining` those of the node's other tasks, the oldest first.
+/// Returns the positions in `remaining` of the mounts to merge again, in this order. `ended` are the mounts
+/// of the ended task, and `remaining` the mounts of the node's other tasks, the oldest first.
 pub fn select_merges(ended: &[DirectoryMount], remaining: &[&DirectoryMount]) -> Vec<usize> {
     let has_files = |mount: &DirectoryMount| !mount.version.is_empty();
     let is_affected = |volume: &str| {

@@ -11,7 +11,8 @@ use wharf_proto::project::{CONTENT_NAME, JOURNAL_ENDS, MAX_MOUNT_BYTES, join_pat
 
 use super::{Content, Delivered, RECORD_NAME, Record};
 
-/// Largest number of entries that are examined. Those nearest to the root come first, and the others count as written.
+/// Largest number of entries that are examined. The entries nearest to the root come first, and the others
+/// count as written.
 const MAX_ENTRIES: usize = 10_000;
 
 /// Writes the record for the `_data` of a complete upload, which no container can reach yet. It reads no file's content.

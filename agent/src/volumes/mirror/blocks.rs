@@ -1,4 +1,4 @@
-//! Reads a file in blocks, and finds those that have changed.
+//! Reads a file in blocks, and finds the blocks that have changed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,7 +20,7 @@ const MAX_BLOCKS: u64 = 1 << 21;
 const BLOCKS_PER_THREAD: usize = 256;
 const MAX_THREADS: usize = 8;
 
-/// Hashes of the blocks of a file that are no holes, by their offsets.
+/// Hashes of the blocks of a file that are not holes, by their offsets.
 pub(super) type BlockHashes = BTreeMap<u64, [u8; blake3::OUT_LEN]>;
 
 /// Returns the size of the blocks for a tree with this number of bytes.
@@ -85,8 +85,8 @@ impl BlockReader<'_> {
         Ok(block)
     }
 
-    /// Returns those of the blocks at `offsets` that do not have the `known` hashes. Programs wait for this in the last round, so
-    /// it uses several processors.
+    /// Returns the blocks at `offsets` that do not have the `known` hashes. Programs wait for this in the
+    /// last round, so it uses several processors.
     pub(super) fn find_changed(&self, offsets: &[u64], known: &BlockHashes) -> io::Result<Vec<u64>> {
         if offsets.len() <= BLOCKS_PER_THREAD {
             return self.compare(offsets, known);

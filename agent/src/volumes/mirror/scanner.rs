@@ -176,7 +176,7 @@ impl Pass<'_> {
             )?;
         }
         for offset in reader.find_changed(&offsets, &entry.blocks)? {
-            // The block may have changed again, so the hash is that of the data which is sent.
+            // The block may have changed again, so the hash is computed from the data that is sent.
             let data = reader.read_block(offset)?;
             entry.blocks.insert(offset, hash_block(&data));
             self.send(path, Update::Block(FileBlock { offset, data: data.into(), hole: 0 }))?;

@@ -1,4 +1,4 @@
-//! Limits on btrfs: the directory is a subvolume, and its quota group has the limit. The structures are those of
+//! Limits on btrfs: the directory is a subvolume, and its quota group has the limit. The structures are from
 //! `linux/btrfs.h`.
 
 use std::ffi::OsStr;

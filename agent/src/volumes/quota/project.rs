@@ -1,5 +1,5 @@
-//! Limits on XFS and ext4: the directory has a project of its own, which new files inherit, and the project has the limit.
-//! The structures are those of `linux/fs.h`, `linux/quota.h` and `linux/dqblk_xfs.h`.
+//! Limits on XFS and ext4: the directory has a project of its own, which new files inherit, and the project
+//! has the limit. The structures are from `linux/fs.h`, `linux/quota.h` and `linux/dqblk_xfs.h`.
 
 use std::fs::File;
 use std::io;
@@ -91,8 +91,8 @@ pub(super) fn assign(directory: &File) -> io::Result<()> {
     check_result(unsafe { libc::ioctl(directory.as_raw_fd(), SET_ATTRIBUTES, &raw const attributes) })
 }
 
-/// Sets the limit of a directory's project. Returns false unless [`assign`] has chosen the project, because another one may
-/// also contain other data.
+/// Sets the limit of a directory's project. Returns false unless [`assign`] has chosen the project, because
+/// another project may also contain other data.
 pub(super) fn set_limit(parent: &File, directory: &File, bytes: u64) -> io::Result<bool> {
     let Attributes { flags, project, .. } = read_attributes(directory)?;
     let is_own = PROJECTS.contains(&project) && project != read_attributes(parent)?.project;

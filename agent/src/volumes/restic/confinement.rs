@@ -147,7 +147,8 @@ impl Confinement {
         Ok(namespace)
     }
 
-    /// Returns the readable paths that exist and the targets of their links, without those that lie below another.
+    /// Returns the readable paths that exist and the targets of their links, without paths that lie below
+    /// another listed path.
     fn select_readable(&self) -> Vec<PathBuf> {
         let absolute = self.readable.iter().filter(|path| path.is_absolute());
         let existing = absolute.filter_map(|path| Some([path.canonicalize().ok()?, path.clone()]));

@@ -14,7 +14,7 @@ use crate::volumes::progress::{Progress, Work};
 
 /// Longest time without progress.
 const MAX_SILENCE: Duration = Duration::from_secs(600);
-/// The same for the first command of a job, which transfers little.
+/// Longest time without progress for the first command of a job, which transfers little.
 const MAX_FIRST_SILENCE: Duration = Duration::from_secs(60);
 /// Least work that counts as progress. restic also renews its lock and repeats requests while it waits.
 const MIN_WORK: Work = Work { bytes: 256 << 10, ticks: 500 };

@@ -1,6 +1,7 @@
 //! Takes the steps that the leader requests for the move of a task. `volumes.proto` describes them.
 //!
-//! Unlike that of a volume job, a step is not cancelled when the stream ends: the container must be in a known state then.
+//! Unlike a step of a volume job, a step is not cancelled when the stream ends: the container must be in a
+//! known state then.
 
 use std::io;
 use std::path::PathBuf;

@@ -17,7 +17,7 @@ use super::page_stream::{self, FirstPages, PageFile, Pages};
 use super::parts::FIRST_CHECKPOINT;
 
 const MAGIC: [u8; 8] = [0x19, 0x43, 0x56, 0x54, 0x25, 0x40, 0x08, 0x56];
-/// Flags of a range: its pages are in the earlier checkpoint, or in this one.
+/// Flags of a range: its pages are in the earlier checkpoint, or in this checkpoint.
 const IN_PARENT: u32 = 1;
 const PRESENT: u32 = 4;
 
@@ -55,8 +55,8 @@ struct PageMap {
     size: u64,
 }
 
-/// Moves the checkpoint `full` to `target`, without the pages that `first` has at the same address. `streamed` has the content of
-/// those files that were pipes. Blocks.
+/// Moves the checkpoint `full` to `target`, without the pages that `first` has at the same address.
+/// `streamed` has the content of the files that were pipes. Blocks.
 pub(super) fn omit_unchanged(
     full: &Path,
     mut streamed: BTreeMap<String, Pages>,
@@ -139,7 +139,7 @@ impl PageMap {
         }
     }
 
-    /// Writes those of `pages` to `out` that differ from the `earlier` ones, and returns the new ranges.
+    /// Writes the `pages` to `out` that differ from the `earlier` ones, and returns the new ranges.
     fn write_changes(
         &self,
         pages: &Pages,
@@ -166,7 +166,7 @@ impl PageMap {
                 let old = earlier
                     .zip(offset)
                     .and_then(|((_, old), offset)| old.get(offset as usize..)?.get(..new.len()));
-                // Most received pages are those of the first checkpoint, which need no comparison.
+                // Most received pages come from the first checkpoint, and need no comparison.
                 let is_identical = old.is_some_and(|old| std::ptr::eq(old, new));
                 let step = if old.is_none() || is_identical { new.len() } else { page_size as usize };
                 for (start, new) in (0..).step_by(step).zip(new.chunks(step)) {

@@ -1,5 +1,6 @@
-//! Prepares memory for a checkpoint or a restore while the container still runs. The host of a virtual machine supplies each page
-//! at its first use, which takes longer than CRIU's own work. The kernel hands out first those pages that were freed last.
+//! Prepares memory for a checkpoint or a restore while the container still runs. The host of a virtual
+//! machine supplies each page at its first use, which takes longer than CRIU's own work. The kernel hands out
+//! first the pages that were freed last.
 
 use std::io;
 

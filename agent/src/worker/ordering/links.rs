@@ -73,8 +73,8 @@ impl Worker {
         }
     }
 
-    /// Replaces the links of a running container, after a user has changed its extra hosts. Its hosts file loses those that
-    /// are gone. New ones with an address are only added at the next start.
+    /// Replaces the links of a running container, after a user has changed its extra hosts. Its hosts file
+    /// loses the removed links. New links with an address are only added at the next start.
     pub(in crate::worker) async fn replace_links(&self, before: &TaskAssignment, now: &TaskAssignment) {
         let (Ok(before), Ok(spec)) = (&before.container, &now.container) else { return };
         let links = find_named_links(&spec.extra_hosts);
@@ -108,7 +108,7 @@ pub(in crate::worker) fn find_named_links(hosts: &[(String, String)]) -> Vec<(&s
     links.map(|(name, linked)| (name.as_str(), linked)).collect()
 }
 
-/// Returns the linked task, if the address of an extra host stands for one.
+/// Returns the linked task, if the address of an extra host refers to a task.
 fn parse_link(address: &str) -> Option<TaskId> {
     address.strip_prefix(TASK_PREFIX)?.parse().ok()
 }

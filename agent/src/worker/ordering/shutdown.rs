@@ -23,7 +23,8 @@ use crate::worker::runner::Runner;
 
 /// Part of the time for the shutdown in which the controllers ask tasks to stop: one divided by this number.
 const RELEASE_DIVISOR: u32 = 2;
-/// The same for the last part, in which the remaining containers are killed and their ends are reported.
+/// Divisor of the shutdown time that gives its last part, in which the remaining containers are killed and
+/// their ends are reported.
 const KILL_DIVISOR: u32 = 20;
 /// Status message of a task that the agent has stopped because the machine shuts down. The task counts as failed, whatever
 /// its exit code, as it should have continued to run.

@@ -76,7 +76,7 @@ impl Runner {
         // `changes` are the settings that a user has changed since the creation (`docker update`).
         let task = self.record.as_ref().map_or_else(|| task.clone(), |record| record.changes.apply(task));
         let spec = task.container.as_ref().map_err(StartFailure::new)?;
-        // Unlike a service's task, the container does not wait for those whose namespaces it uses.
+        // Unlike a service's task, the container does not wait for the containers whose namespaces it uses.
         for service in spec.shared_namespaces.services() {
             let owner = task.namespace_owners.get(service).copied();
             if owner.is_none_or(|owner| worker.first_process(owner).is_none()) {

@@ -90,7 +90,8 @@ fn enter_root(
     let namespace = File::open("/proc/thread-self/ns/mnt")?;
     // Mounts and unmounts in this namespace must not affect the node.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
-    // The new root has to be a mount point. An overlay is one, but not a root filesystem that is a copy of the image.
+    // The new root has to be a mount point. An overlay is a mount point already, but a plain copy of the
+    // image is not.
     mount(Some(rootfs), rootfs, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
     for Mount { kind, target, read_only } in mounts {
         // The other kind of mount is a tmpfs, which is empty while the program does not run.
@@ -107,7 +108,7 @@ fn enter_root(
             mount(NONE, &build_fd_path(&open()?), NONE, flags, NONE)?;
             if matches!(submounts, Submounts::Included | Submounts::ReadOnly) {
                 match make_mounts_read_only(open()?.as_fd()) {
-                    // Before Linux 5.12, running containers can write to the mounts below this one, too.
+                    // Before Linux 5.12, running containers can write to the mounts below this mount, too.
                     Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {}
                     result => result?,
                 }

@@ -1,5 +1,5 @@
-//! Starts the task of a job that runs its command in the container of another task (`exec_in`). The runtime treats the
-//! command like a container, so the later steps are those of all tasks.
+//! Starts the task of a job that runs its command in the container of another task (`exec_in`). The runtime
+//! treats the command like a container, so the later steps are the same as for other tasks.
 
 use std::time::Duration;
 

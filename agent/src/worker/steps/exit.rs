@@ -9,7 +9,7 @@ use wharf_units::signal_name;
 /// Exit code of a program that SIGKILL has ended.
 const KILLED_CODE: i32 = 128 + libc::SIGKILL;
 
-/// Converts an exit status of the runtime to that of a task.
+/// Converts the runtime's exit status to a task's exit status.
 pub(in crate::worker) fn convert_exit(exit: &Exit) -> TaskExit {
     TaskExit {
         code: exit.code,

@@ -121,7 +121,7 @@ impl Runner {
                         return self.stop().await;
                     }
                     () = &mut stopping => return,
-                    // The machine shuts down. Containers stop before those that they depend on.
+                    // The machine shuts down. Containers stop before their dependencies.
                     () = &mut shutting_down => {
                         self.set_failure(SHUTDOWN_REASON.to_owned(), FailureCause::Node);
                         // The container may run on its new node already, so this copy must not run again.

@@ -56,8 +56,8 @@ struct CheckedSettings {
     mounts: Vec<MountRequest>,
 }
 
-/// Reason why a task ended before its start, or why the program of a standalone container was not started. The agent
-/// does not prepare an ended task again: the controllers may create another one.
+/// Reason why a task ended before its start, or why the program of a standalone container was not started.
+/// The agent does not prepare an ended task again: the controllers may create another task.
 pub(in crate::worker) struct PreparationFailure {
     /// Set if a retry would fail too. The task is then `rejected` instead of `failed`.
     is_permanent: bool,
@@ -139,8 +139,9 @@ impl Runner {
             () = Self::wait_until_stopping(&mut assignment) => return,
         }
         let Some(image) = self.pull_image(spec).await else { return };
-        // A plugin may attach a volume to only one node, and the slot's previous task may still use it on another one. So the
-        // task is prepared when it starts. So is one with a directory, whose new files must not reach the previous task.
+        // A plugin may attach a volume to only one node, and the slot's previous task may still use the
+        // volume on another node. So the task is prepared only when it starts. This also applies to a task
+        // with a project directory, whose new files must not reach the previous task.
         let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
         let is_prepared_late = !task.plugin_volumes.is_empty()
             || !task.standby_volumes.is_empty()
@@ -512,8 +513,8 @@ impl Worker {
     }
 }
 
-/// Returns the cluster's networks of a container, those with the highest priority first. The container's connections to
-/// the outside use the first network.
+/// Returns the cluster's networks of a container, with the highest priority first. The container's
+/// connections to the outside use the first network.
 pub(in crate::worker) fn list_requested_networks(spec: &ContainerSpec) -> Vec<RequestedNetwork<'_>> {
     let settings = |name: &str| spec.networks.get(name);
     let mut networks: Vec<RequestedNetwork<'_>> = spec

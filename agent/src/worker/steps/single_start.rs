@@ -14,7 +14,8 @@ impl Runner {
         if !task.starts_once() {
             return true;
         }
-        // Only the next agent reads this status. The message makes it differ from that of the running container.
+        // Only the next agent reads this status. The message makes it differ from the status of the running
+        // container.
         let status = Status::new(TaskState::Starting, "starting its program");
         let store = &self.worker.components.store;
         let stored = async {

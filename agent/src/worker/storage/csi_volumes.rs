@@ -1,4 +1,5 @@
-//! Connects tasks with CSI ([`crate::volumes::csi`]): those that are plugins of a driver, and those that use its volumes.
+//! Connects tasks with CSI ([`crate::volumes::csi`]): tasks that are plugins of a driver, and tasks that use
+//! its volumes.
 
 use std::fs::{self, File, Permissions};
 use std::io;

@@ -219,8 +219,8 @@ fn mount_subpath(volume: &Path, subpath: &Path, mount_point: &Path) -> Result<()
     bind().map_err(MountError::io("mount", &volume.join(subpath)))
 }
 
-/// Creates the volumes of a container, and copies the image's content to them. `ids` maps the owners of the files in the
-/// root filesystem to those that the container sees, which the copies get.
+/// Creates the volumes of a container, and copies the image's content to them. `ids` maps the owners of the
+/// files in the root filesystem to the owners that the container sees, which the copies get.
 fn prepare_volumes(
     requests: &[MountRequest],
     rootfs: &Path,

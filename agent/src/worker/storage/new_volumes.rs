@@ -38,8 +38,8 @@ struct VolumeUse {
 }
 
 impl VolumeUse {
-    /// Returns whether a volume contains at most files that the agent has copied. Later changes are those of a user.
-    /// `directory` contains the directory with the volume's data.
+    /// Returns whether a volume contains at most files that the agent has copied. Later changes come from a
+    /// user. `directory` contains the directory with the volume's data.
     fn is_disposable(&self, directory: &Path) -> bool {
         // The content of a mounted file system is never deleted. It may be large, or on a server that does not respond.
         let is_unchanged = |filled| {
@@ -116,7 +116,7 @@ impl VolumeUsers {
         }
     }
 
-    /// Records that a task may write to its volumes from now on. Returns those that were new.
+    /// Records that a task may write to its volumes from now on. Returns the volumes that were new.
     pub(in crate::worker) fn mark_used(&self, task: TaskId) -> Vec<String> {
         let mut volumes = self.volumes.lock();
         self.notify_watchers(|name| volumes.get(name).is_some_and(|volume| volume.tasks.contains(&task)));
@@ -160,7 +160,8 @@ impl VolumeUsers {
         volumes.get(name).is_none_or(|volume| !volume.is_new) && self.directory.join(name).exists()
     }
 
-    /// Records that a task no longer uses its volumes, and removes those that are still new. Returns their names. Blocks.
+    /// Records that a task no longer uses its volumes, and removes the volumes that are still new. Returns
+    /// their names. Blocks.
     fn remove(&self, task: TaskId) -> Vec<String> {
         let mut removed = Vec::new();
         // While the lock is held, no other task can start to use the volumes.

@@ -1,5 +1,5 @@
-//! Pauses the containers that may write to a volume, while its last changes are copied. They are resumed in every case: when
-//! the job ends or is cancelled, and by the next agent if this one is killed.
+//! Pauses the containers that may write to a volume, while its last changes are copied. They are resumed in
+//! every case: when the job ends or is cancelled, and by the next agent if this agent is killed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +23,7 @@ pub(in crate::worker) type PauseCounts = tokio::sync::Mutex<BTreeMap<TaskId, usi
 pub(super) struct PausedWriters {
     worker: Arc<Worker>,
     volume: String,
-    /// Tasks that were running or paused, and those of them that this job has to resume.
+    /// Tasks that were running or paused, and the subset that this job has to resume.
     writers: Vec<TaskId>,
     to_resume: Vec<TaskId>,
     /// Set if another task has used the volume since. It may have ended already.

@@ -30,8 +30,9 @@ pub type Conflicts = BTreeMap<String, Vec<String>>;
 /// Directories of projects on this node.
 #[derive(Default)]
 pub(in crate::worker) struct ProjectDirectories {
-    /// Held while the agent changes or examines a copy, so that it never takes its own changes for those of a container. It has
-    /// the mounts that each task has merged, because a task can end without its assignment.
+    /// Held while the agent changes or examines a copy, so that it never takes its own changes for the
+    /// changes of a container. It has the mounts that each task has merged, because a task can end without
+    /// its assignment.
     lock: Mutex<BTreeMap<TaskId, Vec<DirectoryMount>>>,
     conflicts: watch::Sender<Conflicts>,
 }
@@ -125,7 +126,8 @@ impl TaskDirectoryMounts {
         Ok(())
     }
 
-    /// Merges the files of one mount into its copy. `targets` are those of all mounts of the container. Blocks.
+    /// Merges the files of one mount into its copy. `targets` are the targets of all mounts of the container.
+    /// Blocks.
     fn merge(
         &self,
         copy: &DirectoryCopy,
@@ -171,7 +173,8 @@ impl TaskDirectoryMounts {
 }
 
 impl Worker {
-    /// Returns the directories that a task mounts, or `None` if it has none. `user` is that of its container.
+    /// Returns the directories that a task mounts, or `None` if it has none. `user` is the user of its
+    /// container.
     pub(in crate::worker) fn plan_directories(
         &self,
         task: &TaskAssignment,

@@ -37,8 +37,8 @@ impl VolumeInventory {
         self.names.subscribe()
     }
 
-    /// Lists the volumes again, without those of `users` that no task has started with. Blocks, but never on a mounted file
-    /// system.
+    /// Lists the volumes again, without the volumes in `users` that no task has started with. Blocks, but
+    /// never on a mounted file system.
     pub(super) fn refresh(&self, users: &VolumeUsers) {
         // The mark is examined first, because it disappears together with its volume.
         let has_data = |name: &String| {

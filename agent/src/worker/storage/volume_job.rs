@@ -1,5 +1,5 @@
-//! Takes the steps that the leader requests for one volume: those of moves, snapshots, backups and restores. `volumes.proto`
-//! describes them. `files` has the work on the disk.
+//! Takes the steps that the leader requests for one volume: the steps of moves, snapshots, backups and
+//! restores. `volumes.proto` describes them. `files` has the work on the disk.
 
 pub(in crate::worker) mod files;
 

@@ -68,8 +68,8 @@ impl Worker {
                 }
             }
         };
-        // The volume is sent and hashed in parallel, so that each operation finds in memory the data that the other one
-        // has read.
+        // The volume is sent and hashed in parallel, so that each operation finds in memory the data that the
+        // other operation has read.
         let hashing = run_blocking(move || Ok(fingerprint_tree(open_volume(&hashed)?)?));
         let (packed, (), digest) = tokio::join!(packing, sending, hashing);
         packed?;

@@ -48,7 +48,7 @@ pub enum Instruction {
     StopSignal(String),
     /// Sets the author. Deprecated form of a label.
     Maintainer(String),
-    /// Adds an instruction that runs when another image is built from this one.
+    /// Adds an instruction that runs when another image is built from this image.
     Onbuild(String),
 }
 
@@ -130,7 +130,7 @@ pub struct HealthcheckInstruction {
 /// Command of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HealthTest {
-    /// No check, not even that of the base image.
+    /// No check, not even the check of the base image.
     None,
     /// Run a command.
     Command(Command),

@@ -103,7 +103,7 @@ pub enum MountKind {
         id: String,
         /// Fail if the secret is missing.
         required: bool,
-        /// Name of the environment variable, if the secret is passed as one.
+        /// Name of the environment variable, if the secret is passed as a variable.
         env: Option<String>,
         /// Owner of the file.
         uid: u32,

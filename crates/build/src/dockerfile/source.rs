@@ -94,8 +94,8 @@ fn is_skipped(line: &str) -> bool {
     line.is_empty() || line.starts_with('#')
 }
 
-/// Returns the line without its continuation character, or `None` if the instruction ends here. An escape character
-/// after another one is escaped, and does not continue the line.
+/// Returns the line without its continuation character, or `None` if the instruction ends here. An escape
+/// character after another escape character is escaped, and does not continue the line.
 fn strip_continuation(line: &str, escape: char) -> Option<&str> {
     let stem = line.trim_end_matches([' ', '\t']).strip_suffix(escape)?;
     (!stem.ends_with(escape)).then_some(stem)

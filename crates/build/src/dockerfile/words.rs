@@ -139,7 +139,7 @@ pub(crate) fn split_comma_separated(text: &str) -> Vec<String> {
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
-            // Between quotes, two quotes stand for one.
+            // Between quotes, two quotes stand for a literal quote.
             '"' if quoted && chars.peek() == Some(&'"') => {
                 chars.next();
                 push_character(&mut fields, '"');

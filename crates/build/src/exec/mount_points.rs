@@ -36,7 +36,7 @@ pub(super) struct MountPoints {
 }
 
 impl MountPoints {
-    /// Creates the missing default mount points and those in `additional`.
+    /// Creates the missing default mount points and the mount points in `additional`.
     pub(super) fn create(rootfs: &Path, additional: &[(String, TargetKind)]) -> io::Result<Self> {
         let mut mount_points =
             MountPoints { rootfs: rootfs.to_owned(), created: Vec::new(), parents: Vec::new() };

@@ -162,7 +162,8 @@ impl Builder {
     }
 }
 
-/// Passes on the events of the build for one platform. The numbers of its steps differ from those of other platforms.
+/// Passes on the events of the build for one platform. The numbers of its steps differ from the numbers of
+/// other platforms.
 struct PlatformEvents {
     platform: String,
     /// Position of the platform, counted from 0.

@@ -28,7 +28,8 @@ pub(super) fn check_url(url: &Url) -> Result<(), &'static str> {
     if is_local { Err(REFUSAL) } else { Ok(()) }
 }
 
-/// Returns whether an address is that of the node's loopback interface, or link-local like the metadata services of cloud providers.
+/// Returns whether an address belongs to the node's loopback interface, or link-local like the metadata
+/// services of cloud providers.
 fn is_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => address.is_loopback() || address.is_link_local() || address.is_unspecified(),

@@ -219,8 +219,8 @@ impl PreparedMounts {
         };
         let has_initial_content = from.is_some();
         let source = source.clone().unwrap_or_else(|| "/".into());
-        // As in BuildKit, a directory with initial content keeps its owner and permissions. Options can only change
-        // those of a root directory.
+        // As in BuildKit, a directory with initial content keeps its owner and permissions. Options can only
+        // change the owner and permissions of a root directory.
         let is_root = resolve_path("/", &source) == "/";
         let has_options = uid.is_some() || gid.is_some() || mode.is_some();
         let keeps_attributes = has_initial_content && !(is_root && has_options);

@@ -30,7 +30,7 @@ pub(super) struct StageBuild {
     pub state: Arc<BuildState>,
     /// Number of the stage.
     pub index: usize,
-    /// Stages before this one, by number.
+    /// Earlier stages, by number.
     earlier: Vec<StageFuture>,
     /// Result of the instructions so far.
     pub stage_result: StageResult,

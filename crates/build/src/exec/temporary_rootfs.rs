@@ -15,7 +15,8 @@ pub(super) struct TemporaryRootFs {
 }
 
 impl TemporaryRootFs {
-    /// Mounts a new root file system on top of existing layers. `chain_ids` are those of the layers, lowest first.
+    /// Mounts a new root file system on top of existing layers. `chain_ids` identify the layers, lowest
+    /// first.
     pub(super) async fn mount(images: &Images, chain_ids: Vec<Digest>) -> Result<Self, ImagesError> {
         let key: SnapshotKey = format!("{NAME_PREFIX}{:016x}", fastrand::u64(..))
             .parse()

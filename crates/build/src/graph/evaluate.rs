@@ -50,7 +50,7 @@ impl<'a> Evaluation<'a> {
         Evaluation { graph, stage, config, author: None, args: BTreeMap::new(), has_own_cmd: false }
     }
 
-    /// Adds the build arguments of the stage that this one is based on.
+    /// Adds the build arguments of the stage that this stage is based on.
     pub fn with_args(mut self, args: BTreeMap<String, String>) -> Self {
         self.args = args;
         self
@@ -86,7 +86,8 @@ impl<'a> Evaluation<'a> {
         texts.iter().map(parse).collect()
     }
 
-    /// Returns the environment variables and build arguments. Of those with the same name, the later instruction counts.
+    /// Returns the environment variables and build arguments. If a name is set twice, the later instruction
+    /// wins.
     fn variables(&self) -> BTreeMap<String, String> {
         let env = self.config.env.iter().filter_map(|entry| entry.split_once('='));
         let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -190,8 +191,8 @@ impl<'a> Evaluation<'a> {
         Ok(Step::Config)
     }
 
-    /// Adds build arguments. Their value is that of `--build-arg`, else the default in this instruction, else that of an
-    /// `ARG` before the first stage.
+    /// Adds build arguments. The value comes from `--build-arg`, else from the default in this instruction,
+    /// else from an `ARG` before the first stage.
     fn declare_args(&mut self, declared: &[(String, Option<String>)], line: usize) -> DockerfileResult<()> {
         for (name, default) in declared {
             let variables = self.variables();

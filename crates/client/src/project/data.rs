@@ -1,5 +1,5 @@
-//! Finds the data in a directory of this machine that cannot travel as a whole. Its other files still can, so that new code
-//! arrives beside a large database.
+//! Finds the data in a local directory that cannot be uploaded as a whole. The directory's other files are
+//! still uploaded, so that new code arrives beside a large database.
 
 use super::{
     meaning::{is_server_file, is_sqlite_file},
@@ -25,7 +25,7 @@ pub(super) fn list_data(
     let mut data: BTreeSet<PathBuf> =
         list_ignored(&root.join(top)).iter().map(|path| top.join(path)).collect();
     let (mut waiting, mut count) = (vec![top.to_owned()], 0);
-    // With more entries, the remaining files cannot travel either.
+    // With more entries, the remaining files cannot be uploaded either.
     while let Some(path) = waiting.pop().filter(|_| count <= MAX_MOUNT_ENTRIES) {
         let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
         if data.contains(&path) || excluded.contains(&path) || is_git_directory(name) {

@@ -132,8 +132,8 @@ impl<'a> Loader<'a> {
         Ok(content)
     }
 
-    /// Returns the variables of the environment without which the stack would be another one. The others are none of the cluster's
-    /// business, although a file may name them: the token of a build, for example.
+    /// Returns the environment variables that affect the stack. Other variables are not sent to the cluster,
+    /// even if a file names them: the token of a build, for example.
     fn find_used_variables(
         &self,
         input: &LoadInput,

@@ -39,8 +39,8 @@ const DATA_TARGETS: [&str; 15] = [
     "uploads",
 ];
 
-/// Returns the meaning of a writable mount with these files, and the reason if they do not travel. `says_writable` is true if the
-/// Compose file has `:rw`.
+/// Returns the meaning of a writable mount with these files, and the reason if they are not uploaded.
+/// `says_writable` is true if the Compose file has `:rw`.
 pub(super) fn guess_meaning(
     listing: &ProjectListing,
     source: &str,

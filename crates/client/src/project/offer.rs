@@ -1,4 +1,5 @@
-//! Collects what the cluster gets of a loaded project: the files that were read, and those that services mount.
+//! Collects the files of a loaded project that are uploaded to the cluster: the files that the loader has
+//! read, and the files that services mount.
 
 use super::{
     data::list_data,
@@ -36,7 +37,7 @@ pub(super) struct Origin<'a> {
     pub(super) input: &'a LoadInput,
     /// Files that were read, by absolute path.
     pub(super) files: &'a BTreeMap<PathBuf, Vec<u8>>,
-    /// Those of them that are no secrets or configs.
+    /// Files that were read, except secrets and configs.
     pub(super) texts: &'a BTreeSet<PathBuf>,
     /// See [`wharf_compose::Loaded::relative_mounts`].
     pub(super) relative_mounts: &'a BTreeMap<String, bool>,
@@ -47,7 +48,8 @@ impl Origin<'_> {
         tree::resolve(self.tree, self.root, path)
     }
 
-    /// Returns the directories of the tree that belong to the project: its repository, and those with its Compose files.
+    /// Returns the directories of the tree that belong to the project: its repository, and the directories
+    /// with its Compose files.
     fn find_bounds(&self, directory: &Path) -> Vec<PathBuf> {
         if !self.is_local {
             return vec![PathBuf::new()];
@@ -65,7 +67,7 @@ impl Origin<'_> {
     }
 }
 
-/// Files of a project while they are collected. Paths are those of the tree.
+/// Files of a project while they are collected. Paths refer to the tree.
 struct Collection<'a> {
     origin: &'a Origin<'a>,
     directory: PathBuf,
@@ -74,7 +76,7 @@ struct Collection<'a> {
     entries: BTreeMap<PathBuf, ProjectEntry>,
     trees: BTreeMap<PathBuf, ProjectListing>,
     partial_trees: BTreeMap<PathBuf, PartialTree>,
-    /// Sources of mounts that are data of nodes. They do not travel as a part of another mount either.
+    /// Sources of mounts that are data of nodes. They are not uploaded as a part of another mount either.
     data: BTreeSet<PathBuf>,
     chunks: Chunks,
 }
@@ -88,7 +90,7 @@ struct Candidate<'a> {
     found: io::Result<Resolved>,
 }
 
-/// Returns the project for a stack's spec. `variables` are those of the environment that have to be kept.
+/// Returns the project for a stack's spec. `variables` are the environment variables that have to be kept.
 pub(super) fn collect_project(
     origin: &Origin<'_>,
     project: &wharf_compose::Project,
@@ -274,7 +276,7 @@ impl Collection<'_> {
         }
     }
 
-    /// Adds the files that a directory has beside its data, if these are few enough to travel.
+    /// Adds the files that a directory has beside its data, if these are few enough to be uploaded.
     fn add_partial_tree(&mut self, candidate: &Candidate<'_>, top: &Path) {
         let Origin { tree, root, is_local, .. } = *self.origin;
         // An earlier mount of the same source has done this.
@@ -285,7 +287,7 @@ impl Collection<'_> {
         if data.is_empty() || data.contains(top) || data.len() > MAX_MOUNT_ENTRIES {
             return;
         }
-        // If the remaining files cannot travel either, the plan says that none does.
+        // If the remaining files cannot be uploaded either, the plan says that no file is uploaded.
         let Ok(mut listing) = scan::list_entries(tree, top, &(&self.data | &data)) else { return };
         if listing.has_only_placeholders() || self.check_room(&listing).is_err() {
             return;
@@ -298,7 +300,7 @@ impl Collection<'_> {
         self.partial_trees.insert(top.to_owned(), PartialTree { listing: Some(listing), data });
     }
 
-    /// Returns what a source contains whose files cannot travel.
+    /// Classifies the content of a mount's source whose files cannot be uploaded.
     fn classify_remaining(&self, candidate: &Candidate<'_>, obstacle: &Obstacle) -> Content {
         let tree = self.origin.tree;
         match &candidate.found {
@@ -306,7 +308,7 @@ impl Collection<'_> {
             Err(error) if error.kind() == io::ErrorKind::NotFound || !self.origin.is_local => {
                 Content::Missing
             }
-            // A reader of sockets, or of files that are not the project's, means those of the node.
+            // A service that reads sockets, or files outside the project, wants the node's files.
             _ if self.origin.is_local
                 && candidate.mount.read_only
                 && !matches!(obstacle, Obstacle::Size { .. }) =>
@@ -348,7 +350,7 @@ impl Collection<'_> {
         } else {
             guess_meaning(listing, source, &mount.target, self.says_writable(candidate))
         };
-        // Changes of this machine's database must never be merged into that of the cluster.
+        // Changes of this machine's database must never be merged into the database of the cluster.
         let content =
             if self.origin.is_local && has_database(listing) { Content::Data } else { Content::Files };
         if content == Content::Files || meaning != Meaning::Node {
@@ -362,7 +364,8 @@ impl Collection<'_> {
         Ok((meaning, reason, content))
     }
 
-    /// Adds the owners that a program may need: all of them where it writes, and elsewhere those of other users than the author.
+    /// Adds the file owners that a container may need: all owners where it writes, and elsewhere only owners
+    /// other than the author.
     fn add_owners(&mut self, candidates: &[Candidate<'_>]) {
         let tree = self.origin.tree;
         let Some(author) = tree.find_owner(&self.directory).filter(|_| self.origin.is_local) else { return };

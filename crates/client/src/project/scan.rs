@@ -17,7 +17,7 @@ use wharf_proto::{
 /// Contents of files, by digest.
 pub(super) type Chunks = BTreeMap<String, Bytes>;
 
-/// Reason why the files of a mount cannot travel, as a clause for users.
+/// Reason why the files of a mount cannot be uploaded, as a clause for users.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("{subject} more than {limit}")]

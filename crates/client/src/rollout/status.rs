@@ -79,8 +79,9 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
     })
 }
 
-/// Returns the status of a job with a schedule. Commands wait only for a run that a user has started after the run with the
-/// number `last_run`. They wait for no run of a job with parameters, because others start those at any time.
+/// Returns the status of a job with a schedule. Commands wait only for a run that a user has started after
+/// the run with the number `last_run`. They wait for no run of a job with parameters, because others start
+/// such runs at any time.
 pub fn scheduled_job_status(job: &Service, last_run: u64) -> ServiceStatus {
     let run = job.runs.iter().find(|run| run.due == 0 && run.number > last_run);
     let Some(run) = run.filter(|_| job.parameters().is_empty()) else {
@@ -241,7 +242,7 @@ fn explain_repeated_failures(
     let (condition, max_restarts) = restart_policy(service);
     let max_failures = match (condition, max_restarts) {
         (Some(RestartCondition::None), _) => 1,
-        // The first start is no restart.
+        // The first start is not a restart.
         (_, Some(restarts)) => MAX_SLOT_FAILURES.min(restarts.saturating_add(1)),
         (_, None) => MAX_SLOT_FAILURES,
     };

@@ -2,7 +2,7 @@
 
 use super::{cluster, compose};
 
-/// Returns the options of a tmpfs for `mount -o`, without those that have no effect there.
+/// Returns the options of a tmpfs for `mount -o`, without options that have no effect there.
 pub(super) fn tmpfs_options(tmpfs: &compose::Tmpfs) -> Vec<String> {
     // `ro` is stored in the field `read_only` of the mount. Nodes always mount a tmpfs with `noexec`, `nosuid` and
     // `nodev`, unless an option such as `exec` replaces them.

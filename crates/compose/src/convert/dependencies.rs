@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// Returns the services that a service depends on.
 pub(super) fn convert_dependencies(service: &compose::Service) -> BTreeMap<String, cluster::Dependency> {
     let mut dependencies = service.depends_on.clone();
-    // A task that shares the namespaces of another one is replaced together with it anyway.
+    // A task that shares the namespaces of another task is replaced together with it anyway.
     for owner in shared_namespaces(service).services() {
         dependencies.entry(owner.to_owned()).and_modify(|dependency| dependency.restart = false);
     }

@@ -21,7 +21,7 @@ const MAX_NAME_LENGTH: usize = 63;
 /// Result of [`decrypt_variables`].
 #[derive(Default)]
 pub struct Decrypted {
-    /// Contents of secrets by full name. They replace or complete those of the stack's spec.
+    /// Contents of secrets by full name. They replace or complete the secrets of the stack's spec.
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Warnings, without values.
     pub warnings: Vec<String>,

@@ -26,7 +26,8 @@ pub(super) fn convert_mode(network: &compose::NetworkMode) -> cluster::NetworkMo
     match network {
         compose::NetworkMode::Networks(_) | compose::NetworkMode::Bridge => cluster::NetworkMode::Bridge,
         compose::NetworkMode::Host => cluster::NetworkMode::Host,
-        // With `service:NAME`, the container has no network of its own, because it shares that of the other service.
+        // With `service:NAME`, the container has no network of its own, because it shares the network of the
+        // other service.
         compose::NetworkMode::None | compose::NetworkMode::Service(_) => cluster::NetworkMode::None,
     }
 }

@@ -19,7 +19,7 @@ const MAX_NAME_LENGTH: usize = 63;
 pub struct LabelledService<'a> {
     /// Name within its stack.
     pub name: &'a str,
-    /// Labels of the service, and those of its containers.
+    /// Labels of the service, and labels of its containers.
     pub labels: [&'a Labels; 2],
     /// Returns the service of the same stack to which the name of a container refers.
     pub find_service: &'a dyn Fn(&str) -> Option<String>,

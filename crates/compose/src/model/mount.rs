@@ -18,7 +18,7 @@ pub struct Mount {
 /// Place that has the files of a bind mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MountFrom {
-    /// The project, whose files travel to the nodes.
+    /// The project, whose files are uploaded to the nodes.
     Project,
     /// The node of the task.
     Node,

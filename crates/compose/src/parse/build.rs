@@ -48,7 +48,7 @@ pub(super) fn parse_build(
                     &field,
                     FileKind::Secret,
                     declared,
-                    // No other mounts: a build does not have those of the service.
+                    // No other mounts: a build does not have the mounts of the service.
                     &mut BTreeSet::new(),
                     report,
                 )

@@ -74,7 +74,8 @@ pub(super) fn check_dependencies(
     }
 }
 
-/// Checks the names in the affinities of a service. It waits for those that it must be near, so they join its dependencies.
+/// Checks the names in the affinities of a service. It waits for the services that it must be near, so they
+/// join its dependencies.
 fn add_neighbours<'a>(
     graph: &mut DependencyGraph<'a>,
     name: &'a str,

@@ -6,7 +6,7 @@ use wharf_cluster::versions::Version;
 use super::field::Field;
 use crate::report::Report;
 
-/// Parses a text, which is short for `follow`, or a mapping. `image` is that of the service.
+/// Parses a text, which is short for `follow`, or a mapping. `image` is the image of the service.
 pub(super) fn parse_image_policy(field: &Field<'_>, image: &str, report: &mut Report) -> Option<ImagePolicy> {
     let section = field.as_object();
     let find = |key: &str| section.as_ref()?.field(key);

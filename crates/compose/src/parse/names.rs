@@ -62,7 +62,7 @@ pub(super) fn parse_extra_hosts(field: &Field<'_>, report: &mut Report) -> Vec<(
     let mut hosts = Vec::new();
     for item in field.parse_items(report) {
         let Some(text) = item.parse_text(report) else { continue };
-        // `normalise::hosts` has converted all forms to this one.
+        // `normalise::hosts` has converted all forms to this form.
         let Some((host, address)) = text.split_once('=') else { continue };
         let without_brackets =
             address.strip_prefix('[').and_then(|address| address.strip_suffix(']')).unwrap_or(address);

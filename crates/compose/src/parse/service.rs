@@ -21,7 +21,7 @@ const IGNORED_KEYS: [(&str, &str); 2] = [
     ("develop", "run wharf apply --build after each change"),
 ];
 
-/// Keys that have no effect if the service shares the network of another one.
+/// Keys that have no effect if the service shares the network of another service.
 const NETWORK_KEYS: [&str; 9] = [
     "dns",
     "dns_opt",
@@ -139,7 +139,7 @@ pub(super) fn parse_service(
 fn parse_process(service: &Object<'_>, container: &mut ContainerSpec, report: &mut Report) {
     container.cap_add = service.parse("cap_add", report, limits::parse_capabilities);
     container.cap_drop = service.parse("cap_drop", report, limits::parse_capabilities);
-    // `raw_field` also returns empty texts: an empty command replaces that of the image.
+    // `raw_field` also returns empty texts: an empty command replaces the command of the image.
     container.command = service.raw_field("command").and_then(|field| command::parse_command(&field, report));
     container.entrypoint =
         service.raw_field("entrypoint").and_then(|field| command::parse_command(&field, report));

@@ -169,8 +169,8 @@ pub(super) fn parse_name(object: &Object<'_>, what: &str, report: &mut Report) -
     field.reject(report, format_args!("{name:?} is not a valid name for a {what}"))
 }
 
-/// Parses the secrets or configs that a service uses. `declared` contains those of the project, and `targets` the
-/// mount points that the service already uses.
+/// Parses the secrets or configs that a service uses. `declared` contains the declarations of the project,
+/// and `targets` the mount points that the service already uses.
 pub(super) fn parse_references(
     field: &Field<'_>,
     kind: FileKind,

@@ -222,8 +222,9 @@ impl<'input> Builder<'_, 'input> {
             let pos = self.pos(&span);
             let mut item = self.read_node(event, span, depth + 1)?;
             if matches!(item.node.value, Value::List(_)) {
-                // No key accepts a list inside a list, so a later step reports an error for the inner list. If the inner
-                // list comes from an alias, the error must name the line of the alias, and not that of the anchor.
+                // No key accepts a list inside a list, so a later step reports an error for the inner list.
+                // If the inner list comes from an alias, the error must name the line of the alias, and not
+                // the line of the anchor.
                 item.node.pos = pos;
             }
             if item.node.tag != MergeTag::None {
@@ -250,8 +251,8 @@ impl<'input> Builder<'_, 'input> {
             match key {
                 Key::Invalid => {}
                 Key::Merge => match &merged {
-                    // The position of the key is stored separately, because the value can have another position, such
-                    // as that of an anchor.
+                    // The position of the key is stored separately, because the value can have another
+                    // position, such as the position of an anchor.
                     Some((_, first)) => self.report_duplicate_merge(key_pos, *first),
                     None => merged = Some((value.node, key_pos)),
                 },

@@ -58,7 +58,7 @@ async fn switch_container(visitor: &Visitor, task: &Task, switch: Switch) -> Res
     let mut session = visitor.client().interact(&task.id, what).await?;
     while let Some(frame) = session.frames.next().await? {
         match frame {
-            // The code of a stop is that of the program.
+            // A stop returns the exit code of the container's process.
             Frame::Ended(ended) if ended.code == 0 || switch == Switch::Stop => return Ok(()),
             Frame::Ended(ended) => {
                 return Err(Status::failed_precondition(format!("{}: {}", task.name, ended.message)));

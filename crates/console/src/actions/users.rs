@@ -21,7 +21,7 @@ use crate::{
 /// Time for which the code of a new user works.
 const CODE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-/// Adds a user, and shows its code. `registry` is that of the visitor's context.
+/// Adds a user, and shows its code. `registry` is the registry of the visitor's context.
 pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     let (name, roles) = (form.get("name").trim(), parse_roles(form.get("role"), form.get("stacks"))?);
     let groups: Vec<String> =

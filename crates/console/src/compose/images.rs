@@ -8,7 +8,8 @@ use wharf_proto::v1::{Kind, Registry, StackSpec};
 use super::draft::Finding;
 use crate::api::{Result, Visitor, select};
 
-/// Adds digests to the images, and returns findings for those without one. Their services keep the digest that they have.
+/// Adds digests to the images, and returns findings for the images that get no digest. Their services keep
+/// the digest that they have.
 pub(crate) async fn pin_images(
     visitor: &Visitor,
     spec: &mut StackSpec,

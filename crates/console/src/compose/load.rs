@@ -1,5 +1,5 @@
-//! Parses the text of the editor. Its only other files are those of the stored project. It never reads a file or a variable of the
-//! controller.
+//! Parses the text of the editor. Other files come only from the stored project. It never reads a file or a
+//! variable of the controller.
 
 use std::{io, path::Path};
 
@@ -113,7 +113,7 @@ fn check_single_text(form: &Fields) -> Result<String, Vec<Finding>> {
     let mut spec = convert::to_stack_spec(&project).map_err(|error| fail(format!("{error:#}")))?;
     convert::add_file_contents(&project, &mut spec, &|_, _| Err(refuse_file()))
         .map_err(|reason| fail(format!("{reason:#}").replace(DIRECTORY, ".")))?;
-    // A stack without a name gets that of its directory.
+    // A stack without a name gets the name of its directory.
     if DIRECTORY.rsplit('/').next() == Some(&spec.name) {
         return Err(fail(
             "the stack has no name; add a line such as `name: shop`, or enter one above the file",

@@ -1,4 +1,5 @@
-//! Problems, each with its reason, its remedies and its consequences. Those of one kind and severity form a group.
+//! Problems, each with its reason, its remedies and its consequences. Problems of one kind and severity form
+//! a group.
 
 use maud::{Markup, html};
 use wharf_cluster::access::{Action, Rights};
@@ -151,7 +152,8 @@ fn render_consequences(consequences: &[&Problem]) -> Markup {
     }
 }
 
-/// Returns whether a visitor may set and end the silences of a stack, or with an empty name those of the cluster.
+/// Returns whether a visitor may set and end the silences of a stack, or with an empty name the silences of
+/// the cluster.
 pub(crate) fn may_silence(rights: &Rights, stack: &str) -> bool {
     if stack.is_empty() { rights.is_admin() } else { rights.allows(Action::Restart, stack) }
 }

@@ -36,7 +36,7 @@ impl Column {
 #[derive(Clone, Copy)]
 pub(crate) enum Selection<'a> {
     First(usize),
-    /// Those that match a filter, which may be empty.
+    /// The rows that match a filter, which may be empty.
     Matching(&'a str),
 }
 
@@ -67,7 +67,8 @@ impl Table<'_> {
         self.render_selected(Selection::First(limit), objects, create_row)
     }
 
-    /// Renders the rows whose text contains all words of a filter. It also finds those beyond the limit of a table.
+    /// Renders the rows whose text contains all words of a filter. It also finds rows beyond the limit of a
+    /// table.
     pub(crate) fn render_matching<T>(
         &self,
         filter: &str,

@@ -1,4 +1,4 @@
-//! Colours in lines of logs. Each line begins without one, because the lines of several tasks are mixed.
+//! Colours in lines of logs. Each line begins without a colour, because the lines of several tasks are mixed.
 
 use maud::{Markup, html};
 use wharf_proto::display::remove_escapes;

@@ -19,7 +19,8 @@ use crate::{
     route::Route,
 };
 
-/// Shortest and longest time between two loads. Some changes, such as that of a controller's disk, cause no notification.
+/// Shortest and longest time between two loads. Some changes, such as the free space of a controller's disk,
+/// cause no notification.
 const MIN_INTERVAL: Duration = Duration::from_millis(150);
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a load is at least this many times as long as the load. So a page of a large and busy cluster cannot keep a controller busy.

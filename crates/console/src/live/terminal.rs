@@ -86,7 +86,8 @@ impl Terminal {
         u32::try_from(self.0.screen().scrollback_len()).unwrap_or(u32::MAX)
     }
 
-    /// Renders the screen, and the lines that have left it since the last call. The browser keeps those.
+    /// Renders the screen, and the lines that have left it since the last call. The browser keeps these
+    /// lines.
     pub(super) fn render(&mut self) -> Markup {
         let screen = self.0.screen_mut();
         let mut scrolled = Vec::new();

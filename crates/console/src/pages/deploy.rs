@@ -37,7 +37,7 @@ struct Start {
     /// Fields above the text.
     head: Markup,
     text: String,
-    /// `None` if the file with the variables is no text.
+    /// `None` if the file with the variables is not text.
     variables: Option<String>,
     /// Variables of the shell in which the stack was applied.
     environment: BTreeMap<String, String>,

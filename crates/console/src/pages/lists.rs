@@ -1,4 +1,4 @@
-//! Lists that follow from the description of their kind, such as those of networks and secrets.
+//! Lists that follow from the description of their kind, such as the lists of networks and secrets.
 
 use futures::future::try_join_all;
 use maud::{Markup, html};

@@ -23,7 +23,8 @@ pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -
     columns.push(Column::Actions);
     let list = lists::render_list(page, &columns, filter, &files, |file| {
         let StoredFile { kind, name, .. } = file;
-        // Those of a stack go with its file. A name with a slash is that of a key for SOPS, of which nobody has a copy.
+        // A stack's secrets and configs are removed through its Compose file. A name with a slash belongs to
+        // a key for SOPS, of which nobody has a copy.
         let may_remove = file.stack.is_empty()
             && !name.contains('/')
             && file.used_by.is_empty()

@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// Stacks and nodes on this page. Those with problems come first.
+/// Stacks and nodes on this page. Rows with problems come first.
 const ROWS: Selection = Selection::First(12);
 
 pub(super) async fn load(visitor: &Visitor) -> Result<View> {

@@ -186,7 +186,8 @@ impl ClientFiles<'_> {
         directory: &Directory,
         name: &str,
     ) -> Result<String, ApiError> {
-        // A Dockerfile can have a `.dockerignore` file of its own, which replaces that of the context.
+        // A Dockerfile can have a `.dockerignore` file of its own, which replaces the ignore file of the
+        // context.
         let ignore_name = format!("{name}{IGNORE_FILE}");
         let mut names = vec![name.to_owned()];
         // BuildKit accepts this name, too.

@@ -22,7 +22,7 @@ use crate::{containers::go_mode, error::ApiError};
 const MAX_WAITING: usize = 8;
 /// Largest amount of data in a packet, in bytes.
 const PACKET_SIZE: usize = 32 << 10;
-/// Call that receives a directory. Its messages differ from those for an archive.
+/// Call that receives a directory. Its messages differ from the messages for an archive.
 const SEND_DIRECTORY: &str = "/moby.filesync.v1.FileSend/DiffCopy";
 /// Option with the position of the output in the client's list. It is always 0, because Wharf supports one output.
 const OUTPUT_KEY: &str = "buildkit-attachable-exporter-id";

@@ -17,8 +17,8 @@ use crate::{error::ApiError, images::TOKEN_USER};
 /// Name of Docker Hub in requests for credentials.
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
-/// Requests credentials, secrets and SSH agents from the client. The answer omits those that the client does not have;
-/// only a build that requires them fails.
+/// Requests credentials, secrets and SSH agents from the client. The answer omits whatever the client does
+/// not have; only a build that requires them fails.
 pub(super) async fn collect(client: &ClientSession, needs: BuildNeeds) -> Result<BuildAnswers, ApiError> {
     let mut answers = BuildAnswers::default();
     for registry in needs.registries {

@@ -11,8 +11,8 @@ use crate::{error::ApiError, json};
 /// Attributes of a frontend, or of an exporter.
 pub(super) type Attributes = BTreeMap<String, String>;
 
-/// Address that the API reports as that of the node, because clients require one for `--add-host NAME:host-gateway`. It
-/// is reserved for documentation, so no other host has it.
+/// Address that the API reports as the node's address, because clients require an address for `--add-host
+/// NAME:host-gateway`. It is reserved for documentation, so no other host has it.
 pub(super) const HOST_GATEWAY: &str = "192.0.2.1";
 /// Word that the builder replaces by the address of the node.
 const HOST_GATEWAY_NAME: &str = "host-gateway";

@@ -73,7 +73,7 @@ pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
 /// Settings of a client that attaches.
 struct AttachRequest {
     input: bool,
-    /// True if the input of the container ends with that of the client.
+    /// True if the container's input is closed when the client's input ends.
     owns_input: bool,
     stdout: bool,
     stderr: bool,

@@ -37,7 +37,7 @@ pub(super) async fn commit(engine: &Arc<Engine>, mut call: Call) -> Reply {
         pause: call.param("pause").is_none() || call.flag("pause"),
         // Stores the image instead of pushing it.
         local: true,
-        // The endpoint of the cluster stores images in a registry, and that of a node on the node.
+        // The cluster's endpoint stores images in a registry. A node's endpoint stores them on the node.
         store: images::find_image_registry(engine).await?.unwrap_or_default(),
         ..Commit::default()
     };
@@ -63,7 +63,8 @@ fn image_name(repository: &str, tag: &str) -> String {
     }
 }
 
-/// Encodes the settings of the new image. They replace those of the container's image, so they have to be complete.
+/// Encodes the settings of the new image. They replace the settings of the container's image, so they have to
+/// be complete.
 fn image_settings(config: &Config) -> Result<Vec<u8>, ApiError> {
     let encoded = serde_json::to_value(config).map(|mut settings| {
         if let Value::Object(fields) = &mut settings {

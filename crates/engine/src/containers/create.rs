@@ -211,7 +211,8 @@ async fn create_container(
             return Err(error);
         }
     }
-    // The node must be that of the containers `beside`, and should be that of containers with the label `near`.
+    // The container must run on the same node as the containers `beside`, and should run near containers with
+    // the label `near`.
     let request = CreateContainerRequest {
         request_id: ids::request_id(),
         name: name.clone(),

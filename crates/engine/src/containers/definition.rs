@@ -116,8 +116,8 @@ fn without_defaults<T: Default + Serialize + DeserializeOwned>(settings: &T) -> 
     Ok(value)
 }
 
-/// Adds the settings of the image to those of the request, as Docker does: the request has priority, and lists of
-/// variables, ports, volumes and labels are combined.
+/// Adds the settings of the image to the settings of the request, as Docker does: the request has priority,
+/// and lists of variables, ports, volumes and labels are combined.
 pub(crate) fn add_image_settings(config: &mut Config, image: Config) {
     let add_text = |text: &mut String, default: String| {
         if text.is_empty() {

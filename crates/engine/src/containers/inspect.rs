@@ -182,7 +182,7 @@ fn describe_state(container: &Container, live: Option<&Live>) -> Value {
     let task = &container.task;
     let error: &str = match &task.container {
         Some(state) => &state.error,
-        // If the cluster has stopped the task, the message is no error.
+        // If the cluster has stopped the task, the message is not an error.
         None if status == Status::Exited && task.state() != Some(TaskState::Shutdown) => &task.message,
         None => "",
     };

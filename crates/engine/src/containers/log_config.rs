@@ -18,7 +18,7 @@ pub struct LogSource {
     pub name: String,
     /// Name of the image.
     pub image: String,
-    /// Labels, with those that a swarm adds to tasks.
+    /// Labels, including the labels that a swarm adds to tasks.
     pub labels: BTreeMap<String, String>,
     /// Name of the Compose project or stack.
     pub project: Option<String>,
@@ -71,7 +71,7 @@ pub fn check_log_option(driver: &str, name: &str) -> anyhow::Result<()> {
         .map_err(|Problem { reason, hint }| anyhow::anyhow!("unknown log opt '{name}': it {reason}; {hint}"))
 }
 
-/// Checks the options of a request, and returns those that have an effect in their normal form.
+/// Checks the options of a request, and returns the options that have an effect in their normal form.
 pub(super) fn normalise_options(config: &LogConfig) -> Result<BTreeMap<String, String>, ApiError> {
     let mut options = BTreeMap::new();
     for (name, value) in &config.config {

@@ -106,8 +106,8 @@ pub(super) struct JoinedNetwork {
     dns_names: Option<Vec<String>>,
 }
 
-/// Networks of a container, by the name that clients see. Most containers have one. A map has room for eleven, so the values
-/// are boxed.
+/// Networks of a container, by the name that clients see. Most containers have one network. A node of the map
+/// has room for eleven entries, so the values are boxed.
 pub(super) type JoinedNetworks = BTreeMap<String, Box<JoinedNetwork>>;
 
 /// Returns the settings and addresses of a container in each of its networks.
@@ -204,7 +204,7 @@ fn describe_predefined_endpoint(
     }
 }
 
-/// Prefix length of the subnets from which nodes choose that of their bridge.
+/// Prefix length of the subnets from which nodes choose the subnet of their bridge.
 pub(super) const BRIDGE_PREFIX: u8 = 20;
 
 fn find_node_subnet(network: &v1::Network, node: &str) -> Option<Subnet> {

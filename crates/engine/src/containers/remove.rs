@@ -86,8 +86,8 @@ pub(super) async fn remove_container(
     Ok(())
 }
 
-/// `POST /containers/prune`: removes all containers that do not run. At a node's socket, those that were created at the
-/// cluster's endpoint stay.
+/// `POST /containers/prune`: removes all containers that do not run. At a node's socket, containers that were
+/// created at the cluster's endpoint stay.
 pub(super) async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     let filters = Filters::of(call)?;
     filters.check(&["label", "label!", "until"])?;

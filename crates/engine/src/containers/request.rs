@@ -15,7 +15,8 @@ use crate::json::{deserialize_words, is_default, omit_defaults};
 /// Map whose keys alone have a meaning, such as exposed ports.
 pub(crate) type Keys = BTreeMap<String, Value>;
 
-/// Body of a request to create a container. Its other fields are those of [`Config`], which is parsed separately.
+/// Body of a request to create a container. Its other fields belong to [`Config`], which is parsed
+/// separately.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct CreateRequest {

@@ -46,7 +46,7 @@ const MAX_STOP_TIMEOUT: u64 = 365 * 24 * 3600 * 1000;
 
 /// Objects of the cluster to which a request refers.
 pub(super) struct References<'a> {
-    /// Containers that the endpoint manages: those of one node or of the cluster.
+    /// Containers that the endpoint manages: the containers of one node or of the cluster.
     pub(super) scope: &'a Scope,
     /// Path on nodes of a socket that serves this endpoint. Containers get it when they mount Docker's socket.
     pub(super) socket: &'a str,

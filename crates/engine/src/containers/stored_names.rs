@@ -7,7 +7,7 @@ use wharf_proto::v1::mount::Kind;
 
 use super::{container::Container, request::HostConfig};
 
-/// Replaces the names of volumes and of the network by those in the cluster.
+/// Replaces the names of volumes and of the network by their names in the cluster.
 pub(super) fn use_stored_names(host: &mut HostConfig, container: &Container) {
     if container.is_local || container.run_name().and_then(creating_node).is_none() {
         return;

@@ -135,7 +135,7 @@ fn parse_columns(options: &str) -> Result<Vec<(&'static Column, String)>, ApiErr
     while let Some(word) = words.next() {
         let flags = word.trim_start_matches('-');
         let format = match word.strip_prefix("--") {
-            // Of the options with a long name, only this one is supported.
+            // This is the only supported long option.
             Some(option) => option.strip_prefix("format=").or((option == "format").then_some("")),
             // `-eo pid,comm`, `-o pid` or `-opid`.
             None => flags.split_once('o').filter(|(before, _)| are_flags(before)).map(|(_, format)| format),

@@ -1,4 +1,5 @@
-//! Derives Docker's events of a container from the changes of its state. Several changes may arrive as one.
+//! Derives Docker's events of a container from the changes of its state. Several changes may arrive as a
+//! single change.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +67,8 @@ impl Observed {
         }
     }
 
-    /// Returns the events that lead from the state `before` to this one. `None` is the time before the creation.
+    /// Returns the events that lead from the state `before` to this state. `None` is the time before the
+    /// creation.
     pub(super) fn events_since(&self, before: Option<&Observed>) -> Vec<Change> {
         let mut changes: Vec<Change> =
             before.is_none().then(|| Change::plain("create")).into_iter().collect();

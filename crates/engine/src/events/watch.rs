@@ -34,7 +34,8 @@ pub(super) const KINDS: [v1::Kind; 3] = [v1::Kind::Task, v1::Kind::Network, v1::
 pub(super) fn spawn(log: &Arc<Log>, client: &Client, node: &str) {
     let scope = if node.is_empty() { Scope::Cluster } else { Scope::Node(node.to_owned()) };
     for kind in KINDS {
-        // A network is on no node before its first use. The controller sends a node only those that its users may see.
+        // A network is on no node before its first use. The controller sends a node only the networks that
+        // its users may see.
         let node = if kind == v1::Kind::Network { String::new() } else { node.to_owned() };
         let request = GetRequest { kind: kind.into(), node, all: true, ..GetRequest::default() };
         let watching = watch(Arc::downgrade(log), client.clone(), scope.clone(), request);

@@ -44,7 +44,8 @@ async fn receive_loaded(
     while let Some(reply) = next_reply(&mut session).await? {
         match reply {
             ImageReply::Loaded(name) => report(&name),
-            // The controllers have not seen the names in the archive of a user who is no admin. They check each one here.
+            // The controllers have not seen the names in the archive of a non-admin user. They check each
+            // name here.
             ImageReply::Untagged(request) => {
                 let name = request.name.clone();
                 ask_node(engine, What::Tag(request)).await?;

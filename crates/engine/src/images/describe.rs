@@ -209,7 +209,7 @@ fn describe(image: &ImageDetails, version: ApiVersion) -> Value {
     described
 }
 
-/// Adds the fields of an object to another one.
+/// Adds the fields of an object to another object.
 fn extend(object: &mut Value, more: &Value) {
     if let (Some(object), Some(more)) = (object.as_object_mut(), more.as_object()) {
         object.extend(more.iter().map(|(name, value)| (name.clone(), value.clone())));

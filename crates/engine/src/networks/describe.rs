@@ -58,8 +58,9 @@ pub(super) async fn predefined(engine: &Engine) -> Vec<Value> {
     PREDEFINED.map(describe).into()
 }
 
-/// Describes a network of the cluster. Each node in it has a part of its subnet, with a gateway of its own. The endpoint of
-/// a node shows the gateway on this node. Others show that of the whole subnet.
+/// Describes a network of the cluster. Each node in it has a part of its subnet, with a gateway of its own.
+/// The endpoint of a node shows the gateway on this node. The cluster's endpoint shows the gateway of the
+/// whole subnet.
 pub(super) fn network(network: &v1::Network, scope: &Scope) -> Value {
     let node = match scope {
         Scope::Node(id) => id,

@@ -49,7 +49,7 @@ pub(crate) fn accept(call: &mut Call, multiplexed: bool) -> (Response, Connectio
         return (response, Connection::Upgrade(upgrade));
     }
     let input = call.take_body().into_data_stream().map_err(io::Error::other);
-    // Each end notices when the other one is dropped.
+    // Each end notices when the other end is dropped.
     let (writer, reader) = tokio::io::duplex(BODY_BUFFER);
     let mut response = Response::new(Body::from_stream(ReaderStream::with_capacity(reader, BODY_BUFFER)));
     // As in Docker, the type is the same for multiplexed streams.

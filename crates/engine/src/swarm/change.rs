@@ -1,5 +1,5 @@
-//! Changes Wharf's specs of services as clients request it. Only settings that differ from what the client has read are
-//! converted. All others stay as they are, including those that the API cannot express.
+//! Changes Wharf's specs of services as clients request it. Only settings that differ from what the client
+//! has read are converted. All others stay as they are, including settings that the API cannot express.
 
 mod container;
 mod mounts;
@@ -264,7 +264,7 @@ fn convert_amounts(field: &str, amounts: &Amounts) -> Result<v1::Reservation, Ap
     Ok(v1::Reservation { nano_cpus: positive("NanoCPUs", amounts.nano_cpus)?, memory })
 }
 
-/// Replaces the requests for devices, except those that the API cannot express.
+/// Replaces the requests for devices, except requests that the API cannot express.
 fn set_devices(container: &mut v1::ContainerSpec, resources: &[GenericResource]) -> Result<(), ApiError> {
     let devices = container.devices.get_or_insert_default();
     devices.requests.retain(|request| convert_device_request(request).is_none());
@@ -402,7 +402,7 @@ fn convert_ports(endpoint: &EndpointSpec, before: &[v1::Port]) -> Result<Vec<v1:
     endpoint.ports.iter().map(convert).collect()
 }
 
-/// Converts nanoseconds to milliseconds. Less than a millisecond counts as one.
+/// Converts nanoseconds to milliseconds. Less than a millisecond is rounded up to 1.
 fn to_millis(field: &str, nanos: i64) -> Result<u64, ApiError> {
     let nanos =
         u64::try_from(nanos).map_err(|_| ApiError::invalid(format!("{field} must not be negative")))?;

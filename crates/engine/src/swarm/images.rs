@@ -21,9 +21,9 @@ pub(super) struct FoundImage {
     pub(super) warning: Option<String>,
 }
 
-/// Finds the image of a service. Images of this endpoint have precedence over those in registries, because they may
-/// exist only here. If the request has credentials, the image is stored for the endpoint, so that nodes need no
-/// credentials.
+/// Finds the image of a service. Images of this endpoint have precedence over images in registries, because
+/// they may exist only here. If the request has credentials, the image is stored for the endpoint, so that
+/// nodes need no credentials.
 pub(super) async fn find(engine: &Engine, call: &Call, name: &str) -> Result<FoundImage, ApiError> {
     reject_if(!is_valid(name), format_args!("ContainerSpec: {name:?} is not a valid repository/tag"))?;
     let mut warning = None;

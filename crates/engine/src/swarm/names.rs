@@ -8,9 +8,9 @@ use wharf_cluster::model::RUN_STACK;
 use wharf_proto::docker_names::DEFAULT_STACK;
 pub(crate) use wharf_proto::docker_names::{service_name, stack_namespace};
 
-/// Returns the full name for a new service. If its name starts with the stack in its label, the service is in this
-/// stack: `shop_web` becomes `shop/web`. All other services are in the stack `docker`, also those whose label names one
-/// of the reserved stacks `run` and `docker`.
+/// Returns the full name for a new service. If its name starts with the stack in its label, the service is in
+/// this stack: `shop_web` becomes `shop/web`. All other services are in the stack `docker`, also services
+/// whose label names one of the reserved stacks `run` and `docker`.
 pub(super) fn full_name(name: &str, labels: &BTreeMap<String, String>) -> String {
     let stack =
         labels.get(NAMESPACE_LABEL).filter(|stack| ![RUN_STACK, DEFAULT_STACK].contains(&stack.as_str()));

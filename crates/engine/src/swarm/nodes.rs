@@ -158,7 +158,7 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
 async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
     let node = find(engine, name).await?;
     let before = node.spec();
-    // Rejects the change if the settings differ from those that the client has read.
+    // Rejects the change if the settings differ from the settings that the client has read.
     check_version(&call, super::settings_version(&before))?;
     let after: NodeSpec = call.json().await?;
     let availability = match after.availability.as_str() {

@@ -19,7 +19,7 @@ const TASK_SETTINGS: [(u16, &str, &str); 10] = [
     (44, "/ContainerSpec/Healthcheck", "StartInterval"),
     (46, "/ContainerSpec", "OomScoreAdj"),
 ];
-/// The same for a mount.
+/// Settings of a mount that older clients do not know.
 const MOUNT_SETTINGS: [(u16, &str, &str); 6] = [
     (40, "/BindOptions", "NonRecursive"),
     (42, "/BindOptions", "CreateMountpoint"),
@@ -30,7 +30,8 @@ const MOUNT_SETTINGS: [(u16, &str, &str); 6] = [
 ];
 const MOUNTS: &str = "/ContainerSpec/Mounts";
 
-/// Adds to a posted spec those settings of the shown one that it lacks and that are newer than the client.
+/// Copies settings from the shown spec to a posted spec, if the posted spec lacks them and the client is too
+/// old to know them.
 pub(super) fn keep_newer_settings(
     version: ApiVersion,
     shown: &ServiceSpec,

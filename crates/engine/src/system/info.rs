@@ -176,7 +176,8 @@ fn describe(scope: &Scope, facts: &Facts) -> Value {
     info
 }
 
-/// Describes the cluster as a swarm. A node's endpoint is a worker of it, and that of the cluster is its leader.
+/// Describes the cluster as a swarm. A node's endpoint is a worker of it, and the cluster's endpoint is its
+/// leader.
 fn describe_swarm(scope: &Scope, facts: &Facts) -> Value {
     let mut swarm = json!({
         "NodeID": "",

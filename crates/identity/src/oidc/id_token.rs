@@ -14,7 +14,8 @@ const CLOCK_ALLOWANCE: f64 = 60.0;
 /// Statements of a provider about a person or a job.
 pub type Claims = serde_json::Map<String, Value>;
 
-/// Algorithm of a signature. Those with a shared secret are missing, because everybody knows the client's secret.
+/// Algorithm of a signature. Algorithms with a shared secret are missing, because everybody knows the
+/// client's secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Algorithm {
     Rs256,
@@ -147,10 +148,10 @@ pub enum IdTokenError {
         "the identity token is not signed with plain RS256 or ES256; choose one of these at the provider"
     )]
     Algorithm,
-    /// Another issuer than this one has created the token.
+    /// The token is not from this expected issuer.
     #[error("the identity token is not from {0} (claim iss)")]
     Issuer(String),
-    /// The token is for another client than this one.
+    /// The token is not for this expected client.
     #[error("the identity token is not for the audience {0} (claim aud); request one for this audience")]
     Audience(String),
     /// A claim is missing or has the wrong type.

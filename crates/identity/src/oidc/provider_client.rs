@@ -51,8 +51,8 @@ pub struct Reply {
 }
 
 impl ProviderClient {
-    /// Returns a client for the provider at `url`. `ca_pem` contains the authorities to trust, or is empty for those of the
-    /// machine.
+    /// Returns a client for the provider at `url`. `ca_pem` contains the CAs to trust, or is empty for the
+    /// machine's CAs.
     pub fn new(url: &str, ca_pem: &str) -> Result<Self, ProviderError> {
         let is_local = Url::parse(url).is_ok_and(|url| is_loopback(&url));
         let mut roots = parse_authorities(ca_pem).map_err(|_| {

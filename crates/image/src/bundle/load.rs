@@ -147,7 +147,8 @@ impl<'a> ArchiveFiles<'a> {
             let Some(path) = normalize_path("", &String::from_utf8_lossy(&entry.path)) else { continue };
             let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
             let link = String::from_utf8_lossy(&entry.link);
-            // Targets of symbolic links are relative to their directory, and those of hard links to the archive.
+            // Targets of symbolic links are relative to their directory, and targets of hard links to the
+            // archive.
             match entry.kind {
                 EntryKind::File => {
                     let mut writer = content.writer(choose_hasher(&path))?;
@@ -196,7 +197,7 @@ impl<'a> ArchiveFiles<'a> {
     }
 
     /// Returns the entry if all its blobs are in the store. For an incomplete index, returns the image for
-    /// this machine's platform if that one is complete.
+    /// this machine's platform if this image is complete.
     fn find_complete(&self, entry: &Descriptor) -> Option<Descriptor> {
         let find = |entry: &Descriptor, _: &Document| {
             // Platform and annotations describe the entry in this archive, not the image.

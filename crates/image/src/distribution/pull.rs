@@ -237,7 +237,7 @@ impl Pull {
     async fn pull_from_source(&self, check_tag: bool) -> PullResult {
         let mut name = self.source.clone();
         if let Some(digest) = self.source.digest() {
-            // Only the registry can tell that an image of another repository is in this one, too.
+            // Only the registry can tell that an image of another repository is in this repository, too.
             let is_related = |record: &ImageRecord| record.name.is_same_repository(&self.name);
             if let Some(image) = self.store_existing_if(digest, digest, is_related).await? {
                 return Ok(image);

@@ -44,7 +44,7 @@ pub struct ImageConfig {
     /// Docker extension: health check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthcheck: Option<Healthcheck>,
-    /// Docker extension: instructions for images that are built on this one.
+    /// Docker extension: instructions for images that are built on this image.
     #[serde(deserialize_with = "null_as_default", skip_serializing_if = "Vec::is_empty")]
     pub on_build: Vec<String>,
     /// Docker extension: shell that builds use for commands.

@@ -74,8 +74,9 @@ pub(super) enum Access {
 }
 
 impl Access {
-    /// Returns the scopes to request in a token: those that the request needs, and those in the registry's challenge.
-    /// The names in the challenge may differ from those in the URL if a proxy changes them.
+    /// Returns the scopes to request in a token: the scopes that the request needs, and the scopes in the
+    /// registry's challenge. The names in the challenge may differ from the names in the URL if a proxy
+    /// changes them.
     fn scopes(&self, repository: &str, challenge: Option<&str>) -> Vec<String> {
         let scope = |repository: &str, actions: &str| format!("repository:{repository}:{actions}");
         let needed = match self {

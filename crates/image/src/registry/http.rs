@@ -95,9 +95,9 @@ impl Http {
         }
     }
 
-    /// Returns `https://HOST/v2/REPOSITORY/REST`, or the same with `http` if the registry is accessed over plain HTTP.
-    /// If the registry is a cache of another one, the parameter `ns` names the other one, as containerd sends it to
-    /// mirrors.
+    /// Returns `https://HOST/v2/REPOSITORY/REST`, or the same with `http` if the registry is accessed over
+    /// plain HTTP. If the registry is a cache of an upstream registry, the parameter `ns` names the upstream,
+    /// as containerd sends it to mirrors.
     pub(super) async fn repository_url(&self, name: &ImageName, rest: &str) -> String {
         let url = format!("{}/v2/{}/{rest}", self.base_url(name.registry()).await, name.repository());
         match name.upstream() {

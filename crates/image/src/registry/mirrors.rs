@@ -130,8 +130,8 @@ impl RegistryClient {
         Err(error)
     }
 
-    /// Returns the first answer of a mirror within `mirror_timeout`, or else that of the registry itself. `credentials` are only
-    /// for the registry itself.
+    /// Returns the first answer of a mirror within `mirror_timeout`, or else the answer of the registry
+    /// itself. `credentials` are only for the registry itself.
     async fn ask_in_order<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         name: &ImageName,

@@ -23,7 +23,7 @@ pub struct RegistrySettings {
     pub logins: HashMap<String, Credentials>,
     /// Path of Docker's configuration. Its credentials take precedence over `logins`.
     pub docker_config: Option<PathBuf>,
-    /// Registry for names without one; Docker Hub if absent.
+    /// Registry for unqualified image names; Docker Hub if absent.
     pub default: Option<String>,
 }
 

@@ -83,7 +83,8 @@ fn add_certificates(roots: &mut RootCertStore, pem: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Returns a TLS configuration that trusts the system's authorities, `extra_roots`, and those of `certificate`.
+/// Returns a TLS configuration that trusts the system's authorities, `extra_roots`, and the authorities of
+/// `certificate`.
 pub(super) fn build_client_config(
     extra_roots: &[Vec<u8>],
     certificate: Arc<ClientCertificate>,
@@ -99,7 +100,8 @@ pub(super) fn build_client_config(
     Ok(builder.with_client_cert_resolver(Arc::new(CertificateResolver(sent))))
 }
 
-/// Trusts fixed authorities, and those of the current client certificate, which change when a cluster rotates its authority.
+/// Trusts fixed authorities, and the authorities of the current client certificate, which change when a
+/// cluster rotates its authority.
 #[derive(Debug)]
 struct ServerVerifier {
     roots: RootCertStore,
@@ -121,7 +123,8 @@ impl ServerTrust for ServerVerifier {
         let first = ParsedCertificate::try_from(first)?;
         let own = self.certificate.0.read();
         let Some(own) = own.as_ref() else { return verify(&first, &self.roots) };
-        // During a rotation, the server's second certificate is that of the new authority for the same key.
+        // During a rotation, the server's second certificate was issued by the new authority for the same
+        // key.
         let second = others.first().and_then(|der| ParsedCertificate::try_from(der).ok());
         let twin =
             second.filter(|second| second.subject_public_key_info() == first.subject_public_key_info());

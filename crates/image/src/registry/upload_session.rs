@@ -132,8 +132,8 @@ impl UploadSession<'_> {
         location.query_pairs_mut().append_pair("digest", &self.source.digest.to_string());
         let mut spec = push_request(Method::PUT, location.to_string());
         spec.headers.push((header::CONTENT_TYPE, OCTET_STREAM.to_owned()));
-        // The digest is that of the whole blob, so the registry may have to read all parts again. `bytes_to_verify`
-        // extends the timeout for this.
+        // The digest covers the whole blob, so the registry may have to read all parts again.
+        // `bytes_to_verify` extends the timeout for this.
         spec.body = Some(RequestBody { content, bytes_to_verify: self.source.size });
         self.send(&location, &spec).await.map(|_| State::Finished)
     }

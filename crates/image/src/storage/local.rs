@@ -57,7 +57,7 @@ impl LocalImage {
         self.record.config_digest
     }
 
-    /// Returns the names that users gave the image: those with a tag, and without a digest.
+    /// Returns the names that users gave the image: the names with a tag, and without a digest.
     pub fn tags(&self) -> impl Iterator<Item = &ImageName> {
         self.names.iter().filter(|name| name.digest().is_none() && !is_unnamed(name))
     }
@@ -67,7 +67,8 @@ impl LocalImage {
     pub fn has_name(&self, name: &ImageName) -> bool {
         match name.digest() {
             None => self.names.contains(name),
-            // Both the digest of the manifest and that of the index that contains it refer to the image.
+            // Both the digest of the manifest and the digest of the index that contains it refer to the
+            // image.
             Some(digest) => {
                 let is_manifest = self.record.manifest.digest == *digest;
                 self.digests.iter().any(|known| {
@@ -177,7 +178,8 @@ impl Images {
         .await
     }
 
-    /// Stores an image without a name, unless it has one. The caller must protect its content from garbage collection.
+    /// Stores an image without a name, unless it has a name. The caller must protect its content from garbage
+    /// collection.
     pub async fn keep_unnamed(&self, image: &Arc<ImageRecord>) -> Result<(), ImagesError> {
         let image = image.clone();
         self.run_blocking(move |inner| Ok(inner.keep_unnamed(&image)?)).await

@@ -441,7 +441,8 @@ fn list_directory(directory: &Path) -> Result<Vec<String>, FsError> {
 
 /// Creates the directories of a new root filesystem.
 fn create_overlay_directories(overlay: &OverlayMount) -> Result<(), FsError> {
-    // The attributes of `/` in an overlay are those of its upper directory, so they are copied from the topmost layer.
+    // The attributes of `/` in an overlay come from its upper directory, so they are copied from the topmost
+    // layer.
     let top = fs::metadata(&overlay.lowers[0]).context("inspect", &overlay.lowers[0])?;
     create_directory(&overlay.upper, 0o755)?;
     let to_host_id =

@@ -30,7 +30,7 @@ pub(crate) struct BasicAuth {
     user_header: Option<HeaderName>,
     /// Hashes of accepted credentials. Browsers send them with each request, and the check is slow on purpose.
     accepted: Mutex<HashSet<Vec<u8>>>,
-    /// Guessed passwords get one thread, and delay only those who log in at this route.
+    /// Guessed passwords get one thread, and delay only clients who log in at this route.
     checks: Arc<Semaphore>,
 }
 

@@ -60,7 +60,7 @@ pub(super) fn apply(
         headers.remove(header::CONTENT_LENGTH);
         headers.remove(header::ACCEPT_RANGES);
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-        // The bytes are no longer those that a strong tag stands for.
+        // Compression changes the bytes, so a strong ETag no longer applies.
         let strong = headers.get(header::ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
         if let Some(weak) =
             strong.and_then(|tag| HeaderValue::try_from([b"W/", tag.as_bytes()].concat()).ok())

@@ -127,7 +127,8 @@ async fn serve_until_quiet(
             client.report_unreadable((0, start), &problem);
         }
         Pause::Ended(Err(error)) if error.is_parse() => {
-            // hyper removes a header from its buffer before some checks. The bytes after it are not those of the refused request.
+            // hyper removes a header from its buffer before some checks. The bytes after it do not belong to
+            // the refused request.
             let start = &parts.read_buf;
             let (status, problem) = describe_invalid(&error, start);
             client.report_unreadable((status, start), &problem);

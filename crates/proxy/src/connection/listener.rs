@@ -69,7 +69,7 @@ pub(crate) fn set_tcp_options(socket: &impl AsFd) -> io::Result<()> {
 
 async fn accept(proxy: &'static Proxy, entrance: Entrance, listener: tokio::net::TcpListener) {
     loop {
-        // The socket leaves this thread's runtime, because another one may serve it.
+        // The socket leaves this thread's runtime, because another thread may serve it.
         match listener.accept().await.and_then(|(socket, address)| Ok((socket.into_std()?, address))) {
             Ok((socket, address)) => {
                 let address = address.ip().to_canonical();

@@ -1,4 +1,5 @@
-//! Checks the headers of a request, removes those that concern only one connection, and says where the request comes from.
+//! Checks the headers of a request, removes hop-by-hop headers, and adds headers that say where the request
+//! comes from.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -185,7 +186,7 @@ fn begins_alike(name: &str, start: &str) -> bool {
         && name.bytes().zip(start.bytes()).all(|(one, other)| unify(one) == unify(other))
 }
 
-/// Removes a header, and those that a task may take for it.
+/// Removes a header, and similar headers that a task may mistake for it.
 pub(crate) fn remove_with_lookalikes(headers: &mut HeaderMap, name: &str) {
     remove_where(headers, |other| other.len() == name.len() && begins_alike(other, name));
 }
@@ -202,7 +203,7 @@ pub(crate) fn remove_hop_headers(headers: &mut HeaderMap) {
         list_items(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
     let mut named: Vec<String> = options.map(str::to_ascii_lowercase).collect();
     named.sort_unstable();
-    // With both, the length is not that of the body.
+    // With both headers, `Content-Length` does not give the length of the body.
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
     remove_where(headers, |name| {
         matches!(

@@ -10,7 +10,7 @@ use super::Refusal;
 pub struct NormalPath {
     /// Form for the task. Letters and digits are not encoded.
     pub encoded: String,
-    /// Decoded, as most servers read it: `%2F` is no separator.
+    /// Decoded, as most servers read it: `%2F` is not a separator.
     pub strict: String,
     /// Decoded, as some servers read it: `%2F` and `\` are separators, and a segment ends at a semicolon.
     pub loose: String,

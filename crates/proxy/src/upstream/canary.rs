@@ -58,7 +58,7 @@ impl Turns {
 pub(super) struct Ledgers(HashMap<(u64, u64), Weak<Ledger>>);
 
 impl Ledgers {
-    /// Adds a canary to those of a pool.
+    /// Adds a canary to the canaries of a pool.
     pub(super) fn add(
         &mut self,
         all: &mut Vec<Canaries>,

@@ -130,7 +130,7 @@ impl Pool {
         all
     }
 
-    /// Replaces the tasks. Returns the sockets of those that have left.
+    /// Replaces the tasks. Returns the sockets of the tasks that have left.
     fn update(
         &self,
         key: &table::Pool,

@@ -16,7 +16,7 @@ use crate::connection::Transport;
 
 /// Connection whose writes succeed after the task has closed it. hyper would give up without reading what has arrived.
 pub(super) struct TaskStream {
-    /// Fields are dropped in their order, and this one has to be dropped before the socket.
+    /// Fields are dropped in their order, and this field has to be dropped before the socket.
     _registration: Registration,
     transport: Transport,
 }

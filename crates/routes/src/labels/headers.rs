@@ -15,7 +15,7 @@ const FLAGS: [(&str, &str, &str); 3] = [
     ("contenttypenosniff", "x-content-type-options", "nosniff"),
     ("browserxssfilter", "x-xss-protection", "1; mode=block"),
 ];
-/// Options that set a header of the response to their value. They replace those of [`FLAGS`].
+/// Options that set a header of the response to their value. They replace the values of [`FLAGS`].
 const VALUES: [(&str, &str); 7] = [
     ("customframeoptionsvalue", "x-frame-options"),
     ("custombrowserxssvalue", "x-xss-protection"),

@@ -195,7 +195,8 @@ pub fn parse_users_file(text: &str) -> impl Iterator<Item = Result<(String, Stri
     })
 }
 
-/// Reads the users of `basicauth`. An invalid one only locks out itself, unless there is no other.
+/// Reads the users of `basicauth`. An invalid entry locks out only its own user, unless no valid entry
+/// remains.
 fn read_users(options: &mut Options<'_>, has_file: bool) -> Result<Vec<(String, String)>, LabelProblem> {
     let label = options.find_label("users").unwrap_or(options.any_label);
     let parsed = options.clone().parse_list("users", |text| Ok(parse_user(text)))?;

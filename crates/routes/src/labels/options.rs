@@ -18,7 +18,7 @@ pub(super) struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Collects labels. Of those with the same name, the last one counts.
+    /// Collects labels. If a name occurs twice, the last label wins.
     pub(super) fn new(labels: impl Iterator<Item = (&'a String, &'a String)>) -> Self {
         let labels = labels.map(|(name, value)| (name.to_ascii_lowercase(), (name.as_str(), value.trim())));
         Options { labels: labels.collect(), ..Options::default() }

@@ -22,7 +22,8 @@ const HTTP_NAMES: [&str; 6] = ["web", "http", "insecure", "webinsecure", "unsecu
 const HTTPS_NAMES: [&str; 8] =
     ["websecure", "https", "secure", "websecured", "ssl", "webssl", "tls", "webtls"];
 
-/// Reads a router. Fails if it is unknown which requests it is for. `backends` are those of the same service.
+/// Reads a router. Fails if it is unknown which requests it is for. `backends` are the backends of the same
+/// service.
 pub(super) fn read_router(
     name: String,
     mut options: Options<'_>,

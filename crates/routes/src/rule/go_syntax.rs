@@ -1,5 +1,5 @@
-//! Translates the regular expressions of Go, which Traefik uses, to those of the crate `regex`. Most of the syntax is the same, and is
-//! copied. So are errors, which the crate then describes.
+//! Translates the regular expressions of Go, which Traefik uses, to the syntax of the crate `regex`. Most of
+//! the syntax is the same, and is copied. So are errors, which the crate then describes.
 
 use std::collections::BTreeSet;
 

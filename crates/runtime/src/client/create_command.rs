@@ -23,7 +23,8 @@ impl Inner {
             id: request.id.clone(),
             oci_root: container.oci_root,
             log: LogConfig { dir: self.log_dir(&request.id), options: request.log.clone() },
-            // This cgroup never exists. The command is in that of its container, whose processes must outlive it.
+            // This cgroup never exists. The command is in the cgroup of its container, whose processes must
+            // outlive it.
             cgroup_path: container.cgroup_path.with_file_name(&request.id),
             command_in: Some(container_dir),
             ..ShimConfig::default()

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::{Context, Result, ensure};
 use libcontainer::oci_spec::runtime::LinuxSeccomp;
 
-/// Largest number of cached filters. Each combination of capabilities and profile needs one.
+/// Largest number of cached filters. Each combination of capabilities and profile needs its own filter.
 const MAX_FILTERS: usize = 64;
 
 /// Compiles system call filters and keeps them.

@@ -1,4 +1,4 @@
-//! Cleans up containers without a shim: those whose shim was killed, and those that have exited.
+//! Cleans up containers that have no shim, because the shim was killed or the container has exited.
 
 use std::fs;
 use std::path::Path;

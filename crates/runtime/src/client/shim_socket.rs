@@ -62,7 +62,7 @@ pub(crate) fn encode(request: &Request) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Sends a request and returns the reply, or `None` if the shim closed the connection without one.
+/// Sends a request and returns the reply, or `None` if the shim closed the connection without a reply.
 async fn exchange(mut stream: UnixStream, line: &[u8]) -> io::Result<Option<String>> {
     if stream.write_all(line).await.is_err() {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! Finds programs of the host, and allows containers to execute those of a directory. Bind mounts keep the flags of the
-//! source's mount, and Debian and Ubuntu mount `/run` with `noexec`.
+//! Finds programs of the host, and allows containers to execute the programs in a directory. Bind mounts keep
+//! the flags of the source's mount, and Debian and Ubuntu mount `/run` with `noexec`.
 
 use std::io;
 use std::path::{Path, PathBuf};

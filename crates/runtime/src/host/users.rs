@@ -1,5 +1,6 @@
-//! User namespaces. The processes of a rootless agent, and those of an unprivileged LXC container, are root only in a
-//! user namespace. The kernel denies them operations on resources that belong to the initial one.
+//! User namespaces. The processes of a rootless agent, and those of an unprivileged LXC container, are root
+//! only in a user namespace. The kernel denies them operations on resources that belong to the initial
+//! namespace.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,7 +17,7 @@ const LAST_GROUP: u32 = i32::MAX as u32;
 pub struct UserNamespace {
     /// The user namespace also owns the network namespace of the process.
     pub owns_network: bool,
-    /// The namespace is that of a rootless agent, not that of a whole machine in a container.
+    /// The namespace belongs to a rootless agent, not to a whole machine in a container.
     pub is_rootless: bool,
 }
 

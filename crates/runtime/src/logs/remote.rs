@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TlsOptions {
-    /// File with certificates that are trusted besides those of the node.
+    /// File with certificates that are trusted besides the CAs of the node.
     pub ca_file: Option<PathBuf>,
     /// Files with the client's certificate and with its key.
     pub client_files: Option<(PathBuf, PathBuf)>,

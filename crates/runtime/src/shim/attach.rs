@@ -27,7 +27,7 @@ pub(crate) enum OutputPhase {
     Exited,
 }
 
-/// How a client takes part in the container's input and output. The fields are those of `api::AttachOptions`.
+/// How a client takes part in the container's input and output. The fields match `api::AttachOptions`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AttachMode {
     /// The container waits until this client has read its output.

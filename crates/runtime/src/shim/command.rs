@@ -41,8 +41,8 @@ pub(super) fn start(container: &Path, stdio: &[OwnedFd; 3]) -> Result<i32> {
     }
 }
 
-/// Kills the processes that a stopped command has left in its container. Those of a command that has ended by itself stay,
-/// as after `docker exec`.
+/// Kills the processes that a stopped command has left in its container. The processes of a command that has
+/// ended by itself stay, as after `docker exec`.
 pub(super) fn kill_rest_if_stopped(pid: i32) {
     // Older agents write only the second file.
     if Path::new(STOPPING).exists() || Path::new(STOP).exists() {

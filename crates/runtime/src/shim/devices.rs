@@ -72,8 +72,8 @@ struct AttachAttributes {
     attach_flags: u32,
 }
 
-/// Restricts all processes of a cgroup to Docker's default devices and those in its rules. The kernel keeps the program
-/// for as long as the cgroup exists.
+/// Restricts all processes of a cgroup to Docker's default devices and the devices in its rules. The kernel
+/// keeps the program for as long as the cgroup exists.
 pub(crate) fn restrict(cgroup: &DeviceCgroup) -> io::Result<()> {
     if cgroup.rules.len() > MAX_RULES {
         return Err(io::Error::new(

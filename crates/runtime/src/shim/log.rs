@@ -27,8 +27,8 @@ const DEFAULT_BUFFER_SIZE: u64 = 1 << 20;
 
 /// Destination of log lines.
 trait Driver {
-    /// Writes a line with its line feed, or a piece of a long line without one. `at` is the time of the line in
-    /// nanoseconds since 1970. A failed call writes nothing.
+    /// Writes a line with its line feed, or a piece of a long line without a line feed. `at` is the time of
+    /// the line in nanoseconds since 1970. A failed call writes nothing.
     fn write(&mut self, stream: Stream, line: &[u8], at: u64) -> io::Result<()>;
 
     /// Returns the time for the next call of [`Self::flush`], if lines are buffered.

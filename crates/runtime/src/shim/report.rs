@@ -51,8 +51,9 @@ impl StatusReport {
         nix::Error::result(result).map(drop)
     }
 
-    /// Adds libcontainer's error messages to the report, also those of processes forked later. The errors that
-    /// libcontainer returns often name only the failed step, while the cause is in its log messages.
+    /// Adds libcontainer's error messages to the report, also the messages of processes forked later. The
+    /// errors that libcontainer returns often name only the failed step, while the cause is in its log
+    /// messages.
     pub(crate) fn collect_errors(&self) {
         // Fails only if a subscriber is set already, which is then a `StatusReport` too.
         let _ = tracing::subscriber::set_global_default(self.clone());

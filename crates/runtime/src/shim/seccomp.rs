@@ -100,7 +100,8 @@ fn build_filter(seccomp: &LinuxSeccomp) -> anyhow::Result<ScmpFilterContext> {
         }
         let args: Vec<ScmpArgCompare> = rule.args().iter().flatten().map(convert_condition).collect();
         for name in rule.names() {
-            // libseccomp does not know newer system calls and those of other architectures, see `reject_unknown_calls`.
+            // libseccomp does not know newer system calls and the calls of other architectures, see
+            // `reject_unknown_calls`.
             let Ok(call) = ScmpSyscall::from_name(name) else { continue };
             if has_distinct_args(rule.args().as_deref().unwrap_or_default()) {
                 filter.add_rule_conditional(action, call, &args)?;

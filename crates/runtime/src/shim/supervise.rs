@@ -218,8 +218,8 @@ impl Supervisor {
         }
     }
 
-    /// Removes disconnected clients. If the client that owns the container's input disconnected without detaching, the
-    /// input is closed, except that of a terminal.
+    /// Removes disconnected clients. If the client that owns the container's input disconnected without
+    /// detaching, the input is closed, unless it is a terminal.
     fn remove_disconnected(&mut self) {
         let mut is_owner_lost = false;
         self.attached.retain_mut(|client| {

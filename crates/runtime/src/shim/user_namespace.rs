@@ -50,10 +50,10 @@ pub(super) fn start(
     let container = open_pidfd(started.context("the container is not running")?.pid)?;
     let capabilities = process.capabilities().as_ref().and_then(|caps| caps.bounding().clone());
     let capabilities = capabilities.map(|caps| caps.iter().map(|cap| format!("CAP_{cap}")).collect());
-    // The capabilities of the command take precedence over those of the container.
+    // The capabilities of the command take precedence over the capabilities of the container.
     let executor = CommandExecutor { capabilities: capabilities.or(executor.capabilities), ..executor };
-    // Uses the file name only, as the whole path may be too long for a socket address. The caller has changed the current
-    // directory to that of the socket.
+    // Uses the file name only, as the whole path may be too long for a socket address. The caller has changed
+    // the current directory to the directory of the socket.
     let console =
         console.map(|path| UnixStream::connect(path.file_name().map_or(path, Path::new))).transpose();
     let console = console.context("cannot connect to the socket for the terminal")?;

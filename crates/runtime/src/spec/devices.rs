@@ -63,7 +63,7 @@ pub(crate) struct GrantedDevice {
     permissions: String,
 }
 
-/// Returns the devices of a container, without those that every container has.
+/// Returns the devices of a container, without the devices that every container has.
 pub(crate) fn find_oci_devices(spec: &ContainerSpec) -> Result<Vec<GrantedDevice>, SpecError> {
     let mut granted: Vec<GrantedDevice> = Vec::new();
     let dev_directory = Device {

@@ -114,8 +114,8 @@ impl MountTree<'_> {
         Some(resolved)
     }
 
-    /// Returns the position and the source of the mount that contains a path whose parents are no links, and the rest of the
-    /// path. Returns `None` for mount points and in new file systems.
+    /// Returns the position and the source of the mount that contains a path whose parents are not links, and
+    /// the rest of the path. Returns `None` for mount points and in new file systems.
     fn find_source<'a>(&self, path: &'a Path) -> Option<(usize, &Path, &'a Path)> {
         let mut mounts = self.0.iter().enumerate().rev();
         let (position, source, below) = mounts.find_map(|(position, (place, source))| {

@@ -1,5 +1,5 @@
-//! Mounts of a container: Docker's default mounts, and those of the spec, which replace default mounts with the same
-//! target.
+//! Mounts of a container: Docker's default mounts, and the mounts of the spec, which replace default mounts
+//! with the same target.
 
 use std::path::{Component, Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Chooses the Linux namespaces of a container: new ones, the host's, or those of another container.
+//! Chooses the Linux namespaces of a container. Each is new, or shared with the host or with another
+//! container.
 
 use std::path::PathBuf;
 

@@ -27,7 +27,8 @@ pub(super) async fn add_user(client: &Client, invitation: Invitation, roles: Giv
     Ok(())
 }
 
-/// Returns warnings about roles that may be a mistake. A role can come before its stack, so these are no errors.
+/// Returns warnings about roles that may be a mistake. A role can come before its stack, so these are not
+/// errors.
 async fn check_roles(client: &Client, name: &str, given: &GivenRoles) -> Result<Vec<String>> {
     if given.roles.is_empty() && given.groups.is_empty() {
         return Ok(vec![format!("{name} has no role, and may do nothing; see: wharf user set --help")]);
@@ -129,7 +130,8 @@ pub(super) async fn store_with_secret(
     Ok(token)
 }
 
-/// Returns the URL with which others reach this cluster: through the addresses of this context, or those of the controllers.
+/// Returns the URL with which others reach this cluster: through the addresses of this context, or the
+/// addresses of the controllers.
 pub(super) async fn find_url(client: &Client) -> Result<ClusterUrl> {
     let controllers = into_controllers(client.get(&list_request(Kind::Controller)).await?);
     // During a rotation, the URL needs the hash of the new authority.

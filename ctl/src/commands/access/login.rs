@@ -63,7 +63,8 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
     logged_in.warnings.iter().for_each(|warning| eprintln!("warning: {}", sanitize(warning)));
     let name = match name {
         Some(name) if can_save(&contexts, &name, Some(&logged_in))? => name,
-        // The context is that of another cluster. Only the login tells, because authorities change, and its code is used now.
+        // The context belongs to another cluster. Only the login reveals this, because CAs change, and the
+        // login has used up its code.
         _ => choose_name(&contexts, &logged_in)?,
     };
     save(&contexts, &ClientContext::new(&name, list_addresses(&client, &logged_in), &logged_in.credentials))?;

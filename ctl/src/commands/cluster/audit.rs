@@ -76,7 +76,7 @@ fn print_lines(entries: &[AuditEntry]) -> Result<()> {
     })
 }
 
-/// Prints entries as rows. `layout` is that of the rows that were printed before, if there are any.
+/// Prints entries as rows. `layout` is the layout of the rows that were printed before, if there are any.
 fn print_table(entries: Vec<AuditEntry>, layout: &mut Option<Layout>) -> Result<()> {
     if entries.is_empty() && layout.is_some() {
         return Ok(());

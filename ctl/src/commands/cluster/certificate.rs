@@ -1,4 +1,5 @@
-//! `wharf certificate`: manages certificates for host names, revokes those of members, and rotates their authority.
+//! `wharf certificate`: manages certificates for host names, revokes the certificates of members, and rotates
+//! their authority.
 
 use crate::{
     cli::{CertificateCommand, Format, RevocableRole},
@@ -84,7 +85,7 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
             )
         }
         CertificateCommand::FinishRotation { force, yes: _ } => {
-            // This context must not be among those that are locked out.
+            // This context must not be locked out.
             client.renew_certificate().await?;
             let request = FinishRotationRequest { request_id: request_id(), force };
             client.call_certificates(async |mut api| api.finish_rotation(request.clone()).await).await?;

@@ -1,4 +1,4 @@
-//! `wharf restore`: replaces the state of a new cluster by that of a backup.
+//! `wharf restore`: replaces the state of a new cluster by the state in a backup.
 
 use super::backup::{self, TransferProgress, format_size};
 use super::backup_repository::download::download_backup;

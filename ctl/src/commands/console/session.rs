@@ -1,7 +1,8 @@
-//! Decides which requests get the rights of the context. Every program and every web page on this machine can reach the port.
+//! Decides which requests get the rights of the context. Every program and every web page on this machine can
+//! reach the port.
 //!
-//! A link with a code logs one browser in, which gets a cookie. Browsers send cookies to all ports of a host, so this one is limited to a random
-//! path that other servers on this machine do not know.
+//! A link with a code logs one browser in, which gets a cookie. Browsers send cookies to all ports of a host,
+//! so this cookie is limited to a random path that other servers on this machine do not know.
 
 use std::{io::Write, net::SocketAddr};
 

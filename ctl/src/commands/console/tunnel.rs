@@ -51,7 +51,7 @@ pub(super) async fn forward(client: &Client, mut request: Request<Incoming>) -> 
         let controller = upgrade::on(&mut response);
         tokio::spawn(async move {
             if let Ok((browser, controller)) = tokio::try_join!(browser, controller) {
-                // The page notices a broken connection, and opens another one.
+                // The page notices a broken connection, and reconnects.
                 let _ = copy_bidirectional(&mut TokioIo::new(browser), &mut TokioIo::new(controller)).await;
             }
         });

@@ -139,7 +139,8 @@ fn read_stdin() -> Result<String> {
 /// Meaning of an argument `NAME` without `=VALUE`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MissingValue {
-    /// The value is that of the variable `NAME` in this process. The name is omitted if there is no such variable.
+    /// The value comes from the variable `NAME` in this process. The name is omitted if there is no such
+    /// variable.
     FromEnvironment,
     Invalid,
 }

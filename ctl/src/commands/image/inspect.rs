@@ -21,7 +21,7 @@ const MAX_COMMAND_LENGTH: usize = 60;
 #[derive(Serialize)]
 struct ImageOutput<'a> {
     name: String,
-    /// Digest that the name refers to: that of the index, or of the manifest without an index.
+    /// Digest that the name refers to: the digest of the index, or of the manifest without an index.
     digest: String,
     /// Digest of the manifest for the platform.
     manifest: String,

@@ -9,7 +9,7 @@ use crate::{
 };
 use wharf_proto::v1::{Event, Kind, Object, object};
 
-/// Number of events in a table, unless the user selects another one.
+/// Number of events in a table, unless the user selects another number.
 const DEFAULT_TAIL: usize = 30;
 
 /// Prints recent events, and new ones with `--follow`.

@@ -80,7 +80,7 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
         (_, false) => return print_list(&fetch(client, &requests).await?, args.output),
         (_, true) => {}
     }
-    // A watch follows a single request, so no other one may remain after `pop`.
+    // A watch follows a single request, so no other request may remain after `pop`.
     match (requests.pop(), requests.is_empty()) {
         (Some(request), true) => watch(client, request, args.output, &Selection::default()).await,
         _ => Err(Failure::usage("--watch accepts the names of several tasks, but only one stack or service")),
@@ -171,7 +171,7 @@ pub fn print_list(objects: &[Object], format: Format) -> Result<()> {
     output::print_objects(objects, format)
 }
 
-/// Prints those services that are jobs of stacks.
+/// Prints the services that are jobs of stacks.
 fn print_jobs(mut services: Vec<Object>, problems: &[Problem], format: Format) -> Result<()> {
     services.retain(|object| {
         matches!(&object.object, Some(object::Object::Service(service)) if service.is_job() && service.stack != RUN_STACK)
@@ -192,7 +192,7 @@ pub struct Selection<'a> {
 }
 
 impl Selection<'_> {
-    /// Returns those of the initial objects that are selected.
+    /// Returns the initial objects that are selected.
     pub fn apply(&self, mut objects: Vec<Object>) -> Vec<Object> {
         objects.retain(|object| self.matches(object));
         let first = self.tail.map_or(0, |tail| objects.len().saturating_sub(tail));

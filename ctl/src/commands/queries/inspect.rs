@@ -67,8 +67,8 @@ async fn find_by_name(client: &Client, target: &str) -> Result<Vec<Object>> {
             found => return found,
         },
         Ok(None) => Failure::missing("service or task", target),
-        // The name of a node or registry, such as `docker.io`, looks like that of a task. The part before a dot may even be
-        // the name of several services.
+        // The name of a node or registry, such as `docker.io`, looks like the name of a task. The part before
+        // a dot may even be the name of several services.
         Err(failure) if target.contains('.') && matches!(failure.exit_code, NOT_FOUND | USAGE) => failure,
         Err(failure) => return Err(failure),
     };

@@ -97,7 +97,7 @@ fn print_list<T: Described + serde::Serialize>(items: &[T], format: Format) -> R
 /// # Errors
 /// If standard output cannot be written.
 pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<()> {
-    // The stack runs, so older controllers or a change of the leader are no failure.
+    // The stack runs, so older controllers or a change of the leader are not a failure.
     let Ok(Routes { routes, .. }) = fetch_routes(client, stack).await else { return Ok(()) };
     let urls = routes
         .iter()

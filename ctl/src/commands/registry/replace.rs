@@ -124,7 +124,7 @@ async fn wait_for_answer(client: &Client, host: &str) -> Result<()> {
     }
 }
 
-/// Has the nodes push the images. Returns the number of those that services use, and that are still missing.
+/// Has the nodes push the images. Returns the number of images that services use, and that are still missing.
 async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
     let refill = RefillRegistry { lost: lost.to_owned(), replacement: new.to_owned() };
     let request = &NodeImagesRequest { nodes: Vec::new(), what: Some(What::Refill(refill)) };

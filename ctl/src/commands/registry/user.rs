@@ -134,7 +134,7 @@ struct Registry {
 }
 
 impl Registry {
-    /// Uses the given registry, or that of the context.
+    /// Uses the given registry, or the registry of the context.
     async fn connect(client: &Client, registry: Option<String>) -> Result<Self> {
         let registry = registry.or_else(|| client.registry.clone()).ok_or_else(|| {
             Failure::usage(

@@ -1,5 +1,5 @@
-//! `wharf restart`: replaces tasks by new ones of the same version, and restarts standalone containers (those of
-//! `docker run`), which keep their tasks.
+//! `wharf restart`: replaces tasks by new ones of the same version, and restarts standalone containers
+//! (created by `docker run`), which keep their tasks.
 
 use crate::commands::stacks::follow::{self, Scope};
 use crate::{
@@ -76,7 +76,7 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
     follow::wait_until_running(client, &Scope::Services(followed), &before, wait_timeout).await
 }
 
-/// Returns those of the services that are standalone containers.
+/// Returns the services that are standalone containers.
 async fn select_containers(client: &Client, services: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let is_run = |service: &String| service.split_once('/').is_some_and(|(stack, _)| stack == RUN_STACK);
     if !services.iter().any(is_run) {

@@ -142,8 +142,8 @@ fn print_history(service: &Service, commits: &BTreeMap<u64, String>, format: For
     }
 }
 
-/// Returns a table of the versions of a service, with the differences from the previous version. `commits` are those that a source
-/// has applied, by time.
+/// Returns a table of the versions of a service, with the differences from the previous version. `commits`
+/// are the commits that a source has applied, by time.
 pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Table {
     let mut headings = vec!["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT"];
     headings.extend((!commits.is_empty()).then_some("COMMIT").into_iter().chain(["CHANGES"]));

@@ -61,6 +61,6 @@ fn format_command(project: &StoredProject, stack: &str, directory: &Path) -> Str
 }
 
 fn quote(word: &str) -> String {
-    // Only a word with a NUL byte cannot be quoted, and no argument has one.
+    // Only a word with a NUL byte cannot be quoted, and no argument contains NUL.
     shlex::try_quote(word).unwrap_or_default().into_owned()
 }

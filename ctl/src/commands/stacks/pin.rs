@@ -1,4 +1,5 @@
-//! Pins the images of a stack, with this machine's access to their registries, and tells the user of those without a digest.
+//! Pins the images of a stack, with this machine's access to their registries, and tells the user of images
+//! without a digest.
 
 use crate::{
     cli::{RegistryArgs, ResolveImage},

@@ -146,7 +146,8 @@ async fn add_removed_services(
     Ok(())
 }
 
-/// Returns the last lines of each slot: those of its current task, and of previous ones if that has printed fewer lines.
+/// Returns the last lines of each slot. They come from its current task, and from previous tasks if the
+/// current task has printed too few lines.
 fn keep_last_lines(entries: Vec<LogEntry>, tail: u64) -> Vec<LogEntry> {
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     let mut kept: Vec<LogEntry> = entries

@@ -31,7 +31,7 @@ const MAX_IMAGE_NAME_LENGTH: usize = 40;
 /// # Errors
 /// If the task cannot run, or exits with another code than 0.
 pub(crate) async fn run(client: &Client, args: Run) -> Result<()> {
-    // With `--detach`, the task still gets a terminal, but it is not connected to that of the user.
+    // With `--detach`, the task still gets a terminal, but it is not connected to the terminal of the user.
     let terminal = Terminal::requested(args.tty && !args.detach, args.interactive)?;
     let options = SessionOptions {
         terminal,

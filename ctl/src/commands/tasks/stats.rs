@@ -1,4 +1,4 @@
-//! `wharf stats`: shows the current CPU and memory usage of tasks. `history` shows that of the past.
+//! `wharf stats`: shows the current CPU and memory usage of tasks. `history` shows past usage.
 
 mod history;
 
@@ -161,7 +161,7 @@ async fn send_samples(name: String, mut session: Session, sender: mpsc::Sender<(
 /// Prints one line of JSON or one YAML document.
 fn print_document(name: &str, task: &TaskUsage, format: Format) -> Result<()> {
     let usage = &task.latest;
-    // The time of a sample is in nanoseconds since 1970, and that of the document in milliseconds.
+    // The time of a sample is in nanoseconds since 1970, and the time of the document in milliseconds.
     let document = json!({
         "task": name, "at": usage.at / 1_000_000, "cpu_percent": task.cpu_percent, "cpu_nanos": usage.cpu,
         "memory": usage.memory, "memory_limit": usage.memory_limit, "pids": usage.pids,

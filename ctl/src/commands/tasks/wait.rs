@@ -69,7 +69,7 @@ async fn wait_for_exit(client: &Client, name: &str) -> Result<i32> {
     Err(Failure::not_found(format!("task {name} was removed, and its exit code is unknown")))
 }
 
-/// Ranks the tasks of a slot. The highest rank is that of the task that their common name means.
+/// Ranks the tasks of a slot. Their common name refers to the task with the highest rank.
 fn rank(task: &Task) -> (bool, u64) {
     (task.is_starting_or_running(), task.created)
 }

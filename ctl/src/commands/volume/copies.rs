@@ -266,7 +266,7 @@ async fn create_request(
 async fn find_volumes_of_stack(client: &Client, stack: String, purpose: Purpose) -> Result<Vec<String>> {
     let mut names = Vec::new();
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?).into_iter();
-    // A stack also uses external volumes, and those that a user has created before it.
+    // A stack also uses external volumes, and volumes that a user has created before it.
     for volume in volumes
         .filter(|volume| volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack)))
     {
@@ -311,7 +311,7 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
 /// Result of a job.
 #[derive(Default)]
 pub(in crate::commands) struct JobResult {
-    /// Names of its volumes, if the controller has added those within a directory.
+    /// Names of its volumes, if the controller has added the volumes within a directory.
     volumes: Option<Vec<String>>,
     /// Snapshots or backups that it has named.
     pub(in crate::commands) copies: Vec<SavedCopy>,

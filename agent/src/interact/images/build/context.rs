@@ -50,7 +50,7 @@ impl Action<'_> {
             tokio::task::spawn_blocking(move || {
                 let directory = images.create_temporary_directory()?;
                 unpack_context(&mut archive, directory.path())?;
-                // The next archive only starts after the end of this one, which may contain padding.
+                // The next archive only starts after the end of this archive, which may contain padding.
                 io::copy(&mut archive, &mut io::sink()).map_err(UserImageError::invalid)?;
                 match text {
                     // The client has applied .dockerignore.

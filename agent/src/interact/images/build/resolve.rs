@@ -1,5 +1,5 @@
-//! Creates the graph of a build for a client of the Docker Engine API, and finds the images that the build needs. The endpoint that the
-//! client uses has images of its own: those of the node, or those of the cluster.
+//! Creates the graph of a build for a client of the Docker Engine API, and finds the images that the build
+//! needs. A node's endpoint uses the node's images, and the cluster's endpoint uses the cluster's images.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ struct KnownImages {
 }
 
 impl Action<'_> {
-    /// Creates the graph of the build. As in Docker, image names without a registry refer to Docker Hub, and images of the endpoint
-    /// are preferred to those of registries.
+    /// Creates the graph of the build. As in Docker, image names without a registry refer to Docker Hub, and
+    /// images of the endpoint are preferred to images in registries.
     pub(super) async fn create_graph(&self, request: &BuildImage, text: &str) -> ImageResult<ResolvedBuild> {
         let dockerfile = Dockerfile::parse(text).map_err(UserImageError::invalid)?;
         let platform = parse_platform(&request.platform)?;

@@ -228,7 +228,8 @@ impl JobFiles {
         self.finish_copy(&digest)
     }
 
-    /// Returns the directory whose `_data` is backed up: that of the copy, or else that of the volume.
+    /// Returns the directory whose `_data` is backed up: the copy's directory, or else the volume's
+    /// directory.
     pub(super) fn prepare_upload(&mut self) -> io::Result<PathBuf> {
         if self.copy.is_none() {
             self.find_data()?;

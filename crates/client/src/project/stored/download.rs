@@ -12,8 +12,8 @@ use wharf_proto::v1::{ProjectEntry, project_entry::Kind};
 const VARIABLES_MODE: u32 = 0o600;
 
 impl StoredProject {
-    /// Changes the project so that neither its directory nor the command that applies it starts a program. `environment` is that of
-    /// the user. Returns warnings.
+    /// Changes the project so that neither its directory nor the command that applies it starts a program.
+    /// `environment` is the user's environment. Returns warnings.
     pub fn prepare_download(&mut self, environment: &BTreeMap<String, String>) -> Vec<String> {
         let mut warnings = self.disable_repositories();
         let outer_links = self.listing.entries.iter().filter(|entry| self.leads_outside(entry));

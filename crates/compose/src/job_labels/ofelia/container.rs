@@ -24,7 +24,7 @@ pub(super) fn parse_exec(
             LabelProblem::new(label, format!("{container:?} is not a service of this stack"), hint)
         })?,
     };
-    // Nobody reads or writes the terminal, and the output is in the log without one, too.
+    // Nobody reads or writes the terminal, and the output is in the log without a terminal, too.
     labels.take("tty");
     Ok(ContainerSpec {
         exec_in: Some(target),

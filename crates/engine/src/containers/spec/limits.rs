@@ -46,7 +46,7 @@ pub(in crate::containers) fn convert_scheduler_limits(host: &HostConfig) -> Resu
     Ok(v1::Resources { limits: Some(limits), pids_limit, reservations: None })
 }
 
-/// Converts further limits, which few containers use, such as those of swap space and CPU shares.
+/// Converts further limits, which few containers use, such as for swap space and CPU shares.
 pub(in crate::containers) fn convert_kernel_settings(
     host: &HostConfig,
 ) -> Result<v1::KernelSettings, ApiError> {

@@ -53,7 +53,7 @@ fn list_named_links(definition: &Definition) -> impl Iterator<Item = v1::HostEnt
     links.into_iter().map(entry)
 }
 
-/// Replaces the host names for links in user-defined networks, after the container joined or left one.
+/// Replaces the host names for links in user-defined networks, after the container joined or left a network.
 pub(in crate::containers) fn replace_named_links(hosts: &mut Vec<v1::HostEntry>, definition: &Definition) {
     hosts.retain(|entry| !entry.address.starts_with(NAME_PREFIX));
     hosts.extend(list_named_links(definition));

@@ -13,8 +13,9 @@ use crate::{
 /// Largest number of published ports of a container.
 const MAX_PORTS: usize = 2000;
 
-/// Returns the ports that the container publishes. The endpoint of a node publishes them on this node. The endpoint of
-/// the cluster publishes them on every node, except those with an address, which only the container's node publishes.
+/// Returns the ports that the container publishes. The endpoint of a node publishes them on this node. The
+/// endpoint of the cluster publishes them on every node, except ports with an address, which only the
+/// container's node publishes.
 pub(super) fn convert_ports(
     config: &Config,
     host: &HostConfig,

@@ -111,8 +111,9 @@ pub(super) fn has_replaced_tasks(service: &v1::Service) -> bool {
     })
 }
 
-/// Describes the last update. Returns `None` if a later change has replaced no tasks: clients would take the old status for
-/// that of the change. Jobs have none either: `docker` stops waiting for their tasks when an update is complete.
+/// Describes the last update. Returns `None` if a later change has replaced no tasks: clients would take the
+/// old status for the status of the change. Jobs have none either: `docker` stops waiting for their tasks
+/// when an update is complete.
 fn describe_update_status(service: &v1::Service) -> Option<Value> {
     let rollout = service.rollout.as_ref().filter(|_| has_replaced_tasks(service) && !is_job(service))?;
     let (state, is_over, default_message) = match rollout.state()? {

@@ -126,7 +126,7 @@ impl JobChanges {
     }
 }
 
-/// Returns the labels of a service and those of its containers.
+/// Returns the labels of a service and the labels of its containers.
 fn list_labels(spec: &ServiceSpec) -> [&Labels; 2] {
     static NONE: Labels = Labels::new();
     [&spec.labels, spec.task_template.container_spec.as_ref().map_or(&NONE, |container| &container.labels)]

@@ -110,7 +110,7 @@ impl Download {
                     Err(ContentError::DigestMismatch(mismatch)) => {
                         ingest = self.start_ingest().await;
                         if request.offset > 0 && ingest.received() == 0 {
-                            // The wrong bytes may be those of an earlier source.
+                            // The wrong bytes may have come from an earlier source.
                             continue;
                         }
                         sharing.pull.neighbours.report_damage(layer).await;

@@ -136,7 +136,7 @@ struct UnpackJob {
     images: Images,
     layer: Descriptor,
     diff_id: Digest,
-    /// Chain IDs of the layers up to this one.
+    /// Chain IDs of the layers up to this layer.
     chain_ids: Vec<Digest>,
     /// Progress of the layer below. None for the lowest layer, or if all layers below are committed.
     below: Option<watch::Receiver<LayerStage>>,
@@ -244,9 +244,9 @@ impl UnpackJob {
 }
 
 impl Images {
-    /// Unpacks a layer whose blob is in the content store over the layers below it, unless it is already unpacked.
-    /// `chain_ids` holds the chain IDs of the layers up to this one. Does nothing if these images are only stored and
-    /// never unpacked.
+    /// Unpacks a layer whose blob is in the content store over the layers below it, unless it is already
+    /// unpacked. `chain_ids` holds the chain IDs of the layers up to this layer. Does nothing if these images
+    /// are only stored and never unpacked.
     pub(crate) async fn unpack(
         &self,
         layer: &Descriptor,

@@ -20,8 +20,8 @@ use super::{FileHandle, IdMaps, MountedContent};
 use crate::filesystem::root_path::open_resolved;
 use crate::formats::archive::writer::read_image_attributes;
 
-/// Copies the content of `source` to the empty directory `target`. Devices, pipes and sockets are left out. `ids` maps the
-/// owners of the source to those of the copies.
+/// Copies the content of `source` to the empty directory `target`. Devices, pipes and sockets are left out.
+/// `ids` maps the owners of the source to the owners of the copies.
 pub(super) fn copy_content(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Result<()> {
     let mut copier =
         Copier { target, ids, links: HashMap::new(), directories: Vec::new(), failure: io::ErrorKind::Other };
@@ -200,7 +200,8 @@ fn find_times(metadata: &Metadata) -> Timestamps {
     }
 }
 
-/// Maps the IDs in an extended attribute to those of the container. IDs outside of its range stay as they are.
+/// Maps the IDs in an extended attribute to the IDs of the container. IDs outside of its range stay as they
+/// are.
 fn map_embedded_ids(name: &str, value: &mut [u8], ids: &IdMaps) {
     let (first, step) = match name {
         // Capabilities of a user namespace have the ID of its root user after 20 bytes.

@@ -62,7 +62,7 @@ pub fn pack(
     mounts: MountedContent,
     out: impl Write,
 ) -> Result<(), CopyError> {
-    // `None` means that no owner or time replaces those of the files.
+    // With `None`, the files keep their owners and times.
     let mut writer = TreeWriter::new(out, None, Times::NotAfter(None)).with_id_maps(ids.clone());
     walk(start, name, mounts, &mut writer)?;
     writer.finish().map_err(|error| CopyError::Write(Arc::new(error)))
@@ -166,8 +166,9 @@ fn add_file(
     let is_other_mount = own_mount.is_some_and(|own_mount| file.mount_id() != Ok(own_mount));
     let is_skipped = file.is_virtual() || is_other_mount;
     // The entries of skipped directories are not visited, so a skipped file is a mount point itself. With
-    // `MountedContent::Skipped`, the archive contains mount points, so an empty file takes the place of a regular one.
-    // Other files are left out: special files, and with `Included` those of virtual file systems.
+    // `MountedContent::Skipped`, the archive contains mount points, so an empty file takes the place of a
+    // regular one. Other files are left out: special files, and with `Included` files of virtual file
+    // systems.
     if is_skipped && !file.metadata().is_dir() {
         if is_other_mount && file.metadata().is_file() {
             sink.add_mount_point(&name).map_err(convert_error)?;

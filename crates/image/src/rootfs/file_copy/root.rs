@@ -1,4 +1,5 @@
-//! Root directory of a copy: that of a container, or a local directory. The paths of the copy are resolved in it.
+//! Root directory of a copy: a container's root, or a local directory. The paths of the copy are resolved in
+//! it.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

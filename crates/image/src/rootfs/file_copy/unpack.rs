@@ -236,8 +236,8 @@ impl Unpacker<'_> {
                 true
             }
         };
-        // `wharf cp` keeps the attributes of existing directories, unless the user wants those of the archive. `docker cp`
-        // changes them.
+        // `wharf cp` keeps the attributes of existing directories, unless the user wants the attributes of
+        // the archive. `docker cp` changes them.
         if !is_new && matches!(self.ownership, Ownership::Caller | Ownership::Root) {
             return Ok(());
         }

@@ -57,8 +57,8 @@ impl Comparison<'_> {
         Ok(found)
     }
 
-    /// Adds the changes in one directory. With `is_complete`, files that only exist in the layers count as deleted.
-    /// `depth` is the number of directories above this one.
+    /// Adds the changes in one directory. With `is_complete`, files that only exist in the layers count as
+    /// deleted. `depth` is the number of directories above this directory.
     fn compare_directory(
         &self,
         directory: &FileHandle,

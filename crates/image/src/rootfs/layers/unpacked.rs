@@ -45,8 +45,8 @@ impl Images {
         Ok(chain_id)
     }
 
-    /// Mounts a new root filesystem with the name `key` over unpacked layers. `chain_ids` are those of the layers, lowest
-    /// first.
+    /// Mounts a new root filesystem with the name `key` over unpacked layers. `chain_ids` identify the
+    /// layers, lowest first.
     pub async fn prepare_layers(
         &self,
         key: &SnapshotKey,

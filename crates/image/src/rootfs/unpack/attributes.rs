@@ -51,9 +51,9 @@ impl LayerDirectory<'_> {
         Ok(())
     }
 
-    /// Stores extended attributes that a directory gets after the last entry, instead of those stored before. New files
-    /// would inherit a default access control list. Attributes of the layers below must not stay if a later entry is for
-    /// the directory itself.
+    /// Stores extended attributes that a directory gets after the last entry, instead of the attributes
+    /// stored before. New files would inherit a default access control list. Attributes of the layers below
+    /// must not stay if a later entry is for the directory itself.
     fn remember_attributes(&mut self, path: &[u8], attributes: Vec<Attribute>) -> UnpackResult<()> {
         if attributes.is_empty() {
             self.late_attributes.remove(path);

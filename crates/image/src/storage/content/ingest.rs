@@ -133,8 +133,8 @@ impl Ingest {
         Ingest { queue: Some(queue), task: Some(task), progress, file, digest, size, received }
     }
 
-    /// Returns the number of bytes received since the start or the last [`Ingest::reset`], including those of an
-    /// earlier partial download. A resumed download continues at this offset.
+    /// Returns the number of bytes received since the start or the last [`Ingest::reset`], including the
+    /// bytes of an earlier partial download. A resumed download continues at this offset.
     pub fn received(&self) -> u64 {
         self.received
     }

@@ -69,7 +69,8 @@ impl BlobWriter {
         let file = tempfile::NamedTempFile::new_in(&directory).context("create a file in", &directory)?;
         let (file, path) = file.keep().map_err(|e| e.error).context("create a file in", &directory)?;
         let temporary = TemporaryFile { file: Arc::new(file), path, keep_on_drop: false };
-        // The lock shows that the file has a writer: `ContentStore::remove_incomplete_files` removes files without one.
+        // The lock shows that the file has a writer: `ContentStore::remove_incomplete_files` removes files
+        // without a lock.
         flock(&*temporary.file, FlockOperation::NonBlockingLockExclusive).context("lock", &temporary.path)?;
         Ok(BlobWriter::new(store, temporary, hasher))
     }

@@ -40,7 +40,7 @@ pub(in crate::connection) fn measure_frame(bytes: &[u8]) -> Option<Frame> {
     })
 }
 
-/// Returns the repaired form of a whole HEADERS frame, or `None` if it needs no repair or cannot get one.
+/// Returns the repaired form of a whole HEADERS frame, or `None` if it needs no repair or cannot be repaired.
 #[must_use]
 pub fn repair_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let flags = *frame.get(4)?;

@@ -17,7 +17,7 @@ pub(in crate::connection) enum Search {
     /// The header has this length.
     Found(usize),
     Incomplete,
-    /// The bytes are no request, so waiting for their end would only delay the refusal.
+    /// The bytes are not a request, so waiting for their end would only delay the refusal.
     Invalid,
 }
 
@@ -44,7 +44,8 @@ impl HeadSearch {
     }
 }
 
-/// Returns the repaired form of a request's whole header, or `None` if it needs no repair or must not get one.
+/// Returns the repaired form of a request's whole header, or `None` if it needs no repair or must not be
+/// repaired.
 #[must_use]
 pub fn repair_head(head: &[u8]) -> Option<Vec<u8>> {
     let (request_line, fields) = head.split_at(head.iter().position(|byte| *byte == b'\n')? + 1);

@@ -13,7 +13,7 @@ use wharf_tls::{ServerTrust, add_system_roots, verify_chain};
 
 use crate::logs::TlsOptions;
 
-/// Returns a configuration that trusts the node's root certificates and those of the options.
+/// Returns a configuration that trusts the node's root certificates and the certificates in the options.
 pub(super) fn load_config(options: &TlsOptions) -> io::Result<ClientConfig> {
     let builder = if options.skip_verify {
         wharf_tls::configure_client_trusting(AnyCertificate)
@@ -81,8 +81,9 @@ impl ServerTrust for Verifier {
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
         match verify_chain(&parsed, &self.roots, intermediates, now) {
-            // `openssl req -x509` marks a self-signed certificate as that of an authority. Rustls rejects such a certificate
-            // for a server, after it has checked its dates. Docker accepts it if the user has listed it.
+            // `openssl req -x509` marks a self-signed certificate as a CA certificate. Rustls rejects such a
+            // certificate for a server, after it has checked its dates. Docker accepts it if the user has
+            // listed it.
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if self.listed.contains(certificate) => {}
             verified => verified?,

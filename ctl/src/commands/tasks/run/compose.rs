@@ -224,7 +224,7 @@ pub(in crate::commands) fn load_generated_project(mut document: Value) -> Result
         env_files: Some(Vec::new()),
         ..LoadInput::default()
     };
-    // Other files, such as those with environment variables, are read from disk.
+    // Other files, such as env files, are read from disk.
     let read = |path: &Path| match path.ends_with(GENERATED_FILE) {
         true => Ok(bytes.clone()),
         false => std::fs::read(path),
