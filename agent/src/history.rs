@@ -37,7 +37,7 @@ use crate::worker::Worker;
 use archive::Archive;
 use largest_volumes::LargestVolumes;
 use names::MeasuredNames;
-use reading::Reading;
+use reading::CounterSnapshot;
 use recent::RecentMeter;
 use sample::{Sample, merge_samples};
 use summary::Summary;
@@ -71,15 +71,15 @@ pub struct History {
 struct CurrentMinute {
     /// Usage up to `latest`. Queries add to it, so that nothing that they have shown is missing later.
     sample: Sample,
-    latest: Reading,
+    latest: CounterSnapshot,
 }
 
 impl CurrentMinute {
-    fn new(first: Reading) -> Self {
+    fn new(first: CounterSnapshot) -> Self {
         CurrentMinute { sample: Sample { start: first.at, ..Sample::default() }, latest: first }
     }
 
-    fn add_reading(&mut self, reading: Reading) {
+    fn add_reading(&mut self, reading: CounterSnapshot) {
         self.sample = merge_samples(&[std::mem::take(&mut self.sample), self.latest.compare(&reading)]);
         self.latest = reading;
     }
@@ -110,23 +110,23 @@ impl History {
     }
 
     /// Returns the messages for a new session. Messages that exist are marked as changed.
-    pub(crate) fn subscribe(&self) -> HistoryNews {
-        let mut news =
-            HistoryNews { usage: self.recent_usage.subscribe(), names: self.stored_names.subscribe() };
-        news.usage.mark_changed();
-        news.names.mark_changed();
-        news
+    pub(crate) fn subscribe(&self) -> HistoryUpdates {
+        let mut updates =
+            HistoryUpdates { usage: self.recent_usage.subscribe(), names: self.stored_names.subscribe() };
+        updates.usage.mark_changed();
+        updates.names.mark_changed();
+        updates
     }
 
     /// Reads the containers, and keeps their memory for the next message to the leader.
-    async fn take_reading(&self) -> Reading {
-        let reading = Reading::take(&self.worker).await;
+    async fn take_reading(&self) -> CounterSnapshot {
+        let reading = CounterSnapshot::take(&self.worker).await;
         self.recent.lock().largest_tasks = reading.find_largest_tasks();
         reading
     }
 
     async fn store_samples(self: Arc<Self>) {
-        let first = Reading { is_first: true, ..self.take_reading().await };
+        let first = CounterSnapshot { is_first: true, ..self.take_reading().await };
         *self.minute.lock().await = Some(CurrentMinute::new(first));
         let archive = self.archive.clone();
         let names = spawn_blocking(move || {
@@ -244,13 +244,13 @@ impl History {
 }
 
 /// Messages for the leader. Each is `None` until it is known.
-pub(crate) struct HistoryNews {
+pub(crate) struct HistoryUpdates {
     pub(crate) usage: watch::Receiver<Option<RecentUsage>>,
     pub(crate) names: watch::Receiver<Option<StoredNames>>,
 }
 
-impl Default for HistoryNews {
+impl Default for HistoryUpdates {
     fn default() -> Self {
-        HistoryNews { usage: watch::channel(None).1, names: watch::channel(None).1 }
+        HistoryUpdates { usage: watch::channel(None).1, names: watch::channel(None).1 }
     }
 }

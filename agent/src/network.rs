@@ -1,5 +1,12 @@
 //! Networks of tasks. Attaching a task gives it a network namespace with an address in each of its networks. The
 //! [`router`] implements this with the kernel's routing, according to the controllers' reports ([`view`]).
+//!
+//! The modules form no import cycle. From the top:
+//!
+//! * `router` applies changes and repairs damage; `expected` and `paths` find the damage
+//! * `filter`, `firewalls`, `conntrack`, `encryption` and `cni` each configure one facility of the machine
+//! * `rules`, `network_config` and `mtu` compute the wanted configuration; `netlink` talks to the kernel
+//! * `attachment` and `view` hold the state; `address`, `ports`, `path_fault` and `wireguard` have its types
 
 pub mod address;
 mod attachment;
@@ -7,6 +14,7 @@ mod canaries;
 pub mod cni;
 mod conntrack;
 pub(crate) mod dns_supervisor;
+mod encryption;
 mod expected;
 mod filter;
 mod firewalls;
@@ -20,6 +28,7 @@ mod netfilter;
 mod netlink;
 mod netns;
 mod network_config;
+pub mod path_fault;
 pub mod paths;
 pub mod ports;
 pub mod router;

@@ -1,13 +1,13 @@
 //! Runs the node's proxy (`wharf-proxy`) while there are routes, and keeps it up to date. The process outlives the agent.
 //!
-//! * `orders`: what the controllers have sent; `servers`: the tasks that get requests
+//! * `config`: what the controllers have sent; `servers`: the tasks that get requests
 //! * `processes`: starts processes, and sends them requests; `sockets`: the listening sockets, which the agent opens for them
 //! * `log`: reads the access log; `console`: carries the requests for the console to the controllers
 //! * `wake`: learns at once that a request waits for a sleeping service
 
+mod config;
 mod console;
 mod log;
-mod orders;
 mod processes;
 mod servers;
 mod sockets;
@@ -26,8 +26,8 @@ use wharf_routes::control::Counters;
 use wharf_routes::table::CONSOLE_STACK;
 
 use crate::network::view::DnsData;
+use config::ProxyConfig;
 use console::ConsoleRelay;
-use orders::Orders;
 use processes::Processes;
 
 /// Name of the directory for the proxy in the agent's run directory, and in its data directory.
@@ -45,15 +45,15 @@ pub struct ProxyPaths {
     /// Directory of the access log. It is all that a proxy sees of the file system.
     pub log: PathBuf,
     /// File in a tmpfs with the routes and keys, for the next agent.
-    pub orders: PathBuf,
+    pub config: PathBuf,
 }
 
 /// Supervisor of the node's proxy.
 pub struct Proxy {
     paths: ProxyPaths,
     networks: watch::Receiver<Arc<DnsData>>,
-    /// The orders are `None` until the leader has sent them, or an earlier agent has left them.
-    state: Mutex<(Option<Orders>, Processes)>,
+    /// The configuration is `None` until the leader has sent it, or an earlier agent has left it.
+    state: Mutex<(Option<ProxyConfig>, Processes)>,
     /// `None` while the node has never had routes.
     status: watch::Sender<Option<ProxyStatus>>,
     console: Arc<ConsoleRelay>,
@@ -64,7 +64,7 @@ impl Proxy {
     /// Takes over the proxy of an earlier agent, if there is one. `networks` has the tasks that this node can reach.
     pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>, dialer: Dialer) -> Arc<Self> {
         let console = ConsoleRelay::new(dialer);
-        let state = Mutex::new((Orders::load(&paths.orders), Processes::new(paths.clone())));
+        let state = Mutex::new((ProxyConfig::load(&paths.config), Processes::new(paths.clone())));
         let proxy = Arc::new(Proxy {
             paths,
             networks,
@@ -89,53 +89,53 @@ impl Proxy {
     }
 
     /// Applies a message of the leader. It is in effect when this function returns, unless the status has a problem.
-    pub(crate) async fn apply_news(self: &Arc<Self>, news: ProxyNews) {
+    pub(crate) async fn apply_update(self: &Arc<Self>, update: ProxyNews) {
         {
-            let (orders, _) = &mut *self.state.lock().await;
-            let orders = orders.get_or_insert_default();
-            orders.apply(news);
-            if let Err(error) = orders.save(&self.paths.orders) {
+            let (config, _) = &mut *self.state.lock().await;
+            let config = config.get_or_insert_default();
+            config.apply(update);
+            if let Err(error) = config.save(&self.paths.config) {
                 tracing::warn!(%error, "cannot store the routes for the next agent");
             }
         }
         self.update().await;
     }
 
-    /// Makes the proxy match the orders and the networks. Afterwards, it sends no new requests to tasks that have left these.
+    /// Makes the proxy match the configuration and the networks. Afterwards, it sends no new requests to tasks that have left these.
     pub(crate) async fn update(self: &Arc<Self>) {
         // A task of its own, so that the end of a session does not interrupt the exchange of two processes.
         let proxy = self.clone();
         let _ = tokio::spawn(async move {
-            let (orders, processes) = &mut *proxy.state.lock().await;
-            let Some(orders) = orders else {
+            let (config, processes) = &mut *proxy.state.lock().await;
+            let Some(config) = config else {
                 // A running proxy keeps its routes. The status makes the leader send them.
                 let status = (!processes.is_idle()).then(ProxyStatus::default);
                 proxy.status.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
                 return;
             };
-            if orders.ports.is_empty()
+            if config.ports.is_empty()
                 && processes.is_idle()
-                && proxy.status.borrow().as_ref().is_none_or(|last| last.sequence == orders.sequence)
+                && proxy.status.borrow().as_ref().is_none_or(|last| last.sequence == config.sequence)
             {
                 return;
             }
             let networks = proxy.networks.borrow().clone();
-            let (ports, mut problem) = processes.reconcile(orders, &networks).await;
-            if orders.table.routes.first().is_some_and(|route| route.stack == CONSOLE_STACK)
+            let (ports, mut problem) = processes.reconcile(config, &networks).await;
+            if config.table.routes.first().is_some_and(|route| route.stack == CONSOLE_STACK)
                 && processes.find_active().is_some()
                 && let Err(error) = proxy.console.listen(&proxy.paths.log)
                 && problem.is_empty()
             {
                 problem = format!("cannot open the socket for the console: {error}");
             }
-            if !orders.table.sleepers.is_empty()
+            if !config.table.sleepers.is_empty()
                 && processes.find_active().is_some()
                 && let Err(error) = proxy.wake.listen(&proxy.paths.log)
                 && problem.is_empty()
             {
                 problem = format!("cannot open the socket that wakes services: {error}");
             }
-            let status = Some(ProxyStatus { sequence: orders.sequence, ports, problem });
+            let status = Some(ProxyStatus { sequence: config.sequence, ports, problem });
             proxy.status.send_if_modified(|last| {
                 let find_problem = |status: &Option<ProxyStatus>| {
                     status.as_ref().map(|status| status.problem.clone()).unwrap_or_default()
@@ -152,8 +152,8 @@ impl Proxy {
 
     /// Returns the status for a new session, whose messages are numbered from the start.
     pub(crate) async fn begin_session(&self) -> watch::Receiver<Option<ProxyStatus>> {
-        let (orders, _) = &mut *self.state.lock().await;
-        orders.iter_mut().for_each(|orders| orders.sequence = 0);
+        let (config, _) = &mut *self.state.lock().await;
+        config.iter_mut().for_each(|config| config.sequence = 0);
         let mut status = self.status.subscribe();
         self.status.send_modify(|status| status.iter_mut().for_each(|status| status.sequence = 0));
         status.mark_changed();

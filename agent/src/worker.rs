@@ -1,28 +1,37 @@
-//! Runs the tasks that are assigned to the node. Each task with something to do has a runner, which takes the steps
-//! that [`crate::tasks::next_step`] decides on. `recover` takes over the tasks of an earlier agent.
+//! Runs the tasks that are assigned to the node. Each task with something to do has a runner, which takes the
+//! steps that [`crate::tasks::next_step`] decides on. That module has the diagram of the steps.
 //!
-//! * `runner`: decides on the next step of a task, and runs it; `entry`: what the worker stores for each task
-//! * `steps`: steps of all tasks; `standalone`: those of containers that can be started again
-//! * `ordering`: rules between tasks; `storage`: mounts and volumes
-//! * `controllers`: whether controllers answer; `local_restart`: restarts without them; `node_trouble`: failures because of this node
-//! * `networks`, `etc_files`: networks and host names of containers; `execs`: commands that users run in containers
-//! * `moving`: moves of running containers between nodes, and checkpoints
-//! * `ended_logs`, `removed_logs`: logs of ended and of removed tasks; `queries`: read access for other modules
+//! The modules add methods to [`Worker`] and to the runner, and form no import cycle. From the top:
+//!
+//! * `recover`: takes over the tasks of an earlier agent; `queries`: read access for other modules
+//! * `moving`: live migration and checkpoints; `standalone`: steps of containers that can be started again
+//! * `steps`: steps of all tasks; `preparation_failure`: their errors before the start
+//! * `ordering`: rules between tasks; `storage`: mounts and volumes; `networks`, `etc_files`: networks and
+//!   host names; `execs`: commands of users; `ended_logs`, `removed_logs`: logs of ended and removed tasks
+//! * `controllers`: whether controllers answer; `local_restart`: restarts without controllers
+//! * `runner`: the loop of one task; `entry`: what the worker stores for each task
+//! * `requests`, `clients`, `prepared`, `slot_writer`, `exit`, `node_trouble`: the data that all steps share
 
+mod clients;
 mod controllers;
 mod ended_logs;
 mod entry;
 mod etc_files;
 mod execs;
+mod exit;
 mod local_restart;
 mod moving;
 mod networks;
 mod node_trouble;
 mod ordering;
+mod preparation_failure;
+mod prepared;
 mod queries;
 mod recover;
 mod removed_logs;
+mod requests;
 mod runner;
+mod slot_writer;
 mod standalone;
 mod steps;
 mod storage;
@@ -56,17 +65,18 @@ use crate::volumes::csi::CsiVolumes;
 use crate::volumes::plugins::PluginVolumes;
 use crate::volumes::standby::Standbys;
 
+pub(crate) use clients::Registration;
 use controllers::SessionStatus;
 use ended_logs::EndedLogs;
 use entry::{Assignment, TaskEntry};
 pub(crate) use moving::MOVED_AWAY;
 pub use node_trouble::FailureCause;
-pub use ordering::slot::SlotWriter;
+pub use prepared::PreparedContainer;
 use removed_logs::RemovedLogs;
-pub(crate) use standalone::clients::Registration;
-pub(crate) use standalone::requests::{RequestError, StartFailure, StartOutcome, StopOptions, StopOutcome};
-pub(crate) use standalone::stopped_root::ContainerRoot;
-pub use steps::prepared::PreparedContainer;
+pub(crate) use requests::{
+    ContainerRoot, RequestError, StartFailure, StartOutcome, StopOptions, StopOutcome,
+};
+pub use slot_writer::SlotWriter;
 pub use storage::directories::TaskDirectories;
 pub(crate) use storage::named_volumes::unmount_all;
 use storage::new_volumes::VolumeUsers;

@@ -7,7 +7,6 @@ mod copying;
 mod file_writer;
 mod files;
 mod garbage;
-mod growing;
 mod joining;
 mod journal;
 mod layout;
@@ -18,6 +17,7 @@ mod manifests;
 mod names;
 mod object_writer;
 mod objects;
+mod partial_uploads;
 mod receive;
 mod records;
 mod referrers;
@@ -36,9 +36,9 @@ use wharf_image::formats::digest::Digest;
 
 use crate::name::RepoName;
 use crate::pattern::Pattern;
-use growing::GrowingContents;
 use joining::Joins;
 use objects::Objects;
+use partial_uploads::PartialUploads;
 
 pub use chunks::UploadId;
 pub(crate) use copying::{Original, Part};
@@ -182,7 +182,7 @@ pub type ByteStream<'a> = BoxStream<'a, Result<Bytes, StorageError>>;
 pub struct Storage {
     objects: Objects,
     limits: Limits,
-    growing: GrowingContents,
+    partial_uploads: PartialUploads,
     joins: Joins,
     /// Lock of the data directory while a registry serves it.
     _lock: Option<File>,
@@ -237,7 +237,7 @@ impl Storage {
         Ok(Storage {
             objects,
             limits,
-            growing: GrowingContents::default(),
+            partial_uploads: PartialUploads::default(),
             joins: Joins::default(),
             _lock: lock,
         })

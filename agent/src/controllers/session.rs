@@ -1,13 +1,31 @@
 //! Keeps one session with the leading controller, and starts a new one whenever it ends. Running tasks do not depend on
 //! it.
+//!
+//! ```text
+//! +--> dial --> send Hello --> receive Welcome --> connected: assignments, reports, heartbeats
+//! |     |           |                |                 |
+//! |     +-----------+----------------+-----------------+
+//! |                 v
+//! +-- backoff <-- SessionError
+//! ```
+//!
+//! | the session ends with | next controller | tasks of services |
+//! |---|---|---|
+//! | `Redirected` | the named leader, at first without a delay | continue |
+//! | `Gap`, or a duplicate identity | the same | continue |
+//! | `Removed` | the same, after a long delay | stop |
+//! | any other error | the next in the list | continue |
+//!
+//! Messages can be lost when a session ends, so each session sends all task states again. `exchange` has the
+//! protocol, `order` fences off former leaders, and `connected` applies the messages.
 
 pub mod backoff;
+mod coalesce;
 mod commands;
 mod connected;
 pub mod exchange;
 mod heartbeat;
 mod load;
-mod news;
 pub mod order;
 
 use std::convert::Infallible;
@@ -61,9 +79,12 @@ pub enum SessionError {
     /// No controller could be reached.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// The controller does not lead. Holds the leader's address, which is empty if there is no leader.
-    #[error("{}", if .0.is_empty() { "the cluster has no leader at present".to_owned() } else { format!("the leader is {}", .0) })]
+    /// The controller does not lead, and names the leader's address.
+    #[error("the leader is {0}")]
     Redirected(String),
+    /// The controller does not lead, and knows no leader.
+    #[error("the cluster has no leader at present")]
+    NoLeader,
     /// The controller's term is older than the term of the current assignment.
     #[error(
         "the controller leads in term {controller_term}, but the agent has an assignment of term {assignment_term}"
@@ -103,10 +124,15 @@ pub enum SessionError {
 }
 
 impl SessionError {
+    /// Converts a controller's redirect. On the wire, an empty address means that there is no leader.
+    fn from_redirect(leader: String) -> Self {
+        if leader.is_empty() { SessionError::NoLeader } else { SessionError::Redirected(leader) }
+    }
+
     /// Sets the controller that is tried first after a session with the one at `address` has ended like this.
     pub fn choose_next_controller(&self, dialer: &Dialer, address: &str) {
         match self {
-            SessionError::Redirected(leader) if !leader.is_empty() => dialer.prefer(leader),
+            SessionError::Redirected(leader) => dialer.prefer(leader),
             // This controller is not moved to the end of the list: it may still lead, and only a new session is needed.
             SessionError::Gap(_)
             | SessionError::Removed
@@ -139,7 +165,7 @@ impl Session {
             }
             let delay = backoff.next_delay(&end);
             match &end {
-                SessionError::Redirected(leader) if leader.is_empty() => {
+                SessionError::NoLeader => {
                     tracing::debug!(%end, "no leader yet");
                 }
                 SessionError::Redirected(_) => tracing::debug!(%end, "connecting to the leader"),
@@ -181,7 +207,7 @@ impl Session {
             tracing::error!(error = format_error(&error), "cannot stop the tasks of services; retrying");
         }
         if let Some(proxy) = &self.proxy {
-            proxy.apply_news(ProxyNews::default()).await;
+            proxy.apply_update(ProxyNews::default()).await;
         }
         let no_networks = NetworkNews { full: true, ..NetworkNews::default() };
         if let Err(error) = self.worker.apply_network_update(no_networks).await {

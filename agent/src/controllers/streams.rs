@@ -15,7 +15,7 @@ use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{OpenStream, RemovedLogs, StreamData, UsageHistory, interaction};
 
 use crate::error::format_error;
-use crate::history::{History, HistoryNews};
+use crate::history::{History, HistoryUpdates};
 use crate::proxy::Proxy;
 use crate::worker::{Worker, stream_data};
 use crate::{images, interact, logs, usage};
@@ -52,7 +52,7 @@ impl Streams {
     }
 
     /// Returns what a new session tells the leader about the measurements.
-    pub(super) fn watch_history(&self) -> HistoryNews {
+    pub(super) fn watch_history(&self) -> HistoryUpdates {
         self.history.as_deref().map(History::subscribe).unwrap_or_default()
     }
 

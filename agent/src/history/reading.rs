@@ -13,14 +13,14 @@ use crate::worker::Worker;
 
 /// Counters at one moment.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct CounterSnapshot {
     /// Milliseconds since 1970. Durations come from `clock`, because this time can jump.
     pub(super) at: u64,
     pub(super) clock: Instant,
     /// True for the reading at the start of the agent.
     pub(super) is_first: bool,
     pub(super) node: Resources,
-    pub(super) tasks: BTreeMap<TaskId, TaskReading>,
+    pub(super) tasks: BTreeMap<TaskId, TaskCounters>,
 }
 
 /// Use of resources by a machine or a container.
@@ -35,7 +35,7 @@ pub(super) struct Resources {
 
 /// State of an assigned task.
 #[derive(Debug)]
-pub(super) struct TaskReading {
+pub(super) struct TaskCounters {
     service: Subject,
     deployed: u64,
     /// Number of the starts of its program that were restarts.
@@ -94,7 +94,7 @@ fn sum_traffic(interfaces: &BTreeMap<String, InterfaceUsage>) -> Totals {
     totals
 }
 
-impl Reading {
+impl CounterSnapshot {
     pub(super) async fn take(worker: &Worker) -> Self {
         let (at, clock) = (now_millis(), Instant::now());
         let usage = Box::pin(read_usage(worker)).await;
@@ -103,7 +103,7 @@ impl Reading {
             // Without the origin, nobody knows who may read the measurements.
             let Some(origin) = &task.origin else { continue };
             let container = worker.status(task.id).and_then(|status| status.container);
-            let reading = TaskReading {
+            let reading = TaskCounters {
                 service: Subject {
                     kind: Kind::Service.into(),
                     stack: origin.stack.clone(),
@@ -117,7 +117,7 @@ impl Reading {
             };
             tasks.insert(task.id, reading);
         }
-        Reading { at, clock, is_first: false, node: Resources::from_machine(&usage), tasks }
+        CounterSnapshot { at, clock, is_first: false, node: Resources::from_machine(&usage), tasks }
     }
 
     /// Returns the ids of the tasks that use the most memory, with these bytes.
@@ -130,7 +130,7 @@ impl Reading {
     }
 
     /// Returns what has happened from this reading to a later one.
-    pub(super) fn compare(&self, later: &Reading) -> Sample {
+    pub(super) fn compare(&self, later: &CounterSnapshot) -> Sample {
         let millis = u64::try_from(later.clock.duration_since(self.clock).as_millis()).unwrap_or(u64::MAX);
         let mut node = later.node.compute_use(Some(&self.node), millis);
         node.add(Value::Restarts, u64::from(self.is_first));
@@ -165,15 +165,15 @@ mod tests {
     use super::*;
 
     /// Returns a reading of tasks of one service, each with its id, its restarts, and its CPU time if it runs.
-    fn read(clock: Instant, tasks: &[(u64, u64, Option<u64>)]) -> Reading {
+    fn read(clock: Instant, tasks: &[(u64, u64, Option<u64>)]) -> CounterSnapshot {
         let service =
             Subject { kind: Kind::Service.into(), name: "shop/web".to_owned(), ..Subject::default() };
         let create = |&(id, restarts, micros): &(u64, u64, Option<u64>)| {
             let usage = micros.map(|micros| Usage { cpu: micros * 1000, memory: 2048, ..Usage::default() });
             let resources = usage.as_ref().map(Resources::from_container);
-            (TaskId(id), TaskReading { service: service.clone(), deployed: 100 + id, restarts, resources })
+            (TaskId(id), TaskCounters { service: service.clone(), deployed: 100 + id, restarts, resources })
         };
-        Reading {
+        CounterSnapshot {
             at: 0,
             clock,
             is_first: false,

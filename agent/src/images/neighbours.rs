@@ -1,14 +1,14 @@
 //! Gets the images of tasks from other nodes, and passes them on (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
 //!
-//! * `pull`: asks the leader for a neighbour; `transfer`: reads a blob from it; `patience`: decides when to give it up
+//! * `pull`: asks the leader for a neighbour; `transfer`: reads a blob from it; `timeouts`: decides when to give it up
 //! * `server`: answers other nodes; `links`: lets the standbys of volumes use its port
 
 mod links;
-mod patience;
 mod pull;
 mod server;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod transfer;
 
 use std::collections::BTreeSet;
@@ -28,8 +28,8 @@ use wharf_proto::neighbours::{MAX_OFFERED_KEYS, TICKET_KEY_LENGTH};
 use wharf_proto::v1::{AgentMessage, OfferedImages, agent_message};
 
 pub(crate) use links::NodeLink;
-use patience::SilentPorts;
 use pull::PullNeighbours;
+use timeouts::UnreachableNodes;
 
 /// Time after the end of a session in which pulls wait for the next one. Otherwise, an election would send all nodes to the
 /// registry.
@@ -43,7 +43,7 @@ pub struct NodeNeighbours {
     port: u16,
     ticket_key: [u8; TICKET_KEY_LENGTH],
     leader: watch::Sender<Leader>,
-    silent_ports: Mutex<SilentPorts>,
+    silent_ports: Mutex<UnreachableNodes>,
     link_handler: std::sync::OnceLock<links::LinkHandler>,
 }
 

@@ -1,5 +1,7 @@
 //! Reports details of a task that only its node knows, such as process id, address, mounts and results of health
 //! checks, for `docker inspect`.
+//!
+//! The response has two frames: [`Live`] carries the details, and [`Ended`] closes the interaction.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,13 +25,13 @@ use crate::worker::{PreparedContainer, Worker};
 pub(super) async fn inspect(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> InteractionResult {
     let (worker, task) = (task_handle.worker, task_handle.task);
     let mut details = match worker.runtime().inspect(&task_handle.container_id).await {
-        Ok(live) => Live {
-            pid: live.pid,
-            started: to_millis(live.started_at),
-            paused: live.paused,
-            cgroup: live.cgroup.display().to_string(),
-            mounts: list_mounts(live.pid),
-            apparmor_profile: wharf_runtime::apparmor::read_profile(&live.pid.to_string())
+        Ok(running) => Live {
+            pid: running.pid,
+            started: to_millis(running.started_at),
+            paused: running.paused,
+            cgroup: running.cgroup.display().to_string(),
+            mounts: list_mounts(running.pid),
+            apparmor_profile: wharf_runtime::apparmor::read_profile(&running.pid.to_string())
                 .unwrap_or_default(),
             ..Live::default()
         },
@@ -44,13 +46,16 @@ pub(super) async fn inspect(task_handle: &TaskHandle<'_>, sender: &FrameSender) 
         details.mac_address = worker.mac_address(task).unwrap_or_default();
     }
     let health = worker.health_log(task);
-    (details.health, details.failing_streak) = (health.results.into(), health.failing_streak);
+    details.health = health.results.into();
+    details.failing_streak = health.failing_streak;
     if let Some(record) = worker.status(task).and_then(|status| status.container) {
         let has_changes = record.changes != SettingsChange::default();
         details.changed = has_changes.then(|| UpdateContainer::from(&record.changes));
     }
     let prepared = worker.prepared(task);
-    (details.image_digest, details.image_id) = find_image_digests(task_handle, prepared.as_ref()).await;
+    let digests = find_image_digests(task_handle, prepared.as_ref()).await;
+    details.image_digest = digests.manifest.unwrap_or_default();
+    details.image_id = digests.config.unwrap_or_default();
     details.paths = Some(find_paths(worker, task));
     if let Some(prepared) = prepared {
         details.log_driver = prepared.log.driver.to_string();
@@ -85,29 +90,41 @@ fn find_paths(worker: &Worker, task: TaskId) -> ContainerPaths {
     }
 }
 
-/// Returns the digests of the manifest and of the configuration of a task's image. Unknown ones are empty.
+/// Digests of a task's image, as far as the node knows them.
+#[derive(Default)]
+struct ImageDigests {
+    manifest: Option<String>,
+    /// Docker calls this digest the image's id.
+    config: Option<String>,
+}
+
 async fn find_image_digests(
     task_handle: &TaskHandle<'_>,
     prepared: Option<&PreparedContainer>,
-) -> (String, String) {
+) -> ImageDigests {
     if let Some(prepared) = prepared.filter(|prepared| !prepared.image_digest.is_empty()) {
-        return (prepared.image_digest.clone(), prepared.image_id.clone());
+        return ImageDigests {
+            manifest: Some(prepared.image_digest.clone()),
+            config: Some(prepared.image_id.clone()),
+        };
     }
     // The container is not prepared yet, or an earlier version of the agent prepared it and stored no digests.
     let (worker, task) = (task_handle.worker, task_handle.task);
     let assigned = worker.assignment(task);
     let Some(spec) = assigned.as_ref().and_then(|task| task.container.as_ref().ok()) else {
-        return Default::default();
+        return ImageDigests::default();
     };
     // A standalone container keeps its image, even if the image's name refers to another one now.
-    if worker.status(task).is_some_and(|status| status.container.is_some())
-        && let Ok(image) = worker.load_container_image(task, spec).await
-    {
-        return (image.manifest.digest.to_string(), image.config_digest.to_string());
+    let is_created_standalone = worker.status(task).is_some_and(|status| status.container.is_some());
+    if is_created_standalone && let Ok(image) = worker.load_container_image(task, spec).await {
+        return ImageDigests {
+            manifest: Some(image.manifest.digest.to_string()),
+            config: Some(image.config_digest.to_string()),
+        };
     }
     let name = spec.image.parse::<ImageName>().ok();
     let digest = name.and_then(|name| worker.images().digest(&name));
-    (digest.map(|digest| digest.to_string()).unwrap_or_default(), String::new())
+    ImageDigests { manifest: digest.map(|digest| digest.to_string()), config: None }
 }
 
 /// Returns the mount points in a process's mount namespace, without leading slashes.

@@ -1,6 +1,6 @@
 //! Gives canaries their share of the connections to virtual IPs and published ports. This module does no I/O.
 
-use super::paths::PathFault;
+use super::path_fault::PathFault;
 use super::view::{ClusterView, TaskEndpoint};
 
 /// Smallest number of turns of ordinary tasks in a round with canaries, so that a share of one percent is possible.

@@ -11,13 +11,13 @@ use super::address::{Cidr, both_addresses, dual_stack_addresses, ipv6_of};
 use super::mtu::{DEFAULT_MTU, fit_route_mtu};
 use super::netlink::{
     Entry, KernelConfig, Link, LinkSettings, NotificationFilter, ReplyRule, Route, RuleKind, VxlanTransport,
-    calculate_reply_table, derive_mac_address,
+    calculate_reply_table, derive_mac_address, list_container_entries, list_wireguard_entries,
 };
 use super::network_config::{NetworkConfig, calculate_position};
 use super::rules::BridgeConfig;
 use super::sysctl::Sysctl;
 use super::view::PeerNode;
-use super::wireguard::{self, WIREGUARD_DEVICE, WireguardDevice};
+use super::wireguard::{WIREGUARD_DEVICE, WireguardDevice};
 
 /// Returns the sysctls of a network's VXLAN device.
 pub(super) fn list_tunnel_sysctls(name: &str, network: &NetworkConfig) -> Vec<Sysctl> {
@@ -81,26 +81,6 @@ pub(super) fn list_fixed_address_routes(
     let gateways = dual_stack_addresses(peer_subnet.network_address(), network.ipv6);
     let build = |(gateway, address)| Entry::Route(Route::through(gateway, Cidr::host(address), link));
     gateways.zip(both_addresses(address)).map(build).collect()
-}
-
-/// Returns the node's entries for an address of the container behind `link`. The neighbour entry is permanent, so no ARP
-/// request is needed, and no reply can be forged.
-pub(super) fn list_container_entries(link: u32, address: IpAddr, mac_address: [u8; 6]) -> Vec<Entry> {
-    vec![
-        Entry::Neighbour { link, address, mac_address },
-        Entry::Route(Route::on_link(Cidr::host(address), link)),
-    ]
-}
-
-/// Returns the node's addresses on the WireGuard device, and the routes to the addresses of other nodes.
-pub(super) fn list_wireguard_entries(device: WireguardDevice, link: u32) -> Vec<Entry> {
-    let route =
-        Route { source: Some(device.source.into()), ..Route::on_link(wireguard::node_addresses(), link) };
-    // Nothing is sent to these addresses. But a reverse path filter, as firewalld has by default, drops packets from an address
-    // to which no route leads back.
-    let way_back = Route::on_link(wireguard::key_addresses(), link);
-    let addresses = [device.address, device.source].map(|address| Entry::host_address(link, address.into()));
-    addresses.into_iter().chain([route, way_back].map(Entry::Route)).collect()
 }
 
 /// Purpose of a link, with what is needed to create it.

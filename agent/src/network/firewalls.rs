@@ -48,7 +48,7 @@ pub(super) struct Firewalls {
 struct Check {
     /// Version of the rules before the check.
     version: Option<Version>,
-    blockage: Option<Blockage>,
+    blockage: Option<BlockingFirewall>,
 }
 
 /// Values that change with everything that a check depends on. Reading them starts no process.
@@ -61,7 +61,7 @@ struct Version {
 
 /// Firewall that blocks containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Blockage {
+struct BlockingFirewall {
     /// Short text for the node's description.
     cause: String,
     /// Complete instructions for the log.
@@ -137,7 +137,7 @@ impl Firewalls {
     }
 
     /// Opens iptables. Returns the first firewall that still blocks containers.
-    async fn open_firewalls(&self, ipv6: bool) -> Option<Blockage> {
+    async fn open_firewalls(&self, ipv6: bool) -> Option<BlockingFirewall> {
         let chains = list_chains().await.inspect_err(|error| self.warn_of_unread_rules(error));
         let (chains, mut blockage) = (chains.unwrap_or_default(), None);
         for tool in Iptables::ALL {
@@ -161,7 +161,7 @@ impl Firewalls {
     }
 
     /// Adds or repairs the agent's chains and jumps. Returns a blockage if that is necessary and fails.
-    async fn open_iptables(&self, tool: Iptables) -> Option<Blockage> {
+    async fn open_iptables(&self, tool: Iptables) -> Option<BlockingFirewall> {
         let read = async {
             let program = tool.find_program().await?;
             anyhow::Ok((program.list().await?, program))
@@ -189,7 +189,7 @@ impl Firewalls {
                 ),
                 Err(error) if repair.is_blocked => {
                     let hook = own.hook;
-                    blockage = Some(Blockage {
+                    blockage = Some(BlockingFirewall {
                         cause: format!(
                             "chain {hook} of {program} blocks containers, and cannot be changed: {}",
                             format_error(&error)
@@ -208,7 +208,7 @@ impl Firewalls {
     }
 
     /// Returns how a table blocks containers, if it does.
-    fn examine_table(&self, table: &str, rules: &Ruleset, ipv6: bool) -> Option<Blockage> {
+    fn examine_table(&self, table: &str, rules: &Ruleset, ipv6: bool) -> Option<BlockingFirewall> {
         if table == FIREWALLD_TABLE && ipv6 && rules.has_strict_reverse_path_filter() {
             self.warn_once(
                 "firewalld drops IPv6 connections to published ports that other nodes pass on; set IPv6_rpfilter=loose \
@@ -221,13 +221,13 @@ impl Firewalls {
         probes.find_map(|probe| Some(describe_blockage(table, rules.find_blocking_chain(probe)?, probe)))
     }
 
-    fn report(&self, blockage: Option<&Blockage>) {
+    fn report(&self, blockage: Option<&BlockingFirewall>) {
         let cause = blockage.map(|blockage| blockage.cause.clone());
         if std::mem::replace(&mut *self.trouble.lock(), cause.clone()) == cause {
             return;
         }
         match blockage {
-            Some(Blockage { cause, remedy, .. }) => tracing::warn!(remedy = %remedy, "{cause}"),
+            Some(BlockingFirewall { cause, remedy, .. }) => tracing::warn!(remedy = %remedy, "{cause}"),
             None => tracing::info!("no firewall blocks containers any more"),
         }
     }
@@ -259,7 +259,7 @@ pub(super) async fn blocks_dns_port(bridge: &str, port: u16) -> bool {
     false
 }
 
-fn describe_blockage(table: &str, chain: &str, probe: Probe) -> Blockage {
+fn describe_blockage(table: &str, chain: &str, probe: Probe) -> BlockingFirewall {
     let chain = format!("{table} {chain}");
     let save = "and add that to the file that the rules are loaded from";
     let (cause, remedy) = match probe {
@@ -291,7 +291,7 @@ fn describe_blockage(table: &str, chain: &str, probe: Probe) -> Blockage {
             ),
         ),
     };
-    Blockage { cause, remedy, needs_retry: false }
+    BlockingFirewall { cause, remedy, needs_retry: false }
 }
 
 /// Returns the tables of other programs that filter the packets of containers.

@@ -23,7 +23,7 @@ use super::format_mac_address;
 use super::netlink::Netlink;
 use crate::host::cloud::{DMI_DIRECTORY, find_routed_cloud};
 use arp::ArpSocket;
-use claim::{Action, Claim, Situation, TICK};
+use claim::{Action, Claim, TICK, TickInput};
 
 /// File in the run directory with the address and the rank, so that a restarted agent needs no controller.
 const FILE: &str = "floating-address";
@@ -190,7 +190,7 @@ impl Part {
         let ask = |socket: &ArpSocket, sender| {
             socket.ask(own, sender, address).context("cannot send an ARP packet")
         };
-        match link.claim.tick(Situation { has_heard_other: other.is_some(), is_connected, rank: self.rank }) {
+        match link.claim.tick(TickInput { has_heard_other: other.is_some(), is_connected, rank: self.rank }) {
             Action::Wait => {}
             Action::Probe => ask(&link.socket, Ipv4Addr::UNSPECIFIED)?,
             Action::Hold => {

@@ -14,6 +14,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::sleep;
 
 use super::address::Subnet;
+pub use super::netlink::MachineRoute;
 use super::netlink::Netlink;
 
 /// Routes with this or a shorter prefix work like a default route. They do not tell which addresses are in use.
@@ -26,17 +27,6 @@ const MAX_SUBNETS: usize = 100;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 const PAUSE_FACTOR: u32 = 100;
-
-/// IPv4 route in the kernel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MachineRoute {
-    /// Destination.
-    pub subnet: Subnet,
-    /// True if it uses a link of the agent.
-    pub is_own: bool,
-    /// True if a route of the agent with the same destination would replace it, because table and metric are the same.
-    pub is_replaceable: bool,
-}
 
 /// The machine's routes, divided into the agent's own routes and foreign routes.
 #[derive(Debug, Default)]

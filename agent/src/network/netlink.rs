@@ -4,6 +4,7 @@
 mod containers;
 mod entries;
 mod leases;
+mod legacy_rules;
 mod machine_routes;
 mod notifications;
 mod reply_routes;
@@ -25,14 +26,16 @@ use tokio::sync::Mutex;
 
 use super::address::{Cidr, Subnet};
 use super::{NetworkError, netns};
-pub(super) use containers::{CONTAINER_INTERFACE, ContainerLink};
+pub(super) use containers::{CONTAINER_INTERFACE, ContainerLink, list_container_entries};
 use entries::find_local_address;
 pub(super) use entries::{Entry, KernelConfig};
+pub(super) use legacy_rules::LegacyRules;
+pub use machine_routes::MachineRoute;
 pub(super) use notifications::{NotificationFilter, Notifications};
-pub(super) use reply_routes::{FormerRules, REPLY_MARK, ReplyRule, RuleKind, calculate_reply_table};
+pub(super) use reply_routes::{REPLY_MARK, ReplyRule, RuleKind, calculate_reply_table};
 pub(super) use routes::Route;
 use routes::{build_route_on_any_link, find_route_subnet};
-pub(super) use tunnels::{Vxlan, VxlanTransport};
+pub(super) use tunnels::{KernelWireguard, Vxlan, VxlanTransport, list_wireguard_entries};
 
 /// Largest number of attempts to list objects while the kernel still sends a list whose reader was cancelled.
 const MAX_LIST_ATTEMPTS: u32 = 10;

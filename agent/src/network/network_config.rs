@@ -12,7 +12,7 @@ use wharf_cluster::ids::NodeId;
 use wharf_cluster::model::{INGRESS_NETWORK, Subnet};
 use wharf_cluster::ways::Way;
 
-use super::paths::PathFault;
+use super::path_fault::PathFault;
 use super::view::{ClusterView, NodeNetwork, PeerNode, ViewChange};
 use super::wireguard;
 

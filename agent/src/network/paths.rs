@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use imbl::OrdMap;
-use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 
 use super::mtu::calculate_network_mtu;
+use super::path_fault::{Path, PathFault};
 use super::rules::VXLAN_PORT;
 use super::view::{ClusterView, TaskEndpoint, list_changes};
 use super::wireguard::WIREGUARD_PORT;
@@ -26,25 +26,9 @@ const ROUNDS_PER_CHECK: u64 = 2;
 /// Failed checks in a row after which users learn of a path. Together they take longer than it takes to declare a node down.
 const FAILURES_TO_REPORT: u8 = 3;
 
-/// Path to a node. Plain and encrypted packets use different ports, so each kind has its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Path {
-    pub(super) node: NodeId,
-    pub(super) encrypted: bool,
-}
-
-/// Fault of a path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PathFault {
-    /// No packet arrives, or the other node forwards none.
-    Broken,
-    /// Packets of containers arrive up to this size, which is less than the node's own link allows.
-    Narrow(u32),
-}
-
 /// Everything that the check of a path needs.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Target {
+pub(super) struct ProbeTarget {
     /// The other node's own address in a network that uses the path.
     address: Ipv4Addr,
     /// Address in the other node's subnet of this network that it gives to no container.
@@ -60,13 +44,13 @@ pub(super) struct Target {
 }
 
 /// Returns the paths that the node's networks use.
-pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, Target> {
+pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, ProbeTarget> {
     let mut targets = BTreeMap::new();
     for network in view.networks.values() {
         for (node, peer) in &network.peers {
             let path = Path { node: *node, encrypted: network.encrypts(peer) };
             let port = if path.encrypted { WIREGUARD_PORT } else { VXLAN_PORT };
-            targets.entry(path).or_insert_with(|| Target {
+            targets.entry(path).or_insert_with(|| ProbeTarget {
                 address: peer.subnet.network_address(),
                 unused_address: peer.subnet.last_address(),
                 endpoint: peer.way.has_fixed_endpoint().then(|| SocketAddr::new(peer.address, port)),
@@ -82,7 +66,7 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
 /// Follows which tasks are behind broken paths. The path to a lost node stays broken for long, so a change of one task must
 /// not examine all others meanwhile.
 #[derive(Debug, Default)]
-pub(super) struct Detours {
+pub(super) struct UnreachableTasks {
     /// Nodes that a network does not reach, each after its VNI.
     broken: BTreeSet<(u32, NodeId)>,
     /// This node, while its network is damaged.
@@ -94,7 +78,7 @@ pub(super) struct Detours {
     reached: BTreeSet<(ServiceId, TaskId)>,
 }
 
-impl Detours {
+impl UnreachableTasks {
     /// Returns the view in which tasks behind a broken path or on a damaged node count as not healthy yet, so that they get
     /// no new connections. A service with no other tasks keeps them: a firewall may drop only the packets of the check.
     pub(super) fn avoid_broken_paths(&mut self, view: &ClusterView) -> ClusterView {
@@ -106,7 +90,8 @@ impl Detours {
             );
         }
         if broken != self.broken {
-            *self = Detours { broken, damaged_node: self.damaged_node, ..Detours::default() };
+            *self =
+                UnreachableTasks { broken, damaged_node: self.damaged_node, ..UnreachableTasks::default() };
         }
         let mut usable = view.clone();
         if self.broken.is_empty() && self.damaged_node.is_none() {
@@ -212,14 +197,14 @@ mod tests {
     #[test]
     fn the_avoided_tasks_do_not_depend_on_earlier_views() {
         let (mut updates, mut view, mut detours) =
-            (RandomUpdates::new(3), ClusterView::default(), Detours::default());
+            (RandomUpdates::new(3), ClusterView::default(), UnreachableTasks::default());
         view.path_faults =
             [2, 3].map(|node| (Path { node: NodeId(node), encrypted: false }, PathFault::Broken)).into();
         let mut avoided = 0;
         for step in 0..500 {
             view.apply_update(updates.create_update());
             let usable = detours.avoid_broken_paths(&view);
-            assert_eq!(usable, Detours::default().avoid_broken_paths(&view), "step {step}");
+            assert_eq!(usable, UnreachableTasks::default().avoid_broken_paths(&view), "step {step}");
             let list_services = |view: &ClusterView| -> BTreeSet<ServiceId> {
                 view.tasks.values().map(|task| task.service).collect()
             };

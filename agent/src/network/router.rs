@@ -6,6 +6,7 @@ mod attach;
 mod change_networks;
 mod damage;
 mod firewalls;
+mod legacy_dns_routes;
 mod moving;
 mod paths;
 mod reconcile;
@@ -39,17 +40,18 @@ use super::attachment::AttachmentStore;
 use super::cni::{CniOptions, CniRunner};
 use super::conntrack::{ConntrackCleaner, StoppedTasks};
 use super::dns_supervisor::{self, Supervisor};
+use super::encryption::{self, Encryption, EncryptionOptions};
 use super::filter::{Nftables, PacketFilter};
 use super::firewalls::Firewalls;
 use super::mtu::DEFAULT_MTU;
-use super::netlink::{FormerRules, Netlink, derive_mac_address};
+use super::netlink::{LegacyRules, Netlink, derive_mac_address};
 use super::netns::{NetworkNamespaces, is_network_namespace};
 use super::network_config::NetworkConfigs;
 use super::ports::NodePort;
 use super::rules::{BridgeConfig, UdpTargets, list_ingress_ports};
 use super::sysctl::Sysctl;
 use super::view::{ClusterView, DnsData};
-use super::wireguard::{self, Encryption, EncryptionOptions, KEY_LIFETIME, Keys, derive_tunnel_address};
+use super::wireguard::{self, KEY_LIFETIME, Keys, derive_tunnel_address};
 use super::{AttachOptions, Attachment, Network, NetworkError, RequestedNetwork};
 use crate::error::format_error;
 use damage::Damage;
@@ -200,12 +202,12 @@ impl Router {
         if encryption.is_none() {
             // A previous agent process may have left its encryption process running. This process may have no address
             // because it was only started to remove the node's networks.
-            wireguard::stop(&netlink, &keys).await?;
+            encryption::stop(&netlink, &keys).await?;
         }
         // Without the ingress network, such rules belong to another agent of the machine.
-        let former_rules = match state.view().find_network(INGRESS_NETWORK) {
-            Some(_) => netlink.renew_former_rules().await?,
-            None => FormerRules::default(),
+        let legacy_rules = match state.view().find_network(INGRESS_NETWORK) {
+            Some(_) => netlink.migrate_legacy_rules().await?,
+            None => LegacyRules::default(),
         };
         let router = Router {
             packet_filter: PacketFilter::open(bridge.clone(), nftables.clone(), inputs).await?,
@@ -237,7 +239,7 @@ impl Router {
             view_file: Mutex::new(view_file),
             _reservation: reservation,
         };
-        router.netlink.remove_former_rules(former_rules).await?;
+        router.netlink.remove_legacy_rules(legacy_rules).await?;
         router.restore_networks().await?;
         router.remove_leftovers().await?;
         router.add_missing_dns_routes().await;

@@ -27,7 +27,7 @@ pub(super) use needs::Inputs;
 use needs::{Need, Owner};
 pub(super) use table::delete_table_command;
 use table::render_table;
-use targets::Targets;
+use targets::ChainTargets;
 pub(super) use udp::UdpTargets;
 
 /// UDP port of the VXLAN tunnels between nodes. It differs from VXLAN's default port, which other programs of the node
@@ -73,7 +73,7 @@ pub(super) struct Rules {
     inputs: Inputs,
     /// Number of times that each part is needed.
     needs: BTreeMap<Need, usize>,
-    chains: BTreeMap<Chain, Targets>,
+    chains: BTreeMap<Chain, ChainTargets>,
     /// Blocks of the map of targets that belong to chains.
     blocks: BTreeSet<u16>,
     /// Block at which the search for a free one starts. Blocks are used in turn, because a packet that meets a
@@ -223,10 +223,10 @@ impl Rules {
         if known.is_none() && added.is_empty() {
             return;
         }
-        let before = known.as_ref().map(Targets::list_selections);
+        let before = known.as_ref().map(ChainTargets::list_selections);
         let mut targets = known.unwrap_or_else(|| {
             changes.push(Change::AddChain(chain));
-            Targets::new(self.allocate_block())
+            ChainTargets::new(self.allocate_block())
         });
         changes.extend(targets.update(added, removed, &self.list_canaries(chain)));
         if targets.is_empty() {
@@ -293,7 +293,7 @@ impl Rules {
             _ => None,
         });
         let mut sets: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (mut key, value) in elements.chain(self.chains.values().flat_map(Targets::list_elements)) {
+        for (mut key, value) in elements.chain(self.chains.values().flat_map(ChainTargets::list_elements)) {
             if let ([Field::Number(number)], ByteOrder::Swapped) = (&mut key.fields[..], order) {
                 *number = number.swap_bytes();
             }

@@ -18,7 +18,7 @@ use wharf_routes::control::CanaryShare;
 
 use super::RequestedNetwork;
 use super::address::dual_stack_addresses;
-use super::paths::{Path, PathFault};
+use super::path_fault::{Path, PathFault};
 use super::ports::NodePort;
 use super::wireguard::{self, Keys};
 pub(crate) use change::ViewChange;

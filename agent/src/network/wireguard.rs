@@ -4,14 +4,13 @@
 //! Each node has a WireGuard device that reaches the devices of the other nodes, and an address on it that follows from
 //! the node's id. The tunnels of encrypted networks use these addresses instead of the nodes' own. Apart from that,
 //! these tunnels are like the tunnels of unencrypted networks.
+//!
+//! This module has the keys, the addresses and the encryption process. The agent configures the kernel or
+//! this process in `encryption.rs`.
 
 mod batch;
-mod encryption;
 mod endpoints;
-mod kernel;
-mod peers;
 pub mod process;
-mod process_client;
 mod relay;
 mod sessions;
 mod tun;
@@ -28,7 +27,7 @@ use wharf_cluster::ids::NodeId;
 use wharf_cluster::ways::Way;
 
 use super::address::Cidr;
-pub(super) use encryption::{Encryption, EncryptionOptions, WireguardDevice, stop};
+pub(super) use endpoints::KEEPALIVE_SECONDS;
 
 /// UDP port for WireGuard.
 pub(crate) const WIREGUARD_PORT: u16 = 7482;
@@ -41,7 +40,7 @@ pub(super) const OVERHEAD: u32 = 60;
 /// Default lifetime of a node's key.
 pub(super) const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Name of the encryption process's socket in its directory.
-const SOCKET: &str = "socket";
+pub(super) const SOCKET: &str = "socket";
 
 /// Returns a node's address on the device.
 pub(super) fn derive_tunnel_address(node: NodeId) -> Ipv6Addr {
@@ -62,7 +61,7 @@ pub(super) fn key_addresses() -> Cidr {
 /// Returns the source address that a node with the kernel's WireGuard uses while it has this key. Each key needs an
 /// address of its own, because the kernel accepts an address from one key only, and other nodes learn late which key a
 /// node uses.
-fn derive_key_address(key: Key) -> Ipv6Addr {
+pub(super) fn derive_key_address(key: Key) -> Ipv6Addr {
     let [a, b, c, d] = [0, 2, 4, 6].map(|index| u16::from_be_bytes([key.0[index], key.0[index + 1]]));
     Ipv6Addr::new(0xfd77, 0x6861, 0x7266, 1, a, b, c, d)
 }
@@ -79,7 +78,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    fn all(self) -> impl Iterator<Item = Key> {
+    pub(super) fn all(self) -> impl Iterator<Item = Key> {
         std::iter::once(self.key).chain(self.next)
     }
 }
@@ -111,7 +110,7 @@ impl FromStr for Keys {
 /// Public key of a node, formatted as by WireGuard's own tools.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Key([u8; 32]);
+pub struct Key(pub(super) [u8; 32]);
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -148,7 +147,7 @@ impl TryFrom<String> for Key {
     }
 }
 
-/// Another node that this one exchanges encrypted packets with.
+/// Another node that this node exchanges encrypted packets with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Peer {
     /// The node's address on the device. Sent as `inside`.
@@ -163,7 +162,7 @@ pub struct Peer {
     /// Way in which this node reaches it.
     #[serde(default)]
     pub(super) way: Way,
-    /// UDP address of the router in front of the node, if `endpoint` may be out of reach.
+    /// UDP address of the NAT gateway in front of the node, if `endpoint` may be out of reach.
     #[serde(default)]
     pub(super) router_endpoint: Option<SocketAddrV4>,
 }
@@ -188,7 +187,7 @@ impl Peer {
     }
 }
 
-/// All nodes that this one exchanges encrypted packets with.
+/// All nodes that this node exchanges encrypted packets with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Peers {
     pub(super) nodes: Vec<Peer>,
@@ -199,7 +198,7 @@ pub(super) struct Peers {
 /// Request to the encryption process, as one line of JSON. The process may be of an older version. So the names in the
 /// JSON text must not change, and new fields must be optional.
 #[derive(Debug, Serialize, Deserialize)]
-enum Request {
+pub(super) enum Request {
     /// Exchange packets with exactly these nodes, and replace this node's key if it is older than `key_lifetime`. The
     /// response is the key. If the process was started with other addresses, it exits instead of responding. Sent as
     /// `Follow`.
@@ -221,6 +220,17 @@ enum Request {
     /// Exit. Sent as `End`.
     #[serde(rename = "End")]
     Stop,
+}
+
+/// Settings of the WireGuard device as a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct WireguardDevice {
+    /// This node's address on the device.
+    pub(super) address: Ipv6Addr,
+    /// Source address of its packets. If the kernel encrypts, it belongs to the node's current key; otherwise it is the same
+    /// as `address`.
+    pub(super) source: Ipv6Addr,
+    pub(super) mtu: u32,
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use wharf_files::descriptors::{receive_whole, send_whole};
 use wharf_routes::control::{Certificate, Challenge, Counters, Entrance, Reply, Request, Servers};
 use wharf_routes::table::Table;
 
-use super::orders::Orders;
+use super::config::ProxyConfig;
 use super::servers::{list_servers, omit_canaries};
 use super::{ProxyPaths, sockets};
 use crate::error::format_error;
@@ -84,35 +84,35 @@ impl Processes {
         self.known.contains_key(&self.active_name).then(|| self.paths.sockets.join(&self.active_name))
     }
 
-    /// Makes the processes match the orders. Returns the ports at which they listen, and the problems.
-    pub(super) async fn reconcile(&mut self, orders: &Orders, networks: &DnsData) -> (Vec<u32>, String) {
+    /// Makes the processes match the configuration. Returns the ports at which they listen, and the problems.
+    pub(super) async fn reconcile(&mut self, config: &ProxyConfig, networks: &DnsData) -> (Vec<u32>, String) {
         self.forget_ended();
-        let mut problems = vec![orders.problem.clone()];
-        if !orders.ports.is_empty() && !self.known.contains_key(&self.active_name) {
+        let mut problems = vec![config.problem.clone()];
+        if !config.ports.is_empty() && !self.known.contains_key(&self.active_name) {
             problems.extend(self.start_process().await.err().as_ref().map(format_error));
         }
-        let servers = list_servers(&orders.table, &networks.view);
+        let servers = list_servers(&config.table, &networks.view);
         for (name, process) in &mut self.known {
             // An older program may take canaries for ordinary tasks, and nobody reads its figures.
             let reduced = (*name != self.active_name).then(|| omit_canaries(servers.clone()));
             let servers = reduced.as_ref().unwrap_or(&servers);
             let updated =
-                process.update(&self.paths.sockets.join(name), orders, servers, &mut self.listening).await;
+                process.update(&self.paths.sockets.join(name), config, servers, &mut self.listening).await;
             if *name == self.active_name {
                 problems.extend(updated.err().map(|error| format!("the proxy does not answer: {error}")));
                 problems.extend(process.problems.clone());
             }
         }
-        self.listening.retain(|port, _| orders.ports.iter().any(|(_, wanted)| wanted == port));
+        self.listening.retain(|port, _| config.ports.iter().any(|(_, wanted)| wanted == port));
         // If the new program does not start, an older process keeps accepting connections.
         let is_replaced = self
-            .open_ports(orders, &mut problems)
+            .open_ports(config, &mut problems)
             .await
             .inspect_err(|error| problems.push(format_error(error)))
             .unwrap_or(false);
         let is_obsolete = |name: &&String| {
             !name.starts_with(RETIRED_PREFIX)
-                && (orders.ports.is_empty() || is_replaced && **name != self.active_name)
+                && (config.ports.is_empty() || is_replaced && **name != self.active_name)
         };
         for name in self.known.keys().filter(is_obsolete).cloned().collect::<Vec<_>>() {
             problems.extend(
@@ -163,13 +163,13 @@ impl Processes {
     }
 
     /// Gives the active process its sockets. Returns whether there is one that has all routes.
-    async fn open_ports(&mut self, orders: &Orders, problems: &mut Vec<String>) -> Result<bool> {
+    async fn open_ports(&mut self, config: &ProxyConfig, problems: &mut Vec<String>) -> Result<bool> {
         let Some(active) =
             self.known.get_mut(&self.active_name).filter(|active| active.certificates.is_some())
         else {
             return Ok(false);
         };
-        for (_, port) in &orders.ports {
+        for (_, port) in &config.ports {
             if !self.listening.contains_key(port) {
                 self.listening.extend(
                     sockets::open_port(*port)
@@ -179,7 +179,7 @@ impl Processes {
             }
         }
         let ports: Vec<(Entrance, u16)> =
-            orders.ports.iter().copied().filter(|(_, port)| self.listening.contains_key(port)).collect();
+            config.ports.iter().copied().filter(|(_, port)| self.listening.contains_key(port)).collect();
         if active.ports.as_ref() != Some(&ports) {
             let send = async {
                 let copies = ports
@@ -212,7 +212,7 @@ impl Process {
     async fn update(
         &mut self,
         socket: &Path,
-        orders: &Orders,
+        config: &ProxyConfig,
         servers: &Servers,
         listening: &mut BTreeMap<u16, OwnedFd>,
     ) -> io::Result<()> {
@@ -230,14 +230,14 @@ impl Process {
             send(Request::SetServers(servers.clone())).await?;
             self.servers = Some(servers.clone());
         }
-        if !self.table.as_ref().is_some_and(|table| Arc::ptr_eq(table, &orders.table)) {
-            self.problems[0] = send(Request::SetTable((*orders.table).clone())).await?.0.problem;
-            self.table = Some(orders.table.clone());
+        if !self.table.as_ref().is_some_and(|table| Arc::ptr_eq(table, &config.table)) {
+            self.problems[0] = send(Request::SetTable((*config.table).clone())).await?.0.problem;
+            self.table = Some(config.table.clone());
         }
-        if !self.certificates.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &orders.certificates)) {
-            let (certificates, challenges) = (*orders.certificates).clone();
+        if !self.certificates.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &config.certificates)) {
+            let (certificates, challenges) = (*config.certificates).clone();
             self.problems[1] = send(Request::SetCertificates(certificates, challenges)).await?.0.problem;
-            self.certificates = Some(orders.certificates.clone());
+            self.certificates = Some(config.certificates.clone());
         }
         Ok(())
     }

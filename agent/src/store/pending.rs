@@ -21,12 +21,12 @@ pub(super) type Batch = BTreeMap<Key, Option<Vec<u8>>>;
 
 /// Changes that wait to be written, and the number of calls that have added changes.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(super) struct PendingWrites {
     changes: Batch,
     additions: u64,
 }
 
-impl Pending {
+impl PendingWrites {
     /// Adds changes that must be written in one transaction.
     pub(super) fn add(&mut self, changes: impl IntoIterator<Item = (Key, Option<Vec<u8>>)>) {
         self.changes.extend(changes);
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_failed_batch_does_not_replace_newer_changes() {
-        let mut pending = Pending::default();
+        let mut pending = PendingWrites::default();
         pending.add([(Key::Status(1), Some(vec![1])), (Key::Status(2), Some(vec![2]))]);
         let (batch, covered) = pending.take().unwrap();
         assert_eq!((batch.len(), covered), (2, 1));

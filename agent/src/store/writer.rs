@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::StoreError;
 use super::database;
-use super::pending::{Batch, Key, Pending};
+use super::pending::{Batch, Key, PendingWrites};
 
 /// Delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -28,12 +28,12 @@ struct Progress {
 
 #[derive(Debug, Default)]
 struct Queue {
-    pending: Pending,
+    pending: PendingWrites,
     closed: bool,
 }
 
 /// Opens the database at the start, and again after a failed write.
-type Open = Box<dyn Fn() -> Result<Database, StoreError> + Send>;
+type DatabaseOpener = Box<dyn Fn() -> Result<Database, StoreError> + Send>;
 
 struct Shared {
     /// `None` after a failed write, until the database could be opened again: redb rejects further writes until then.
@@ -67,7 +67,7 @@ impl Writer {
             wake: Condvar::new(),
             progress: watch::Sender::default(),
         });
-        let (shared_with_thread, open): (_, Open) = (shared.clone(), Box::new(open));
+        let (shared_with_thread, open): (_, DatabaseOpener) = (shared.clone(), Box::new(open));
         let thread = Builder::new().name("store".to_owned()).spawn(move || shared_with_thread.run(&open))?;
         Ok(Writer { shared, thread: Some(thread) })
     }
@@ -124,7 +124,7 @@ impl Drop for Writer {
 
 impl Shared {
     /// Writes changes until the queue is closed. Changes that the disk rejects are retried after a delay.
-    fn run(&self, open: &Open) {
+    fn run(&self, open: &DatabaseOpener) {
         loop {
             // `covered` is the number of calls of `enqueue` whose changes are on the disk after this batch.
             let (batch, covered) = {
@@ -170,7 +170,7 @@ impl Shared {
         }
     }
 
-    fn write(&self, open: &Open, batch: &Batch) -> Result<(), StoreError> {
+    fn write(&self, open: &DatabaseOpener, batch: &Batch) -> Result<(), StoreError> {
         let mut db = self.db.lock();
         let opened = match db.take() {
             Some(opened) => opened,

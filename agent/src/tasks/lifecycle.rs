@@ -1,5 +1,15 @@
 //! Standalone containers: they exist until they are removed, and their program can be started several times. This
 //! module holds what the agent stores about them, and decides when a program starts again. The functions are pure.
+//!
+//! ```text
+//! Created --start--> Running --exit, and the policy or a user restarts it--> Restarting
+//!                    |  ^  ^                                                    |
+//!         other exit |  |  +------------------- after the backoff --------------+
+//!                    v  | start
+//!                   Exited
+//! ```
+//!
+//! After a reboot, [`ContainerRecord::record_node_start`] chooses between `Restarting` and `Exited`.
 
 use std::time::Duration;
 

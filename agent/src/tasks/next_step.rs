@@ -1,5 +1,23 @@
 //! Decides the next step for a task from its desired state and what exists on the node. The functions are pure: the
 //! worker takes the step, observes the result and asks again, until the step is to wait.
+//!
+//! ```text
+//! Accept --> Prepare --> Start --> Monitor --> Stop --> Finish --> CleanUp --> Wait --> Remove
+//!                          ^        |   |                 ^                         (once unassigned)
+//!                          |        |   +-- process ends -+
+//!                          |        v
+//!                          +--- HandleExit     only standalone containers
+//! ```
+//!
+//! A prepared task waits before `Start` until its desired state is `running`. A task that is rejected or fails
+//! before its start has its final state already, and continues with `CleanUp`. An unassigned task skips
+//! `Finish`. No step is remembered, so a restarted agent continues from what it observes.
+//!
+//! The order matters:
+//!
+//! * `Stop` comes before `Finish`, because the final state lets a successor use the task's volumes.
+//! * `Finish` comes before `CleanUp`, because the clean-up deletes the container with its exit status.
+//! * `Remove` waits until the task is unassigned, because its final state may still have to be reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 

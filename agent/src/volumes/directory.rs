@@ -11,7 +11,7 @@
 //! Containers can change all of `_data` at any time, so no path follows a link, and the record is input like any other.
 
 mod merge;
-mod succession;
+mod remaining_version;
 mod uploaded;
 
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_proto::project::{CONFLICTS_NAME, CONTENT_NAME, join_paths};
 
 pub use merge::{Delivery, Reader};
-pub use succession::select_merges;
+pub use remaining_version::select_merges;
 pub use uploaded::record_upload;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
@@ -42,11 +42,11 @@ const MAX_RECORD_BYTES: u64 = 32 << 20;
 const MAX_CONFLICTS: usize = 10;
 
 /// Files that the project has brought, by their path in `_data`.
-type Record = BTreeMap<String, Delivered>;
+type Record = BTreeMap<String, DeliveredEntry>;
 
 /// File, directory or link as the project has brought it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Delivered {
+struct DeliveredEntry {
     content: Content,
     mode: u32,
     /// Time of a file in seconds since 1970.
@@ -201,13 +201,13 @@ impl DirectoryCopy {
         let visited = visit_tree(content, &mut |file, path| {
             let found = file.metadata();
             let is_same = match record.remove(&Self::locate_content(&String::from_utf8_lossy(path))) {
-                Some(Delivered { content: Content::File { size, .. }, modified, .. }) => {
+                Some(DeliveredEntry { content: Content::File { size, .. }, modified, .. }) => {
                     found.is_file()
                         && found.len() == size
                         && u64::try_from(found.mtime()) == Ok(modified)
                         && found.mtime_nsec() == 0
                 }
-                Some(Delivered { content: Content::Link(target), .. }) => {
+                Some(DeliveredEntry { content: Content::Link(target), .. }) => {
                     found.is_symlink() && file.read_link()? == Path::new(&target)
                 }
                 _ => found.is_dir() || is_mount_point(found),

@@ -100,15 +100,15 @@ impl Restic {
         Ok(restic)
     }
 
-    /// Runs a command that locks the repository, and waits up to `patience` for the locks of other programs. restic can do so only
+    /// Runs a command that locks the repository, and waits up to `lock_timeout` for the locks of other programs. restic can do so only
     /// since version 0.16.
     async fn run_with_lock(
         &self,
         args: &[&str],
         directory: Option<&Path>,
-        patience: Duration,
+        lock_timeout: Duration,
     ) -> Result<Vec<u8>, ResticError> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + lock_timeout;
         let mut delays = ExponentialBuilder::new().with_max_delay(MAX_LOCK_DELAY).without_max_times().build();
         loop {
             match self.launcher.run(args, directory).await {

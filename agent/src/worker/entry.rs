@@ -12,8 +12,8 @@ use wharf_runtime::api::Started;
 use wharf_runtime::interactive::Process;
 
 use super::SlotWriter;
-use super::standalone::clients::Clients;
-use super::standalone::requests::{ContainerRequest, StopOptions};
+use super::clients::Clients;
+use super::requests::{ContainerRequest, StopOptions};
 use crate::tasks::health::HealthLog;
 use crate::tasks::next_step::{Observed, ObservedContainer};
 use crate::tasks::task::TaskAssignment;
@@ -40,7 +40,7 @@ pub(super) struct TaskEntry {
     /// the slot may start then.
     pub(super) writer: Option<SlotWriter>,
     /// Present while the task has no runner.
-    pub(super) idle: Option<Idle>,
+    pub(super) idle: Option<IdleTask>,
     /// Requests of users to a standalone container.
     pub(super) requests: mpsc::UnboundedSender<ContainerRequest>,
     /// Options of the last request to stop the program of a standalone container. They also apply to a stop that
@@ -70,7 +70,7 @@ impl TaskEntry {
             log_readers: watch::Sender::default(),
             writer: None,
             clients: Clients::new(observed.container == ObservedContainer::Running),
-            idle: Some(Idle { observed, started, is_new: false, requests: receiver }),
+            idle: Some(IdleTask { observed, started, is_new: false, requests: receiver }),
             is_ended_by_user: false,
             requests,
             stop_options: watch::Sender::default(),
@@ -92,7 +92,7 @@ impl TaskEntry {
 }
 
 /// A task without a runner.
-pub(super) struct Idle {
+pub(super) struct IdleTask {
     pub(super) observed: Observed,
     /// Container of the task, if it is running.
     pub(super) started: Option<Started>,

@@ -5,6 +5,16 @@
 //!   memory; `warm_memory`: shortens the pauses
 //! * `departure`: holds and saves a container on its old node; `arrival`: restores and releases it on its new node
 //! * `checkpoints`: `docker checkpoint`
+//!
+//! ```text
+//!                                                                move committed   move abandoned
+//! old node   running --> held (paused) --> saved ..............  killed           running
+//!                                            | checkpoint
+//!                                            v
+//! new node   prepared -------------------> restored (stopped) .  running          killed
+//! ```
+//!
+//! Both nodes learn the outcome only from their assignment, never from a timeout. So at most one copy runs.
 
 mod arrival;
 mod checkpoints;
@@ -32,7 +42,6 @@ use wharf_runtime::checkpoint::Checkpoints;
 use super::Worker;
 use crate::network::moving::{MovingNetwork, ServiceConnection};
 use crate::tasks::lifecycle::ContainerRecord;
-pub(in crate::worker) use arrival::ArrivalStep;
 
 /// Directory in the agent's data with the checkpoints of moves, by task.
 const MOVES_DIR: &str = "moves";

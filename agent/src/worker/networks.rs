@@ -9,12 +9,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{NETWORK_PROBLEM, NetworkMode};
+use wharf_cluster::model::{ContainerSpec, NETWORK_PROBLEM, NetworkMode};
 
 use super::etc_files::choose_hostname;
-use super::steps::prepare::list_requested_networks;
 use super::{Assignment, Worker};
-use crate::network::{Attachment, NetworkError};
+use crate::network::{Attachment, NetworkError, RequestedNetwork};
 use crate::spec;
 use crate::tasks::task::TaskAssignment;
 
@@ -93,4 +92,16 @@ fn update_hosts_file(hosts: &Path, name: &str, attached: &Attachment) -> std::io
     let is_own = |names: &str| names.split(' ').any(|known_name| known_name == name);
     let new_text = spec::replace_host_address(&old_text, attached.address, is_own);
     if new_text == old_text { Ok(()) } else { std::fs::write(hosts, new_text) }
+}
+
+/// Returns the cluster's networks of a container, with the highest priority first. The container's
+/// connections to the outside use the first network.
+pub(super) fn list_requested_networks(spec: &ContainerSpec) -> Vec<RequestedNetwork<'_>> {
+    let settings = |name: &str| spec.networks.get(name);
+    let mut networks: Vec<RequestedNetwork<'_>> = spec
+        .network_names()
+        .map(|name| (name, settings(name).and_then(|settings| settings.address)))
+        .collect();
+    networks.sort_by_key(|(name, _)| std::cmp::Reverse(settings(name).map(|settings| settings.priority)));
+    networks
 }

@@ -11,7 +11,7 @@ use wharf_cluster::model::{ContainerPhase, NetworkMode};
 use wharf_files::if_exists;
 use wharf_runtime::api::{Started, Status as ContainerStatus};
 
-use super::ordering::slot::SlotWriter;
+use super::slot_writer::SlotWriter;
 use super::{Assignment, Components, PreparedContainer, TaskEntry};
 use crate::error::format_error;
 use crate::spec::anonymous_volumes_dir;

@@ -1,5 +1,8 @@
 //! Runs one task, step by step. The runner compares what the cluster wants with what exists on the node, and takes the
 //! next step until there is nothing to do.
+//!
+//! [`crate::tasks::next_step`] has the diagram of the steps. Most steps are methods of [`Runner`] in `steps`
+//! and `standalone`. A task has at most one runner, so its steps never overlap.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,10 +14,10 @@ use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerPhase, DesiredState, TaskState};
 use wharf_runtime::api::{Exit, RuntimeError, Started, Status as ContainerStatus, StopSignal};
 
-use super::entry::{Assignment, Idle, TaskEntry};
+use super::entry::{Assignment, IdleTask, TaskEntry};
+use super::exit::{convert_exit, describe_exit, join_messages};
 use super::node_trouble::FailureCause;
-use super::standalone::requests::{ContainerRequest, StartFailure, StartOutcome, StopOptions, StopOutcome};
-use super::steps::exit::{convert_exit, describe_exit, join_messages};
+use super::requests::{ContainerRequest, StartFailure, StartOutcome, StopOptions, StopOutcome};
 use super::{PreparedContainer, Worker};
 use crate::error::format_error;
 use crate::tasks::lifecycle::ContainerRecord;
@@ -88,7 +91,7 @@ pub(super) struct Runner {
 
 /// Starts a runner for a task, unless it has one. The runner continues from the state in the task's entry.
 pub(super) fn start_if_idle(worker: &Arc<Worker>, id: TaskId, entry: &mut TaskEntry) {
-    let Some(Idle { observed, started, is_new, requests }) = entry.idle.take() else { return };
+    let Some(IdleTask { observed, started, is_new, requests }) = entry.idle.take() else { return };
     let prepared = PreparedContainer::load(&worker.components.node_config.task_dir(id));
     let runner = Runner {
         worker: worker.clone(),
@@ -199,7 +202,7 @@ impl Runner {
         if let Some(entry) = tasks.get_mut(&self.id) {
             // The runner ends now, so it needs no channel.
             let requests = std::mem::replace(&mut self.requests, mpsc::unbounded_channel().1);
-            entry.idle = Some(Idle { observed: self.observed, started: None, is_new: false, requests });
+            entry.idle = Some(IdleTask { observed: self.observed, started: None, is_new: false, requests });
         }
         true
     }

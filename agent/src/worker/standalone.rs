@@ -1,7 +1,6 @@
-//! Standalone containers, whose program can be started several times: their `lifecycle`, `requests` of users, attached `clients`,
-//! and their files while the program does not run (`stopped_root`).
+//! Standalone containers, which can be started several times: their `lifecycle`, `requests` of users, and
+//! access to the files of a stopped container (`stopped_root`). [`crate::tasks::lifecycle`] shows the phases.
 
-pub(super) mod clients;
 pub(super) mod container_image;
 pub(super) mod lifecycle;
 pub(super) mod requests;

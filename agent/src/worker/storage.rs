@@ -21,3 +21,14 @@ pub(super) mod volume_job;
 pub(super) mod volume_limits;
 pub(super) mod volume_sizes;
 pub(super) mod volume_transfer;
+
+use std::path::Path;
+
+use anyhow::{Result, anyhow};
+use wharf_files::if_exists;
+
+/// Removes a directory with its content, if it exists.
+pub(super) fn remove_dir(path: &Path) -> Result<()> {
+    let removed = if_exists(wharf_image::remove_tree(path));
+    removed.map(drop).map_err(|error| anyhow!("cannot remove {}: {error}", path.display()))
+}

@@ -84,3 +84,38 @@ fn all_forms_of_imports_are_found() {
                   /// [`crate::h`]\nfn run() { super::super::i::run(1, j) }";
     assert_eq!(Vec::from_iter(find_imports(source, 2)), ["a", "c", "f", "i"]);
 }
+
+/// Returns, for each child of the module `parent`, the other children that its files import. Unit tests and
+/// the items of the parent itself are left out.
+fn read_child_imports(parent: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(parent);
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for file in list_files(directory.clone()).into_iter().filter(|file| !file.ends_with("tests.rs")) {
+        let path = file.strip_prefix(&directory).unwrap().with_extension("");
+        let child = path.iter().next().unwrap().to_str().unwrap();
+        let source = fs::read_to_string(&file).unwrap();
+        let code = source.split("mod tests {").next().unwrap();
+        // Makes the parent look like the root of the crate.
+        let code = code.replace("crate::", "root::").replace(&format!("root::{parent}::"), "crate::");
+        let names = find_imports(&code, path.iter().count());
+        imports.entry(child.to_owned()).or_default().extend(names.into_iter().filter(|name| name != child));
+    }
+    imports
+}
+
+#[test]
+fn the_parts_of_network_and_worker_form_no_import_cycle() {
+    for (parent, importer, imported) in [("network", "router", "netlink"), ("worker", "steps", "runner")] {
+        let mut imports = read_child_imports(parent);
+        assert!(imports[importer].contains(imported), "a known import is not found");
+        // Removes modules from the bottom up. Only cycles and their importers remain.
+        while let Some(lowest) = imports
+            .iter()
+            .find(|(_, names)| names.iter().all(|name| !imports.contains_key(name)))
+            .map(|(child, _)| child.clone())
+        {
+            imports.remove(&lowest);
+        }
+        assert!(imports.is_empty(), "{parent} has an import cycle among: {imports:#?}");
+    }
+}

@@ -122,16 +122,16 @@ impl FileTree<'_> {
     /// Returns the path at which a new file with this path would be created: symbolic links are followed, also if their
     /// target does not exist.
     pub fn resolve_new(&self, path: &str) -> io::Result<String> {
-        Ok(self.follow_links(path, true, Missing::Accept)?.unwrap_or_default())
+        Ok(self.follow_links(path, true, OnMissing::Accept)?.unwrap_or_default())
     }
 
     fn resolve_links(&self, path: &str, follow_last: bool) -> io::Result<Option<(String, FileNode)>> {
-        let Some(path) = self.follow_links(path, follow_last, Missing::Stop)? else { return Ok(None) };
+        let Some(path) = self.follow_links(path, follow_last, OnMissing::Stop)? else { return Ok(None) };
         Ok(self.read_node(&path)?.map(|node| (path, node)))
     }
 
-    /// Returns a path without symbolic links. With [`Missing::Stop`], returns `None` if it does not exist.
-    fn follow_links(&self, path: &str, follow_last: bool, missing: Missing) -> io::Result<Option<String>> {
+    /// Returns a path without symbolic links. With [`OnMissing::Stop`], returns `None` if it does not exist.
+    fn follow_links(&self, path: &str, follow_last: bool, missing: OnMissing) -> io::Result<Option<String>> {
         // Parts that are not resolved yet. They are reversed, so that the next part is the last element.
         let mut rest: Vec<String> = split_path(path);
         rest.reverse();
@@ -145,7 +145,7 @@ impl FileTree<'_> {
             resolved.push(part);
             let current_path = resolved.join("/");
             match self.read_node(&current_path)? {
-                None if missing == Missing::Stop => return Ok(None),
+                None if missing == OnMissing::Stop => return Ok(None),
                 None => {}
                 Some(FileNode { kind: NodeKind::Link(target), .. }) if follow_last || !rest.is_empty() => {
                     links += 1;
@@ -159,7 +159,7 @@ impl FileTree<'_> {
                     rest.extend(split_path(&target).into_iter().rev());
                 }
                 Some(node)
-                    if missing == Missing::Stop && !rest.is_empty() && node.kind != NodeKind::Directory =>
+                    if missing == OnMissing::Stop && !rest.is_empty() && node.kind != NodeKind::Directory =>
                 {
                     return Ok(None);
                 }
@@ -172,7 +172,7 @@ impl FileTree<'_> {
 
 /// Reaction to a part of a path that does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Missing {
+enum OnMissing {
     Stop,
     Accept,
 }

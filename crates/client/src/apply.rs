@@ -116,6 +116,9 @@ impl Client {
     ///
     /// # Errors
     /// If an image is missing, the cluster rejects the stack, or its tasks do not run.
+    ///
+    /// # Examples
+    #[doc = example!("deploy")]
     pub async fn deploy(
         &self,
         mut stack: Stack,

@@ -28,23 +28,26 @@ pub fn request_id() -> Bytes {
 
 /// Client of one cluster. Its clones share the connection.
 #[derive(Clone)]
-pub struct Client(Route);
+pub struct Client(Connection);
 
 #[derive(Clone)]
-enum Route {
+enum Connection {
     Dialed(Arc<Controllers>),
     Given(Transport),
 }
 
 impl From<Arc<Controllers>> for Client {
     fn from(controllers: Arc<Controllers>) -> Self {
-        Client(Route::Dialed(controllers))
+        Client(Connection::Dialed(controllers))
     }
 }
 
 impl Client {
     /// Returns a client of the controllers at these addresses (`HOST:PORT`). The first call connects. For another timeout or
     /// for hooks, convert [`Controllers`].
+    ///
+    /// # Examples
+    #[doc = example!("connect")]
     pub fn new(addresses: Vec<String>, credentials: Credentials) -> Self {
         Arc::new(Controllers::new(addresses, CredentialsCell::new(credentials))).into()
     }
@@ -63,7 +66,7 @@ impl Client {
     /// Returns a client that uses only this connection, and so has only its permissions. Each call is made once, without a
     /// timeout.
     pub fn over(transport: Transport) -> Self {
-        Client(Route::Given(transport))
+        Client(Connection::Given(transport))
     }
 
     /// Makes a call. If the connection breaks, retries it with other controllers until the timeout.
@@ -86,8 +89,8 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         match &self.0 {
-            Route::Dialed(controllers) => controllers.call(call).await,
-            Route::Given(transport) => Ok(call(transport.clone()).await?.into_inner()),
+            Connection::Dialed(controllers) => controllers.call(call).await,
+            Connection::Given(transport) => Ok(call(transport.clone()).await?.into_inner()),
         }
     }
 
@@ -96,12 +99,15 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::call`].
+    ///
+    /// # Examples
+    #[doc = example!("write")]
     pub async fn write<R: Clone, T, F>(&self, request: R, write: impl Fn(Api, Request<R>) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let mut headers = tonic::metadata::MetadataMap::new();
-        if let Route::Dialed(controllers) = &self.0 {
+        if let Connection::Dialed(controllers) = &self.0 {
             controllers.hooks.prepare_write(&mut headers);
         }
         let create_request =
@@ -119,7 +125,7 @@ impl Client {
 
     /// Tries other controllers than the current one first, after the stream of a call broke.
     pub async fn deprioritize_current(&self) {
-        if let Route::Dialed(controllers) = &self.0 {
+        if let Connection::Dialed(controllers) = &self.0 {
             controllers.deprioritize_current().await;
         }
     }

@@ -8,6 +8,9 @@ use wharf_identity::DialError;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Cause of an [`Error`].
+///
+/// # Examples
+#[doc = example!("errors")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     /// The request or the configuration is invalid.

@@ -6,6 +6,14 @@
 //! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and [`rollout`]
 //! * [`project`]: loads a Compose project with its files, and gets it back from the cluster
 
+/// Shows a file of `examples/calls` in the documentation. It needs a cluster, so rustdoc ignores it, and
+/// `tests/tests/clusters/client_examples.rs` runs it.
+macro_rules! example {
+    ($name:literal) => {
+        concat!("```ignore\n", include_str!(concat!("../examples/calls/", $name, ".rs")), "```")
+    };
+}
+
 pub mod addresses;
 pub mod apply;
 mod client;

@@ -41,6 +41,9 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::call`].
+    ///
+    /// # Examples
+    #[doc = example!("list")]
     pub async fn list<T: FromObject>(&self, request: &GetRequest) -> Result<Vec<T>> {
         self.get(request).await.map(into_listed)
     }

@@ -1,20 +1,21 @@
 //! Compose projects with their files.
 //!
 //! * [`Loader`] reads a project from this machine, or from a [`FileTree`] that nothing can lead out of
-//! * `offer` collects the files for the cluster; `scan` lists those of one mount, and `meaning` finds signs of data
+//! * `collect` gathers the files for the cluster; `scan` lists the files of one mount, and `write_heuristics`
+//!   finds signs of data
 //! * `data` tells the data in a large directory from the files of the project
 //! * `upload` sends existing data, which is too large or too fragile to travel with the project
 //! * [`StoredProject`] is a project as the cluster gives it back; `transfer` has the calls
 
+mod collect;
 mod data;
 mod loader;
-mod meaning;
-mod offer;
 mod scan;
 mod stored;
 mod transfer;
 mod tree;
 mod upload;
+mod write_heuristics;
 
 pub use loader::Loader;
 pub use stored::StoredProject;

@@ -164,7 +164,7 @@ pub async fn wait_until_running(
     wait_timeout: Duration,
     report: Report<'_>,
 ) -> Result<(), ApplyError> {
-    let mut follower = Follower {
+    let mut follower = RolloutWatcher {
         scope,
         before,
         services: BTreeMap::new(),
@@ -193,7 +193,7 @@ pub async fn wait_until_running(
 }
 
 /// State of [`wait_until_running`].
-struct Follower<'a> {
+struct RolloutWatcher<'a> {
     scope: &'a Scope,
     before: &'a StateBeforeChange,
     /// Services of the scope by name.
@@ -207,7 +207,7 @@ struct Follower<'a> {
     failed_services: Vec<String>,
 }
 
-impl Follower<'_> {
+impl RolloutWatcher<'_> {
     async fn run(&mut self, client: &Client, report: Report<'_>) -> Result<(), ApplyError> {
         // The flag distinguishes updates of services (true) from updates of tasks (false).
         let watch = |kind| {

@@ -46,6 +46,9 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::call`].
+    ///
+    /// # Examples
+    #[doc = example!("exec")]
     pub async fn interact(&self, target: &str, what: What) -> Result<Session> {
         self.open_session(Interaction { target: target.to_owned(), what: Some(what) }, SEND_QUEUE).await
     }

@@ -94,6 +94,9 @@ pub enum Update {
 }
 
 /// Watch of the objects that a request selects.
+///
+/// # Examples
+#[doc = example!("watch")]
 pub struct Watch {
     subscription: Subscription,
     objects: KnownObjects,

@@ -44,7 +44,7 @@ impl Pos {
 /// Errors and warnings, and the files that they refer to.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    sources: Vec<Source>,
+    sources: Vec<SourceFile>,
     errors: Vec<Finding>,
     warnings: Vec<Finding>,
     /// Indexes of warnings by message and hint.
@@ -62,7 +62,7 @@ pub(crate) struct Report {
 }
 
 #[derive(Debug)]
-struct Source {
+struct SourceFile {
     name: String,
     text: String,
 }
@@ -88,7 +88,7 @@ impl Report {
             return FileId(known);
         }
         let id = FileId(u32::try_from(self.sources.len()).unwrap_or(u32::MAX));
-        self.sources.push(Source { name, text: text.to_owned() });
+        self.sources.push(SourceFile { name, text: text.to_owned() });
         id
     }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tonic::{Code, Status};
 pub use wharf_client::Transport;
-pub(crate) use wharf_client::objects::list_request as select;
+pub(crate) use wharf_client::objects::list_request;
 use wharf_client::{Api, Client, MAX_MESSAGE_BYTES, create_api};
 use wharf_cluster::access::{Action, Rights};
 use wharf_identity::CaHash;

@@ -43,12 +43,12 @@ pub(crate) struct View {
     pub(crate) watches: Vec<GetRequest>,
     /// Ids of the tasks whose CPU and memory it shows.
     pub(crate) measured: Vec<String>,
-    pub(crate) outlook: Outlook,
+    pub(crate) outlook: RetryHint,
 }
 
 /// Expected result of loading a page again.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Outlook {
+pub(crate) enum RetryHint {
     #[default]
     Changes,
     /// This controller knows no leader, but another controller may.
@@ -64,10 +64,10 @@ impl View {
 
     pub(crate) fn from_error(status: &Status) -> Self {
         let (title, outlook) = match status.code() {
-            Code::NotFound => ("Not found", Outlook::Changes),
-            Code::PermissionDenied | Code::Unauthenticated => ("No access", Outlook::Nothing),
-            Code::Unavailable => ("The cluster does not answer", Outlook::OtherController),
-            _ => ("This page cannot be shown", Outlook::Changes),
+            Code::NotFound => ("Not found", RetryHint::Changes),
+            Code::PermissionDenied | Code::Unauthenticated => ("No access", RetryHint::Nothing),
+            Code::Unavailable => ("The cluster does not answer", RetryHint::OtherController),
+            _ => ("This page cannot be shown", RetryHint::Changes),
         };
         let content = html! { div .card .empty { h1 { (title) } p .reason { (status.message()) } a .button href="./" { "Go to the overview" } } };
         View { outlook, ..View::new(title, "", content) }

@@ -9,7 +9,7 @@ use wharf_proto::{
 };
 
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::layout::list_sections,
     route::link,
 };
@@ -74,8 +74,8 @@ pub(crate) async fn search(visitor: &Visitor, text: &str) -> Result<Markup> {
 }
 
 async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
-    let mut requests: Vec<GetRequest> = KINDS.into_iter().map(select).collect();
-    requests.extend(visitor.rights.is_admin().then(|| select(Kind::Account)));
+    let mut requests: Vec<GetRequest> = KINDS.into_iter().map(list_request).collect();
+    requests.extend(visitor.rights.is_admin().then(|| list_request(Kind::Account)));
     // There can be a million tasks, so only a whole name or id finds one.
     if text.parse::<TaskId>().is_ok() || text.split_once('/').is_some_and(|(_, rest)| rest.contains('.')) {
         requests.push(GetRequest { names: vec![text.to_owned()], ..select(Kind::Task) });

@@ -22,7 +22,7 @@ use crate::{
     reply::{self, Reply},
     route,
     session::Session,
-    streams::{self, Connection, Input, Outcome, Output, Source},
+    streams::{self, Connection, Input, Outcome, Output, StdStream},
 };
 use state::{Command, ExecRequest};
 
@@ -186,7 +186,7 @@ async fn serve(engine: Arc<Engine>, command: Arc<Command>, exec: Exec, client: C
         Ok(session) => session,
         Err(error) => {
             // As in Docker, the reason is part of the output. The client may have disconnected.
-            let _ = output.write(Source::Stdout, format!("{}\r\n", error.message).as_bytes()).await;
+            let _ = output.write(StdStream::Stdout, format!("{}\r\n", error.message).as_bytes()).await;
             return output.finish().await;
         }
     };

@@ -22,7 +22,7 @@ use crate::{
 
 pub(crate) use connection::{ClientInput, Connection, accept};
 pub(crate) use logs::{LogOptions, no_details, read_logs, respond};
-pub(crate) use output::{Output, Source};
+pub(crate) use output::{Output, StdStream};
 
 /// How the connection between a client and a process ended.
 #[derive(Debug)]
@@ -121,8 +121,8 @@ async fn forward_output<W: AsyncWrite + Unpin>(
 ) -> Outcome {
     loop {
         let written = match frames.next_frame().await {
-            Ok(Frame::Output(bytes)) => output.write(Source::Stdout, &bytes).await,
-            Ok(Frame::ErrorOutput(bytes)) => output.write(Source::Stderr, &bytes).await,
+            Ok(Frame::Output(bytes)) => output.write(StdStream::Stdout, &bytes).await,
+            Ok(Frame::ErrorOutput(bytes)) => output.write(StdStream::Stderr, &bytes).await,
             // The total number of input bytes that the process has consumed.
             Ok(Frame::Taken(count)) => {
                 consumed.send_replace(count);

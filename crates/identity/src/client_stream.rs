@@ -75,7 +75,7 @@ mod tests {
     use wharf_proto::v1::RenewRequest;
     use wharf_proto::v1::identity_api_client::IdentityApiClient;
 
-    use crate::dial::{Target, connect_with};
+    use crate::dial::{DialTarget, connect_with};
     use crate::{
         Authority, Credentials, CredentialsCell, Identity, KeyAndRequest, Protocols, Role, client_config,
         explain, server_config, tls_incoming,
@@ -99,9 +99,9 @@ mod tests {
         let _incoming = tls_incoming(listener, server_config(&server, Protocols::Http2).unwrap());
 
         // Simulates a client with a wrong clock: its certificate has expired for the server, but the client does not
-        // notice that before it connects, because `Target::anonymous` skips this check.
+        // notice that before it connects, because `DialTarget::anonymous` skips this check.
         let late = CredentialsCell::new(issue(&authority, Role::Agent, now - Duration::from_secs(7200)));
-        let target = Target::anonymous(&address, client_config(&late).unwrap());
+        let target = DialTarget::anonymous(&address, client_config(&late).unwrap());
         let channel = connect_with(&address, target).await.unwrap();
         let status = IdentityApiClient::new(channel).renew(RenewRequest::default()).await.unwrap_err();
         assert_eq!(
@@ -130,7 +130,7 @@ mod tests {
             connection
         };
         let _connection = tokio::spawn(close_after_handshake);
-        let target = Target::anonymous(&address, client_config(&credentials(Role::Agent)).unwrap());
+        let target = DialTarget::anonymous(&address, client_config(&credentials(Role::Agent)).unwrap());
         let channel = connect_with(&address, target).await.unwrap();
         let status = IdentityApiClient::new(channel).renew(RenewRequest::default()).await.unwrap_err();
         let causes = std::iter::successors(status.source(), |cause| (*cause).source());

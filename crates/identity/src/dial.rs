@@ -36,19 +36,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connects to the controller at `address` (host:port). The channel uses the current credentials of the cell, also when
 /// it reconnects.
 pub async fn connect(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
-    connect_with(address, Target::new(address, cell, Protocols::Http2)?).await
+    connect_with(address, DialTarget::new(address, cell, Protocols::Http2)?).await
 }
 
 /// Returns a channel to the controller at `address` that connects on first use. Use it for controllers that may not be
 /// running yet.
 pub fn channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
-    let target = Target::new(address, cell, Protocols::Http2)?;
+    let target = DialTarget::new(address, cell, Protocols::Http2)?;
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
 /// Returns a [`channel`] for Raft messages, whose connection the other controller serves apart from all others.
 pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
-    let target = Target::new(address, cell, Protocols::Http2AndRaft)?;
+    let target = DialTarget::new(address, cell, Protocols::Http2AndRaft)?;
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
@@ -70,13 +70,13 @@ async fn shake_hands(
 ) -> Result<Leaf, DialError> {
     // A separate cell keeps a server that is behind in a rotation from causing a renewal.
     let stream =
-        Target::new(address, &CredentialsCell::new(own.clone()), protocols)?.open_in_time(role).await?;
+        DialTarget::new(address, &CredentialsCell::new(own.clone()), protocols)?.open_in_time(role).await?;
     Leaf::from_der(stream.server_certificate().unwrap_or_default())
         .map_err(|error| DialError::Tls { address: address.to_owned(), reason: error.to_string() })
 }
 
 /// Connects with custom TLS settings.
-pub(crate) async fn connect_with(address: &str, target: Target) -> Result<Channel, DialError> {
+pub(crate) async fn connect_with(address: &str, target: DialTarget) -> Result<Channel, DialError> {
     create_endpoint(address)?.connect_with_connector(create_connector(target)).await.map_err(|error| {
         // Errors of the connector are `DialError`s. Other errors mean that HTTP/2 failed on the established connection.
         find_cause::<DialError>(&error).cloned().unwrap_or_else(|| DialError::Tls {
@@ -88,14 +88,14 @@ pub(crate) async fn connect_with(address: &str, target: Target) -> Result<Channe
 
 /// Address and settings of a connection.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub(crate) struct DialTarget {
     address: Arc<str>,
     config: Arc<ClientConfig>,
     /// Credentials whose expiry is checked before connecting, or `None` for a joining member.
     cell: Option<CredentialsCell>,
 }
 
-impl Target {
+impl DialTarget {
     fn new(address: &str, cell: &CredentialsCell, protocols: Protocols) -> Result<Self, DialError> {
         let config = build_client_config(cell, protocols)
             .map_err(|error| DialError::Setup { reason: error.to_string() })?;
@@ -157,7 +157,7 @@ fn build_server_name(role: Role) -> Result<ServerName<'static>, DialError> {
 
 /// Returns the service with which tonic opens connections to `target`, also when it reconnects.
 fn create_connector(
-    target: Target,
+    target: DialTarget,
 ) -> impl tower::Service<
     Uri,
     Response = TokioIo<ClientStream>,

@@ -11,7 +11,7 @@ use wharf_proto::v1::identity_api_client::IdentityApiClient;
 use wharf_proto::v1::{JoinRequest, JoinResponse, NodeDescription};
 
 use crate::credentials::{Credentials, CredentialsError};
-use crate::dial::{DialError, Target, connect_with, format_attempts};
+use crate::dial::{DialError, DialTarget, connect_with, format_attempts};
 use crate::keys::{KeyAndRequest, KeyError};
 use crate::role::Role;
 use crate::store::{IdentityDirectory, StoreError};
@@ -135,7 +135,7 @@ async fn send_join_request(
     config: Arc<ClientConfig>,
     request: JoinRequest,
 ) -> Result<JoinResponse, JoinError> {
-    let channel = connect_with(address, Target::anonymous(address, config)).await?;
+    let channel = connect_with(address, DialTarget::anonymous(address, config)).await?;
     let mut client = IdentityApiClient::new(channel);
     let timed_out = || JoinError::Unavailable {
         address: address.to_owned(),

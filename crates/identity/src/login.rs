@@ -12,7 +12,7 @@ use wharf_proto::v1::{AuthenticateRequest, ListProvidersRequest, PublicProvider}
 
 use crate::cluster_url::ClusterUrl;
 use crate::credentials::{Credentials, CredentialsError};
-use crate::dial::{DialError, Target, connect_with};
+use crate::dial::{DialError, DialTarget, connect_with};
 use crate::keys::{KeyAndRequest, KeyError};
 use crate::tls::{TlsError, build_pinned_config};
 
@@ -98,7 +98,7 @@ impl LoginClient {
         let config = build_pinned_config(self.cluster.ca_hash)?;
         let mut attempts = JoinSet::new();
         for (position, address) in (0..).zip(addresses.iter().cloned()) {
-            let target = Target::anonymous(&address, config.clone());
+            let target = DialTarget::anonymous(&address, config.clone());
             attempts.spawn(async move {
                 sleep(NEXT_ATTEMPT_DELAY * position).await;
                 connect_with(&address, target).await

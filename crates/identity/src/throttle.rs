@@ -36,12 +36,12 @@ impl Throttle {
     /// Waits until an address may make an attempt.
     pub async fn wait_for_turn(&self, address: IpAddr) -> Turn {
         // The semaphore is never closed.
-        Turn(self.find_turns(address).acquire_owned().await.ok())
+        Turn(self.find_semaphore(address).acquire_owned().await.ok())
     }
 
     /// Begins an attempt, unless the address has too many of them just now.
     pub fn try_take_turn(&self, address: IpAddr) -> Option<Turn> {
-        self.find_turns(address).try_acquire_owned().ok().map(|permit| Turn(Some(permit)))
+        self.find_semaphore(address).try_acquire_owned().ok().map(|permit| Turn(Some(permit)))
     }
 
     /// Counts a failure. Returns false if the address has had too many of them just now.
@@ -49,7 +49,7 @@ impl Throttle {
         self.try_take_turn(address).is_some()
     }
 
-    fn find_turns(&self, address: IpAddr) -> Arc<Semaphore> {
+    fn find_semaphore(&self, address: IpAddr) -> Arc<Semaphore> {
         let mut known = self.0.lock();
         if known.turns.len() >= known.cleanup_size {
             known.turns.retain(|_, turns| Arc::strong_count(turns) > 1);

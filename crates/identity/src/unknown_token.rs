@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use crate::credentials::{Credentials, CredentialsCell};
-use crate::dial::{DialError, Target, connect, connect_with};
+use crate::dial::{DialError, DialTarget, connect, connect_with};
 use crate::store::{IdentityDirectory, StoreError};
 use crate::tls::build_pinned_config;
 use crate::token::{CaHash, JoinToken};
@@ -57,5 +57,5 @@ async fn connect_with_both(address: String, own: CredentialsCell, of_token: CaHa
     connect(&address, &own).await?;
     let config =
         build_pinned_config(of_token).map_err(|error| DialError::Setup { reason: error.to_string() })?;
-    connect_with(&address, Target::anonymous(&address, config)).await.map(drop)
+    connect_with(&address, DialTarget::anonymous(&address, config)).await.map(drop)
 }

@@ -24,7 +24,7 @@ use crate::{
 };
 use basic_auth::BasicAuth;
 use cors::Cors;
-use error_pages::{ErrorPages, Original};
+use error_pages::{ErrorPages, OriginalRequest};
 use forward_auth::ForwardAuth;
 use in_flight::InFlightLimit;
 use rate_limit::RateLimit;
@@ -53,7 +53,7 @@ pub(crate) enum Action {
 
 /// Details of a request that middlewares need for its response.
 #[derive(Default)]
-pub(crate) struct Notes {
+pub(crate) struct ResponseContext {
     /// Number of actions that the request has passed.
     passed: usize,
     accepts_gzip: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Notes {
     page: Option<HeaderValue>,
     cookies: Vec<HeaderValue>,
     /// The request as it has passed each action for error pages.
-    originals: Vec<Original>,
+    originals: Vec<OriginalRequest>,
 }
 
 impl Action {
@@ -145,7 +145,7 @@ pub(crate) async fn apply_to_request(actions: &[Action], exchange: &mut Exchange
             }
             Action::LimitInFlight(limit) => limit.admit(exchange).map(|()| None)?,
             Action::ErrorPages(_) => {
-                exchange.notes.originals.push(Original::copy(&exchange.head));
+                exchange.notes.originals.push(OriginalRequest::copy(&exchange.head));
                 None
             }
             Action::LimitBody(bytes) => {
@@ -180,7 +180,7 @@ fn check_address(ranges: &[IpNet], depth: usize, exchange: &Exchange<'_>) -> Res
 
 pub(crate) async fn apply_to_response(
     actions: &[Action],
-    mut notes: Notes,
+    mut notes: ResponseContext,
     origin: &Origin,
     response: &mut Response<ResponseBody>,
     record: &mut Record,

@@ -4,7 +4,7 @@ mod request;
 mod response;
 
 pub(crate) use request::{RequestBody, Upload};
-pub(crate) use response::{ResponseBody, Source};
+pub(crate) use response::{BodySource, ResponseBody};
 
 /// Error of a body, in the form that hyper takes.
 pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;

@@ -2,7 +2,7 @@
 
 mod http1;
 mod http2;
-mod intake;
+mod input_buffer;
 mod limits;
 mod listener;
 mod proxy_protocol;
@@ -12,7 +12,7 @@ mod stream;
 pub use limits::compute_capacity;
 pub(crate) use limits::{Limits, group_address};
 pub(crate) use listener::{Listener, set_tcp_options};
-pub use proxy_protocol::parse_proxy_header;
+pub use proxy_protocol::{HeaderProgress, ProxyHeader, parse_proxy_header};
 pub use repair::{repair_frame, repair_head};
 pub(crate) use stream::Transport;
 
@@ -56,8 +56,8 @@ pub(crate) const MAX_HEADER_LINES: usize = 1000;
 /// Status and request in the log for a connection that has neither.
 const UNANSWERED: (u16, &[u8]) = (0, &[]);
 
-/// Place of a connection. It counts as open until this is dropped.
-pub(crate) struct Place {
+/// Slot within the limit of connections. The connection counts as open until this is dropped.
+pub(crate) struct ConnectionSlot {
     pub(crate) proxy: &'static Proxy,
     pub(crate) worker: &'static Worker,
     pub(crate) entrance: Entrance,
@@ -65,16 +65,16 @@ pub(crate) struct Place {
     client: Option<IpAddr>,
 }
 
-impl Place {
+impl ConnectionSlot {
     /// Counts a new connection from `address`. Returns `None` if that exceeds a limit.
     fn take(proxy: &'static Proxy, entrance: Entrance, address: IpAddr) -> Option<Self> {
         let worker = proxy.workers.iter().min_by_key(|worker| worker.count_connections())?;
         let added = proxy.limits.lock().add_connection();
         added.map_err(|problem| report_refusal(proxy, worker, entrance, address, &problem)).ok()?;
         worker.connections(entrance).fetch_add(1, Relaxed);
-        let mut place = Place { proxy, worker, entrance, client: None };
-        place.assign_client(address)?;
-        Some(place)
+        let mut slot = ConnectionSlot { proxy, worker, entrance, client: None };
+        slot.assign_client(address)?;
+        Some(slot)
     }
 
     /// Counts the connection for its client, unless `address` is a load balancer. Returns `None` if the client has too many.
@@ -99,7 +99,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.proxy.limits.lock().remove_connection(self.client);
         self.worker.connections(self.entrance).fetch_sub(1, Relaxed);
@@ -120,7 +120,7 @@ fn report_refusal(
 
 /// State that the requests of a connection share. All of them run on one thread.
 pub(crate) struct Client {
-    pub(crate) place: Place,
+    pub(crate) slot: ConnectionSlot,
     pub(crate) address: IpAddr,
     /// The address as the value of a header.
     pub(crate) address_text: HeaderValue,
@@ -162,7 +162,7 @@ impl Drop for Activity {
 
 impl Client {
     fn report_unreadable(&self, answer: (u16, &[u8]), problem: &str) {
-        self.place.report_unreadable(self.address, answer, problem);
+        self.slot.report_unreadable(self.address, answer, problem);
     }
 
     fn is_idle(&self) -> bool {
@@ -171,9 +171,9 @@ impl Client {
 }
 
 /// Serves a connection. The parts that an idle one does not need are in boxes, so that it takes little memory.
-async fn serve(socket: std::net::TcpStream, address: IpAddr, place: Place) {
+async fn serve(socket: std::net::TcpStream, address: IpAddr, slot: ConnectionSlot) {
     let deadline = Instant::now() + HEADER_TIMEOUT;
-    let Ok(Some((stream, is_http2))) = Box::pin(timeout_at(deadline, open(socket, address, place))).await
+    let Ok(Some((stream, is_http2))) = Box::pin(timeout_at(deadline, open(socket, address, slot))).await
     else {
         return;
     };
@@ -184,30 +184,30 @@ async fn serve(socket: std::net::TcpStream, address: IpAddr, place: Place) {
 async fn open(
     socket: std::net::TcpStream,
     mut address: IpAddr,
-    mut place: Place,
+    mut slot: ConnectionSlot,
 ) -> Option<(ClientStream, bool)> {
     let mut socket = TcpStream::from_std(socket).ok()?;
     let is_balancer =
-        place.proxy.routes.read().options.proxy_protocol.iter().any(|range| range.contains(&address));
+        slot.proxy.routes.read().options.proxy_protocol.iter().any(|range| range.contains(&address));
     if is_balancer {
-        let Some(named) = proxy_protocol::read_header(&mut socket).await.ok()? else {
+        let Some(header) = proxy_protocol::read_header(&mut socket).await.ok()? else {
             let problem = "the connection does not begin with the PROXY protocol; see: wharf proxy set --proxy-protocol";
-            place.report_unreadable(address, UNANSWERED, problem);
+            slot.report_unreadable(address, UNANSWERED, problem);
             return None;
         };
-        address = named.unwrap_or(address).to_canonical();
-        place.assign_client(address)?;
+        address = header.client.unwrap_or(address).to_canonical();
+        slot.assign_client(address)?;
     }
     let mut profile = None;
-    let (transport, agreed_http2) = match place.entrance {
+    let (transport, agreed_http2) = match slot.entrance {
         Entrance::Http => (Transport::Plain(socket), None),
         Entrance::Https => {
-            let accepted = handshakes::accept(place.proxy, socket).await;
+            let accepted = handshakes::accept(slot.proxy, socket).await;
             // Other errors come from clients that have left, such as health checks.
             if let Some(error) =
                 accepted.as_ref().err().filter(|error| error.kind() == ErrorKind::InvalidData)
             {
-                place.report_unreadable(
+                slot.report_unreadable(
                     address,
                     UNANSWERED,
                     &format!("the handshake of TLS has failed: {error}"),
@@ -224,7 +224,7 @@ async fn open(
         }
     };
     let client = Client {
-        place,
+        slot,
         address,
         address_text: HeaderValue::from_maybe_shared(bytes::Bytes::from(address.to_string())).ok()?,
         profile,
@@ -234,7 +234,7 @@ async fn open(
         waiting_responses: AtomicU32::new(0),
         has_unsent_bytes: AtomicBool::new(false),
         has_unread_body: AtomicBool::new(false),
-        body_length: AtomicU64::new(intake::ENDLESS),
+        body_length: AtomicU64::new(input_buffer::ENDLESS),
         unhandled_streams: AtomicU32::new(0),
     };
     let mut stream = ClientStream::new(transport, Arc::new(client));

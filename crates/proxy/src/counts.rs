@@ -56,14 +56,14 @@ impl RouteCounts {
 type Names = [String; 3];
 
 /// Counts of all routes that the process has had.
-pub(crate) struct Ledger {
+pub(crate) struct CountsByRoute {
     threads: usize,
     counts: BTreeMap<Names, Arc<RouteCounts>>,
 }
 
-impl Ledger {
+impl CountsByRoute {
     pub(crate) fn new(threads: usize) -> Self {
-        Ledger { threads, counts: BTreeMap::new() }
+        CountsByRoute { threads, counts: BTreeMap::new() }
     }
 
     /// Returns the counts for these names. All versions of a route share them.

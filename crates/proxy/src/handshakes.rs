@@ -72,11 +72,11 @@ impl Handshakes {
 
     /// Checks that the connection of a request has the options of its host. A client can name another host in the handshake.
     pub(crate) fn check(&self, client: &Client, origin: &Origin) -> Result<(), Refusal> {
-        if self.profiles.is_empty() || !origin.is_https && client.place.entrance == Entrance::Http {
+        if self.profiles.is_empty() || !origin.is_https && client.slot.entrance == Entrance::Http {
             return Ok(());
         }
         let Some(wanted) = self.find(&origin.host()).map(|profile| &profile.options) else { return Ok(()) };
-        match client.place.entrance {
+        match client.slot.entrance {
             Entrance::Https if client.profile.as_ref().is_some_and(|used| used.options == *wanted) => Ok(()),
             Entrance::Https => Err(Refusal::new(
                 StatusCode::MISDIRECTED_REQUEST,

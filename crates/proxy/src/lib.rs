@@ -22,6 +22,8 @@ mod state;
 mod upstream;
 
 pub use confine::confine;
-pub use connection::{compute_capacity, parse_proxy_header, repair_frame, repair_head};
+pub use connection::{
+    HeaderProgress, ProxyHeader, compute_capacity, parse_proxy_header, repair_frame, repair_head,
+};
 pub use control::serve;
 pub use request::{NormalPath, normalize_path};

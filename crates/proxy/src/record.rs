@@ -129,7 +129,7 @@ impl Record {
             r#"{{"StartUTC":"{started}","ClientHost":"{}","RequestProtocol":"{:?}""#,
             self.address, self.version
         )?;
-        add_text(line, r#","entryPointName":"#, self.client().place.entrance.name())?;
+        add_text(line, r#","entryPointName":"#, self.client().slot.entrance.name())?;
         add_text(
             line,
             r#","RequestMethod":"#,
@@ -192,7 +192,7 @@ pub(crate) fn log_refused_connection(
 impl Drop for Record {
     fn drop(&mut self) {
         self.set_waiting(false);
-        let (place, duration) = (&self.activity.0.place, self.started.elapsed());
+        let (slot, duration) = (&self.activity.0.slot, self.started.elapsed());
         let (seconds, request_bytes) =
             (duration.as_secs_f64(), self.upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed)));
         // Clients must not be able to create any number of series.
@@ -200,15 +200,15 @@ impl Drop for Record {
             METHODS.into_iter().find(|known| *known == self.method.as_str()).unwrap_or("EXTENSION_METHOD");
         let kind = RequestKind {
             code: self.status.as_u16(),
-            entrance: place.entrance,
+            entrance: slot.entrance,
             method: method.into(),
             protocol: self.protocol.into(),
         };
         let buckets = DURATION_BUCKETS.map(|limit| u64::from(seconds <= limit));
         let counts =
             RequestCounts { count: 1, seconds, buckets, request_bytes, response_bytes: self.response_bytes };
-        self.route.as_ref().map_or(&place.proxy.unrouted, |route| &route.counts).add(
-            place.worker.index,
+        self.route.as_ref().map_or(&slot.proxy.unrouted, |route| &route.counts).add(
+            slot.worker.index,
             kind,
             &counts,
         );
@@ -218,7 +218,7 @@ impl Drop for Record {
         if self.access_log == AccessLog::All
             || self.access_log == AccessLog::Problems && self.problem.is_some()
         {
-            let mut log = place.worker.log.lock();
+            let mut log = slot.worker.log.lock();
             if log.len() < MAX_PENDING_BYTES {
                 // Writing to memory cannot fail.
                 let _ = self.write_line(&mut log, duration, request_bytes);

@@ -20,11 +20,11 @@ use hyper_util::rt::TokioIo;
 use wharf_routes::{control::Entrance, table::Options};
 
 use crate::{
-    actions::{self, Notes},
+    actions::{self, ResponseContext},
     body::{RequestBody, ResponseBody},
     connection::{Activity, Client},
     record::Record,
-    routes::{Route, Routes, Subject},
+    routes::{MatchInput, Route, Routes},
     upstream::{self, Delivery},
 };
 
@@ -39,7 +39,7 @@ pub(crate) struct Exchange<'a> {
     pub(crate) options: &'a Options,
     /// Largest size of the body in bytes.
     pub(crate) max_body: u64,
-    pub(crate) notes: Notes,
+    pub(crate) notes: ResponseContext,
     pub(crate) record: &'a mut Record,
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn handle(
     client: &Arc<Client>,
     request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
-    let routes = client.place.proxy.routes.read().clone();
+    let routes = client.slot.proxy.routes.read().clone();
     let (head, body) = request.into_parts();
     let mut record = Box::new(Record::begin(Activity::begin(client), &head, routes.options.access_log));
     let body = RequestBody::new(body, &mut record);
@@ -70,7 +70,7 @@ pub(crate) fn handle(
         // The client's next request belongs to the process that has replaced this process, or cannot be told
         // from the rest of a body.
         if is_http1
-            && (record.client().place.proxy.is_retiring() || record.client().has_unread_body.load(Relaxed))
+            && (record.client().slot.proxy.is_retiring() || record.client().has_unread_body.load(Relaxed))
         {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -97,7 +97,7 @@ async fn answer(
         head.headers.insert(header::UPGRADE, protocol);
         pending
     });
-    let proxy = record.client().place.proxy;
+    let proxy = record.client().slot.proxy;
     if let Some(text) =
         head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|token| proxy.certificates.find_answer(token))
     {
@@ -118,8 +118,14 @@ async fn answer(
     // Middlewares may change the path.
     let is_of_monitor = route.is_of_monitor(&head, &origin, record.client().address);
     let max_body = Some(routes.options.max_body).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
-    let mut exchange =
-        Exchange { head, origin, options: &routes.options, max_body, notes: Notes::default(), record };
+    let mut exchange = Exchange {
+        head,
+        origin,
+        options: &routes.options,
+        max_body,
+        notes: ResponseContext::default(),
+        record,
+    };
     let early = if route.actions.is_empty() {
         Ok(None)
     } else {
@@ -169,10 +175,10 @@ fn find_route_of_path<'a>(
     origin: &Origin,
     client: &Client,
 ) -> Result<Option<&'a Arc<Route>>, Refusal> {
-    let subject = Subject { head, host: &origin.host(), path, address: client.address };
+    let subject = MatchInput { head, host: &origin.host(), path, address: client.address };
     // A load balancer may have ended TLS. Then the routes of both kinds can be meant.
     let for_https = origin.is_https.then(|| routes.find(&subject, true)).flatten();
-    let is_plain = client.place.entrance == Entrance::Http;
+    let is_plain = client.slot.entrance == Entrance::Http;
     match for_https.or_else(|| is_plain.then(|| routes.find(&subject, false)).flatten()) {
         Some(route) => Ok(Some(route)),
         None if !origin.is_https && routes.find(&subject, true).is_some() => Ok(None),

@@ -2,7 +2,7 @@
 
 mod matching;
 
-pub(crate) use matching::Subject;
+pub(crate) use matching::MatchInput;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -17,7 +17,7 @@ use wharf_routes::{
 
 use crate::{
     actions::Action,
-    counts::{Ledger, RouteCounts},
+    counts::{CountsByRoute, RouteCounts},
     handshakes::Handshakes,
     request::Origin,
     upstream::{Pool, Pools},
@@ -67,7 +67,7 @@ impl Route {
     fn compile(
         declared: table::Route,
         pools: &mut Pools,
-        ledger: &mut Ledger,
+        ledger: &mut CountsByRoute,
         problems: &mut Vec<String>,
     ) -> Route {
         let mut pool = match &declared.target {
@@ -112,7 +112,7 @@ impl Route {
     /// Returns whether a request comes from an uptime monitor.
     pub(crate) fn is_of_monitor(&self, head: &Parts, origin: &Origin, address: IpAddr) -> bool {
         self.monitor.as_ref().is_some_and(|rule| {
-            Subject { head, host: &origin.host(), path: head.uri.path(), address }.matches(rule)
+            MatchInput { head, host: &origin.host(), path: head.uri.path(), address }.matches(rule)
         })
     }
 
@@ -127,7 +127,7 @@ impl Routes {
         table: Table,
         previous: &Routes,
         pools: &mut Pools,
-        ledger: &mut Ledger,
+        ledger: &mut CountsByRoute,
     ) -> (Routes, Vec<String>) {
         let mut known: HashMap<(&str, &str), &Arc<Route>> =
             previous.all.iter().map(|route| ((&*route.stack, &*route.name), route)).collect();
@@ -163,7 +163,7 @@ impl Routes {
     }
 
     /// Returns the first matching route among the routes for HTTPS, or among the routes for HTTP.
-    pub(crate) fn find(&self, subject: &Subject<'_>, is_https: bool) -> Option<&Arc<Route>> {
+    pub(crate) fn find(&self, subject: &MatchInput<'_>, is_https: bool) -> Option<&Arc<Route>> {
         let matches = |position: &&usize| {
             let route = &self.all[**position];
             (if is_https { route.serves_https } else { route.serves_http }) && subject.matches(&route.rule)

@@ -13,7 +13,7 @@ use wharf_routes::control::Entrance;
 use crate::{
     certificates::{Certificates, create_acceptor},
     connection::Limits,
-    counts::{Ledger, RouteCounts},
+    counts::{CountsByRoute, RouteCounts},
     routes::Routes,
     upstream::Pools,
 };
@@ -28,7 +28,7 @@ pub(crate) struct Proxy {
     pub(crate) limits: Mutex<Limits>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) acceptor: TlsAcceptor,
-    pub(crate) ledger: Mutex<Ledger>,
+    pub(crate) ledger: Mutex<CountsByRoute>,
     /// Counts for the requests without a route.
     pub(crate) unrouted: Arc<RouteCounts>,
     pub(crate) workers: Vec<Worker>,
@@ -62,7 +62,7 @@ impl Proxy {
             anyhow::Ok(worker)
         };
         let certificates = Arc::new(Certificates::default());
-        let mut ledger = Ledger::new(threads);
+        let mut ledger = CountsByRoute::new(threads);
         Ok(Box::leak(Box::new(Proxy {
             routes: RwLock::default(),
             pools: Mutex::new(Pools::new(threads)),

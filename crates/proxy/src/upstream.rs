@@ -25,7 +25,7 @@ use crate::{
     request::{Refusal, create_response},
 };
 use canary::Sample;
-use demand::Absence;
+use demand::NoTaskReason;
 
 /// Interval at which a waiting request polls for a task.
 const WAIT_INTERVAL: Duration = Duration::from_millis(25);
@@ -78,10 +78,10 @@ async fn try_tasks(
     record: &mut Record,
     mut sample: Option<&mut Sample>,
 ) -> Result<Response<ResponseBody>, Refusal> {
-    let thread = record.client().place.worker.index;
+    let thread = record.client().slot.worker.index;
     let (mut failures, mut may_reuse, mut waiting_since) = (0, true, None);
     let mut refusal = None;
-    let mut place = None;
+    let mut slot = None;
     if !delivery.is_of_monitor {
         record.open_requests.extend(delivery.pool.demand.begin());
     }
@@ -89,17 +89,17 @@ async fn try_tasks(
         let canary = sample.as_mut().and_then(|sample| sample.find_canary(&mut failures));
         let Some(server) = canary.or_else(|| delivery.pool.choose(delivery.preferred, failures)) else {
             match delivery.pool.demand.find_absence() {
-                Some(Absence::Stopped) => {
+                Some(NoTaskReason::Stopped) => {
                     let cause = "the service is stopped; to start it: wharf scale";
                     return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, cause));
                 }
-                Some(Absence::Asleep) if delivery.is_of_monitor => {
+                Some(NoTaskReason::Asleep) if delivery.is_of_monitor => {
                     return Ok(create_response(StatusCode::OK, "text/plain", "asleep\n".to_owned()));
                 }
-                Some(Absence::Asleep) | None => {}
+                Some(NoTaskReason::Asleep) | None => {}
             }
             let waited = waiting_since.get_or_insert_with(Instant::now).elapsed();
-            let is_waking = delivery.pool.demand.wait_for_wake(&mut place, failures == 0, waited)?;
+            let is_waking = delivery.pool.demand.wait_for_wake(&mut slot, failures == 0, waited)?;
             // During an update, the next task is worth waiting for.
             if !is_waking && (!delivery.pool.is_changing() || waited > MAX_WAIT) {
                 return Err(refusal.unwrap_or_else(|| {

@@ -22,10 +22,10 @@ pub struct EnvironmentLogin {
     /// Variable that has requested it.
     pub variable: &'static str,
     pub client: LoginClient,
-    source: Source,
+    source: CredentialSource,
 }
 
-enum Source {
+enum CredentialSource {
     Token(String),
     Job(JobTokens),
 }
@@ -52,7 +52,7 @@ impl EnvironmentLogin {
             return Ok(Self {
                 variable: TOKEN_VARIABLE,
                 client: options.create_login_client(token.cluster),
-                source: Source::Token(text),
+                source: CredentialSource::Token(text),
             });
         }
         let url = read_variable(CLUSTER_VARIABLE).unwrap_or_default();
@@ -66,7 +66,7 @@ impl EnvironmentLogin {
         Ok(Self {
             variable: CLUSTER_VARIABLE,
             client: options.create_login_client(cluster),
-            source: Source::Job(tokens),
+            source: CredentialSource::Job(tokens),
         })
     }
 
@@ -76,8 +76,8 @@ impl EnvironmentLogin {
     /// If the cluster refuses the login or does not respond.
     pub async fn log_in(&self) -> Result<LoggedIn> {
         let proof = match &self.source {
-            Source::Token(text) => Proof::Token(text.clone()),
-            Source::Job(tokens) => Proof::IdentityToken(
+            CredentialSource::Token(text) => Proof::Token(text.clone()),
+            CredentialSource::Job(tokens) => Proof::IdentityToken(
                 tokens.fetch(&self.client, read_variable(PROVIDER_VARIABLE).as_deref()).await?,
             ),
         };

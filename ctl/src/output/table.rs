@@ -29,7 +29,7 @@ pub struct Layout(Vec<(usize, usize)>);
 
 /// Order in which columns get a place in the rows.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
+enum ColumnPriority {
     First,
     Name,
     Important,
@@ -117,14 +117,14 @@ impl Table {
         layout
     }
 
-    fn rank_column(&self, column: usize) -> Rank {
+    fn rank_column(&self, column: usize) -> ColumnPriority {
         let is_empty = || self.rows.iter().filter_map(|row| row.get(column)).all(String::is_empty);
         match self.headers.get(column).map_or("", String::as_str) {
-            _ if column == 0 => Rank::First,
-            "NAME" | "USER" => Rank::Name,
-            header if KEPT_COLUMNS.contains(&header) => Rank::Important,
-            _ if is_empty() => Rank::Empty,
-            _ => Rank::Other,
+            _ if column == 0 => ColumnPriority::First,
+            "NAME" | "USER" => ColumnPriority::Name,
+            header if KEPT_COLUMNS.contains(&header) => ColumnPriority::Important,
+            _ if is_empty() => ColumnPriority::Empty,
+            _ => ColumnPriority::Other,
         }
     }
 

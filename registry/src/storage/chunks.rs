@@ -1,5 +1,5 @@
 //! Records of unfinished uploads. An upload is a list of chunks. For each chunk there is a small object that is named
-//! after its offset and refers to its content. Several chunks can share one content, see `growing.rs`.
+//! after its offset and refers to its content. Several chunks can share one content, see `partial_uploads.rs`.
 //!
 //! These objects are only created, never replaced, so parallel requests for one upload cannot mix their data. An upload
 //! is closed by such an object at its end. The request that creates it decides what happens to the content: only the
@@ -187,7 +187,7 @@ impl Storage {
 
     /// Deletes the records of an upload whose content is a blob or deleted.
     pub(super) async fn delete_upload_records(&self, id: UploadId) -> Result<(), StorageError> {
-        self.growing.forget(id);
+        self.partial_uploads.forget(id);
         self.joins.forget(id);
         self.objects.delete_below(&layout::upload(id)).await
     }

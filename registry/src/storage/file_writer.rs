@@ -10,7 +10,7 @@ use wharf_image::formats::digest::{Algorithm, Hasher};
 
 use super::StorageError;
 use super::files::StagedFile;
-use super::growing::Growing;
+use super::partial_uploads::PartialUpload;
 
 /// Number of bytes that are hashed and written together.
 const PART_BYTES: usize = 1024 * 1024;
@@ -42,8 +42,8 @@ impl FileWriter {
     }
 
     /// Creates a writer that appends to the content of an upload, which is in the file `path`.
-    pub(super) fn append(path: PathBuf, growing: Growing) -> Self {
-        let Growing { size, hasher, .. } = growing;
+    pub(super) fn append(path: PathBuf, partial: PartialUpload) -> Self {
+        let PartialUpload { size, hasher, .. } = partial;
         Self::with_state(State { path, previous_size: Some(size), file: None, hasher })
     }
 

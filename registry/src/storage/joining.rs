@@ -121,7 +121,7 @@ mod tests {
         let storage = Storage {
             objects: Objects::in_bucket(Arc::new(InMemory::new())),
             limits: Limits::default(),
-            growing: Default::default(),
+            partial_uploads: Default::default(),
             joins: Joins::default(),
             _lock: None,
         };

@@ -110,15 +110,15 @@ impl Storage {
         previous_size: Option<u64>,
         algorithm: Algorithm,
     ) -> OpenContent {
-        let growing = previous_size.and_then(|size| self.growing.take(upload, size, algorithm));
-        if let Some(growing) = growing
-            && let Some(path) = self.objects.file(&growing.content)
+        let partial = previous_size.and_then(|size| self.partial_uploads.take(upload, size, algorithm));
+        if let Some(partial) = partial
+            && let Some(path) = self.objects.file(&partial.content)
         {
-            let (content, preceding) = (growing.content.clone(), growing.size);
+            let (content, preceding) = (partial.content.clone(), partial.size);
             return OpenContent {
                 content,
                 preceding,
-                writer: Writer::File(FileWriter::append(path, growing)),
+                writer: Writer::File(FileWriter::append(path, partial)),
             };
         }
         let content = layout::new_content(upload);

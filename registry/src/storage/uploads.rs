@@ -2,10 +2,20 @@
 //!
 //! If a request is interrupted, the data received so far becomes a chunk, so that the client can continue after it. The
 //! digest is computed while the data arrives. Most uploads have one chunk, whose content becomes the blob without being
-//! read or copied again. In a directory, this also applies to several chunks (see `growing.rs`). Otherwise they are joined
+//! read or copied again. In a directory, this also applies to several chunks (see `partial_uploads.rs`). Otherwise they are joined
 //! (see `joining.rs`).
 //!
 //! Blobs are shared: each repository that has a blob contains a link to its content (see `links.rs`).
+//!
+//! ```text
+//! start --> open --finish--> join chunks --> verify digest --> publish link --> delete upload's records
+//!           |  ^             (if needed)          | mismatch
+//!           +--+ append                           v
+//!                                           delete upload
+//! ```
+//!
+//! The link follows the verification, so readers never see a partial or wrong blob. The records are deleted
+//! last, so that the content always belongs to an upload or to a blob.
 
 use std::collections::HashMap;
 use std::time::SystemTime;
@@ -15,9 +25,9 @@ use object_store::path::Path;
 use wharf_image::formats::digest::{Algorithm, Digest, Hasher};
 
 use super::chunks::{MAX_CHUNKS, StoredChunk, Upload};
-use super::growing::Growing;
 use super::joining::{ChunkContents, Join};
 use super::links::DeadLink;
+use super::partial_uploads::PartialUpload;
 use super::receive::{ExpectedLength, Received};
 use super::{ByteStream, Storage, StorageError, UploadId, age, layout};
 use crate::name::RepoName;
@@ -115,7 +125,7 @@ impl Storage {
             is_whole = chunk.preceding == last;
             if is_whole
                 && chunk.digest.algorithm() == digest.algorithm()
-                && self.growing.end(id)
+                && self.partial_uploads.end(id)
                 && self.has_size(&chunk.content, upload.size).await?
             {
                 return self.finish_chunk(repo, id, upload, &chunk, digest).await;
@@ -272,7 +282,7 @@ impl Storage {
                     tracing::warn!(%id, %error, "cannot join the chunks of an upload in advance");
                 }
             } else if preceding == upload.size {
-                self.growing.insert(id, Growing { content, size, hasher });
+                self.partial_uploads.insert(id, PartialUpload { content, size, hasher });
             }
             return interruption.map_or(Ok(size), Err);
         }

@@ -253,4 +253,6 @@ fn update_changes_only_one_service() {
     assert_eq!(content, "s3crethello");
     let output = cluster.run(&["run", "--rm", "--secret", "nothing", &image, "true"]);
     assert_eq!(output.status.code(), Some(4), "{}", text(&output));
+
+    crate::client_examples::check_examples(&cluster, &image);
 }

@@ -13,6 +13,7 @@ mod certificates;
 mod changes;
 mod cleanup;
 mod client;
+mod client_examples;
 mod compose_features;
 mod console;
 mod console_host;

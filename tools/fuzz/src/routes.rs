@@ -1,6 +1,6 @@
 //! Fuzz target for the labels of routes, and for what the proxy parses itself: paths, headers of requests, and the PROXY protocol.
 
-use wharf_proxy::{normalize_path, parse_proxy_header, repair_frame, repair_head};
+use wharf_proxy::{HeaderProgress, normalize_path, parse_proxy_header, repair_frame, repair_head};
 use wharf_routes::{
     labels::{Labels, read_labels},
     rule::Rule,
@@ -9,7 +9,7 @@ use wharf_routes::{
 /// Reads the bytes as lines with labels, as a path and as a header.
 #[allow(clippy::expect_used, reason = "a failed check must stop the fuzzer")]
 pub fn check(data: &[u8]) {
-    if let Some(Err(missing)) = parse_proxy_header(data) {
+    if let Some(HeaderProgress::Incomplete(missing)) = parse_proxy_header(data) {
         assert!((1..=usize::from(u16::MAX)).contains(&missing));
     }
     if let Some(repaired) = repair_head(data) {

@@ -34,9 +34,7 @@ impl Backoff {
 
     /// Returns the delay before the next session.
     pub fn next_delay(&mut self, end: &SessionError) -> Duration {
-        // The address is empty if the controller knows no leader.
-        if let SessionError::Redirected(leader) = end
-            && !leader.is_empty()
+        if let SessionError::Redirected(_) = end
             && self.redirects < MAX_FAST_REDIRECTS
         {
             self.redirects += 1;
@@ -83,7 +81,7 @@ mod tests {
             assert!(backoff.next_delay(&SessionError::Closed) <= MAX_DELAY);
         }
         // Without a leader to follow, the delay is the same as after a failure.
-        assert!(backoff.next_delay(&SessionError::Redirected(String::new())) >= MAX_DELAY / 2);
+        assert!(backoff.next_delay(&SessionError::from_redirect(String::new())) >= MAX_DELAY / 2);
     }
 
     #[test]

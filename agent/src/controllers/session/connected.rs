@@ -157,8 +157,8 @@ impl ConnectedSession<'_> {
             tokio::select! {
                 due = exchange.wait() => {
                     let mut message = exchange.handle(due?).await?;
-                    if let Some(controller_message::Message::NetworkNews(news)) = &mut message {
-                        exchange.add_waiting_news(news);
+                    if let Some(controller_message::Message::NetworkNews(update)) = &mut message {
+                        exchange.coalesce_network_updates(update);
                     }
                     if message.is_some() {
                         exchange.keep_alive_during(self.apply_message(message)).await?;
@@ -278,9 +278,9 @@ impl ConnectedSession<'_> {
                     tracing::warn!(name = file.name, %error, "cannot store a secret or config");
                 }
             }
-            Some(Message::NetworkNews(news)) => {
-                let sequence = news.sequence;
-                let result = worker.apply_network_update(news).await;
+            Some(Message::NetworkNews(update)) => {
+                let sequence = update.sequence;
+                let result = worker.apply_network_update(update).await;
                 if let Some(proxy) = &self.session.proxy {
                     proxy.update().await;
                 }
@@ -302,9 +302,9 @@ impl ConnectedSession<'_> {
                 worker.mark_released(released.tasks.iter().filter_map(|id| id.parse().ok()));
             }
             Some(Message::LoadQuery(query)) => drop(self.load_query.send_replace(query)),
-            Some(Message::ProxyNews(news)) => {
+            Some(Message::ProxyNews(update)) => {
                 if let Some(proxy) = &self.session.proxy {
-                    proxy.apply_news(news).await;
+                    proxy.apply_update(update).await;
                 }
             }
             Some(Message::FloatingAddress(part)) => {

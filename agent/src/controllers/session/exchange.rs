@@ -18,8 +18,8 @@ use wharf_proto::v1::{
 };
 
 use super::SessionError;
+use super::coalesce;
 use super::heartbeat::Heartbeats;
-use super::news;
 use super::order::Position;
 use crate::tasks::reports::Reports;
 
@@ -59,7 +59,7 @@ pub struct Exchange<'a> {
 }
 
 /// Work for [`Exchange::handle`].
-pub enum Due {
+pub enum SessionEvent {
     /// A message has arrived.
     Received(Box<ControllerMessage>),
     /// These reports have to be sent.
@@ -134,7 +134,7 @@ impl<'a> Exchange<'a> {
     ///
     /// # Errors
     /// If the session has ended, or the controller is silent for too long.
-    pub async fn wait(&mut self) -> Result<Due, SessionError> {
+    pub async fn wait(&mut self) -> Result<SessionEvent, SessionError> {
         let timeout = self.heartbeats.timeout;
         let receive = async {
             match self.received.take() {
@@ -143,9 +143,9 @@ impl<'a> Exchange<'a> {
             }
         };
         tokio::select! {
-            message = receive => Ok(Due::Received(Box::new(message?.ok_or(SessionError::Closed)?))),
-            reports = self.reports.take(MAX_REPORTS), if self.reports_acknowledged => Ok(Due::Reports(reports)),
-            () = self.heartbeats.tick() => Ok(Due::Heartbeat),
+            message = receive => Ok(SessionEvent::Received(Box::new(message?.ok_or(SessionError::Closed)?))),
+            reports = self.reports.take(MAX_REPORTS), if self.reports_acknowledged => Ok(SessionEvent::Reports(reports)),
+            () = self.heartbeats.tick() => Ok(SessionEvent::Heartbeat),
             () = sleep_until(self.last_received + timeout) => Err(SessionError::TimedOut(timeout)),
         }
     }
@@ -154,31 +154,31 @@ impl<'a> Exchange<'a> {
     ///
     /// # Errors
     /// If the session has to end.
-    pub async fn handle(&mut self, due: Due) -> Result<Option<Message>, SessionError> {
+    pub async fn handle(&mut self, due: SessionEvent) -> Result<Option<Message>, SessionError> {
         let outgoing = match due {
-            Due::Received(received) => {
+            SessionEvent::Received(received) => {
                 self.last_received = Instant::now();
                 // An empty message may be one that only newer versions know.
                 return received.message.map(|message| self.accept(message)).transpose();
             }
-            Due::Reports(reports) => {
+            SessionEvent::Reports(reports) => {
                 self.last_report_sequence += 1;
                 self.reports_acknowledged = false;
                 agent_message::Message::Reports(TaskReports { sequence: self.last_report_sequence, reports })
             }
-            Due::Heartbeat => self.heartbeats.message(&self.position),
+            SessionEvent::Heartbeat => self.heartbeats.message(&self.position),
         };
         send(&self.to_controller, outgoing).await.map(|()| None)
     }
 
     /// Adds the updates of networks that have arrived right after `first` to it.
-    pub(super) fn add_waiting_news(&mut self, first: &mut NetworkNews) {
+    pub(super) fn coalesce_network_updates(&mut self, first: &mut NetworkNews) {
         while self.received.is_none() {
             match self.inbound.message().now_or_never() {
                 Some(Ok(Some(ControllerMessage { message: Some(Message::NetworkNews(next)) })))
-                    if news::can_add(first, &next) =>
+                    if coalesce::can_add(first, &next) =>
                 {
-                    news::add(first, next);
+                    coalesce::add(first, next);
                 }
                 None => return,
                 other => self.received = other,
@@ -197,7 +197,7 @@ impl<'a> Exchange<'a> {
                     self.reports.mark_stored();
                 }
             }
-            Message::Redirect(redirect) => return Err(SessionError::Redirected(redirect.leader.clone())),
+            Message::Redirect(redirect) => return Err(SessionError::from_redirect(redirect.leader.clone())),
             Message::Welcome(_) => return Err(SessionError::Protocol("a second welcome")),
             _ => {}
         }
@@ -230,7 +230,7 @@ impl<'a> Exchange<'a> {
 async fn receive_welcome(inbound: &mut Streaming<ControllerMessage>) -> Result<Welcome, SessionError> {
     match inbound.message().await?.ok_or(SessionError::Closed)?.message {
         Some(Message::Welcome(welcome)) => Ok(welcome),
-        Some(Message::Redirect(redirect)) => Err(SessionError::Redirected(redirect.leader)),
+        Some(Message::Redirect(redirect)) => Err(SessionError::from_redirect(redirect.leader)),
         _ => Err(SessionError::Protocol("the first message is no welcome")),
     }
 }

@@ -23,7 +23,7 @@ const WAKE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Counters at one moment.
 #[derive(Debug)]
-struct Reading {
+struct LoadCounters {
     at: Instant,
     /// CPU time in nanoseconds and bytes of memory, by the task's id.
     tasks: BTreeMap<u64, (u64, u64)>,
@@ -60,7 +60,7 @@ pub(super) async fn report_load(
         let counters =
             OptionFuture::from(proxy.filter(|_| !query.counted.is_empty()).map(Proxy::read_counters));
         let reading =
-            Reading { at, tasks, demand: counters.await.flatten().and_then(|counters| counters.demand) };
+            LoadCounters { at, tasks, demand: counters.await.flatten().and_then(|counters| counters.demand) };
         let mut report = create_report(&readings, &reading, &query.counted);
         if is_wake {
             // A request waits for this report, and containers take long to read.
@@ -97,10 +97,10 @@ async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, (u64, u6
 }
 
 /// Returns the load between the `earlier` readings, oldest first, and `now`. A task needs two readings.
-fn create_report(earlier: &VecDeque<Reading>, now: &Reading, counted: &[u64]) -> LoadReport {
+fn create_report(earlier: &VecDeque<LoadCounters>, now: &LoadCounters, counted: &[u64]) -> LoadReport {
     // A request right after the first reading is no high rate.
     let compute_rate =
-        |growth: u64, since: &Reading| growth as f64 / (now.at - since.at).max(INTERVAL).as_secs_f64();
+        |growth: u64, since: &LoadCounters| growth as f64 / (now.at - since.at).max(INTERVAL).as_secs_f64();
     let tasks = now.tasks.iter().filter_map(|(id, (cpu, memory))| {
         let (since, before) = earlier.iter().find_map(|reading| Some((reading, reading.tasks.get(id)?.0)))?;
         Some(TaskLoad {
@@ -132,12 +132,12 @@ mod tests {
     #[test]
     fn rates_need_two_readings_and_a_whole_interval() {
         let start = Instant::now();
-        let read = |millis, cpu, requests, open| Reading {
+        let read = |millis, cpu, requests, open| LoadCounters {
             at: start + Duration::from_millis(millis),
             tasks: [(7, (cpu, 100))].into(),
             demand: Some([(1, Demand { requests, open }), (2, Demand { requests, open })].into()),
         };
-        let report = |earlier: Vec<Reading>, now: Reading| {
+        let report = |earlier: Vec<LoadCounters>, now: LoadCounters| {
             let report = create_report(&earlier.into(), &now, &[1]);
             let tasks = Vec::from_iter(report.tasks.iter().map(|task| task.nano_cpus));
             (

@@ -20,7 +20,7 @@ use wharf_proto::v1::{
     BlobRequest, FindNeighbour, FindPinnedDigestRequest, FoundNeighbour, ImageBlob, PullNews,
 };
 
-use super::patience::Pace;
+use super::timeouts::MinThroughput;
 use super::{NodeNeighbours, build_key, transfer};
 
 /// Number of neighbours that are tried for one blob: directly, and again through the leader.
@@ -43,11 +43,11 @@ pub(super) struct PullNeighbours {
     /// Set if the leader has refused or has not answered, so that further layers do not wait for it.
     has_given_up: AtomicBool,
     /// Latest source of each blob.
-    sources: Mutex<HashMap<Digest, Source>>,
+    sources: Mutex<HashMap<Digest, BlobNeighbour>>,
 }
 
 /// Neighbour that the leader has named for a blob.
-struct Source {
+struct BlobNeighbour {
     found: FoundNeighbour,
     leader: Channel,
     blob: Option<ImageBlob>,
@@ -79,30 +79,35 @@ impl PullNeighbours {
         if found.node.is_empty() {
             return None;
         }
-        let pace = Pace::new(found.is_complete, request.lacks_registry);
+        let min_throughput = MinThroughput::new(found.is_complete, request.lacks_registry);
         let neighbour = Neighbour {
             id: found.node.clone(),
             name: found.name.clone(),
             is_relayed: found.address.is_empty(),
         };
-        let source = Source { found, leader, blob: question.blob };
+        let source = BlobNeighbour { found, leader, blob: question.blob };
         let chunks = self.request_blob(
             &source,
             &BlobRequest { offset: request.offset, ..BlobRequest::default() },
-            pace,
+            min_throughput,
         );
         self.sources.lock().insert(request.digest, source);
         Some((neighbour, chunks))
     }
 
     /// Adds the blob and the ticket to a request, and sends it.
-    fn request_blob(&self, source: &Source, request: &BlobRequest, pace: Pace) -> BlobChunks {
+    fn request_blob(
+        &self,
+        source: &BlobNeighbour,
+        request: &BlobRequest,
+        min_throughput: MinThroughput,
+    ) -> BlobChunks {
         let FoundNeighbour { node, address, ticket, .. } = source.found.clone();
         let request = BlobRequest { blob: source.blob.clone(), ticket, ..request.clone() };
         if address.is_empty() {
-            transfer::read_through_leader(source.leader.clone(), node, request, pace)
+            transfer::read_through_leader(source.leader.clone(), node, request, min_throughput)
         } else {
-            transfer::read_directly(self.node.clone(), node, address, request, pace)
+            transfer::read_directly(self.node.clone(), node, address, request, min_throughput)
         }
     }
 
@@ -111,7 +116,7 @@ impl PullNeighbours {
         let Some(source) = self.sources.lock().remove(&digest) else { return };
         let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
         // The pull continues whatever the answer is. An older agent sends the blob again.
-        let _ = self.request_blob(&source, &complaint, Pace::new(true, false)).next().await;
+        let _ = self.request_blob(&source, &complaint, MinThroughput::new(true, false)).next().await;
     }
 
     /// Returns `None` if all attempts are used up.

@@ -14,7 +14,7 @@ use wharf_image::{ImageConfig, ImageRecord, ImagesOptions, Platform};
 use wharf_proto::neighbours::sign_ticket;
 use wharf_proto::v1::{BlobRequest, ImageBlob};
 
-use super::patience::Pace;
+use super::timeouts::MinThroughput;
 use super::*;
 
 const CONTENT: &[u8] = b"a blob";
@@ -72,9 +72,14 @@ async fn only_the_node_in_a_ticket_gets_the_blob_and_only_from_the_expected_node
             ticket: ticket.to_vec().into(),
             ..BlobRequest::default()
         };
-        let pace = Pace::new(true, true);
-        let chunks =
-            transfer::read_directly(from.clone(), expected.to_owned(), address.clone(), request, pace);
+        let min_throughput = MinThroughput::new(true, true);
+        let chunks = transfer::read_directly(
+            from.clone(),
+            expected.to_owned(),
+            address.clone(),
+            request,
+            min_throughput,
+        );
         Ok(chunks.try_collect::<Vec<_>>().await?.concat())
     };
     assert_eq!(read(&reader, "1", &ticket).await.unwrap(), b"blob");

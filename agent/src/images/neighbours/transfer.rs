@@ -19,7 +19,7 @@ use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
 use wharf_proto::v1::{BlobRequest, RelayBlobRequest};
 
 use super::NodeNeighbours;
-use super::patience::Pace;
+use super::timeouts::MinThroughput;
 
 /// Longest time for a TCP connection. It is enough for one lost packet, and each pull behind a firewall may have to wait for it.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -37,7 +37,7 @@ pub(super) fn read_directly(
     node: String,
     address: String,
     request: BlobRequest,
-    pace: Pace,
+    min_throughput: MinThroughput,
 ) -> BlobChunks {
     let open = async move {
         let Ok(tcp) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await else {
@@ -53,7 +53,7 @@ pub(super) fn read_directly(
         let chunks: BlobChunks = frames.map_ok(Bytes::from).boxed();
         Ok(chunks)
     };
-    require_pace(stream::once(open).try_flatten().boxed(), pace, MAX_SILENCE)
+    require_pace(stream::once(open).try_flatten().boxed(), min_throughput, MAX_SILENCE)
 }
 
 /// Has the leader read from the node with this id.
@@ -61,7 +61,7 @@ pub(super) fn read_through_leader(
     leader: Channel,
     node: String,
     request: BlobRequest,
-    pace: Pace,
+    min_throughput: MinThroughput,
 ) -> BlobChunks {
     let open = async move {
         let mut client = NeighbourApiClient::new(leader);
@@ -71,23 +71,23 @@ pub(super) fn read_through_leader(
     let chunks =
         stream::once(open).try_flatten().map_err(|status| io::Error::other(status.message().to_owned()));
     // The leader is silent while other transfers have their turn.
-    require_pace(chunks.boxed(), pace, Duration::MAX)
+    require_pace(chunks.boxed(), min_throughput, Duration::MAX)
 }
 
 /// Lets a stream fail when it is too slow.
-fn require_pace(chunks: BlobChunks, pace: Pace, max_silence: Duration) -> BlobChunks {
-    let next = move |(mut chunks, mut pace): (BlobChunks, Pace)| async move {
+fn require_pace(chunks: BlobChunks, min_throughput: MinThroughput, max_silence: Duration) -> BlobChunks {
+    let next = move |(mut chunks, mut min_throughput): (BlobChunks, MinThroughput)| async move {
         let start = Instant::now();
-        match timeout(pace.get_remaining_time().min(max_silence), chunks.next()).await {
+        match timeout(min_throughput.get_remaining_time().min(max_silence), chunks.next()).await {
             Ok(None) => Ok(None),
             Ok(Some(Err(error))) => Err(error),
-            Ok(Some(Ok(chunk))) if pace.count(chunk.len(), start.elapsed()) => {
-                Ok(Some((chunk, (chunks, pace))))
+            Ok(Some(Ok(chunk))) if min_throughput.count(chunk.len(), start.elapsed()) => {
+                Ok(Some((chunk, (chunks, min_throughput))))
             }
             Ok(Some(Ok(_))) | Err(_) => Err(io::Error::other("it is too slow")),
         }
     };
-    stream::try_unfold((chunks, pace), next).boxed()
+    stream::try_unfold((chunks, min_throughput), next).boxed()
 }
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
         let first = stream::iter([Ok(Bytes::from_static(b"first"))]);
         let mut chunks = require_pace(
             first.chain(stream::pending()).boxed(),
-            Pace::new(true, false),
+            MinThroughput::new(true, false),
             Duration::from_millis(10),
         );
         assert_eq!(chunks.next().await.unwrap().unwrap(), "first");

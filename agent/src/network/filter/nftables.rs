@@ -140,12 +140,13 @@ impl Nftables {
     fn encode_element(&self, command: i32, key: &Key, value: &Value) -> Message {
         let encode_value =
             |attribute, bytes: &[u8]| encode_nested(attribute, &[encode_bytes(DATA_VALUE, bytes)]);
-        let (first, last) = (encode_fields(&key.fields, End::First), encode_fields(&key.fields, End::Last));
+        let (first, last) =
+            (encode_fields(&key.fields, RangeEnd::First), encode_fields(&key.fields, RangeEnd::Last));
         let mut element = vec![encode_value(ELEMENT_KEY, &first)];
         match value {
             Value::Member | Value::Absent => {}
             Value::Data(fields) => {
-                element.push(encode_value(ELEMENT_DATA, &encode_fields(fields, End::First)));
+                element.push(encode_value(ELEMENT_DATA, &encode_fields(fields, RangeEnd::First)));
             }
             Value::Goto(chain) => {
                 element.push(encode_nested(ELEMENT_DATA, &[encode_verdict(libc::NFT_GOTO, Some(chain))]));
@@ -177,20 +178,20 @@ pub(super) struct Transactions {
 
 /// End of a range.
 #[derive(Clone, Copy)]
-enum End {
+enum RangeEnd {
     First,
     Last,
 }
 
 /// Returns a key or a value as the kernel stores it. If there are several fields, each fills whole registers of four bytes.
-fn encode_fields(fields: &[Field], end: End) -> Vec<u8> {
+fn encode_fields(fields: &[Field], end: RangeEnd) -> Vec<u8> {
     let mut bytes = Vec::new();
     for field in fields {
         match (*field, end) {
-            (Field::Address(address), _) | (Field::Range(Cidr { address, .. }), End::First) => {
+            (Field::Address(address), _) | (Field::Range(Cidr { address, .. }), RangeEnd::First) => {
                 bytes.extend(encode_address(address, 0));
             }
-            (Field::Range(range), End::Last) => {
+            (Field::Range(range), RangeEnd::Last) => {
                 let host_bits = Cidr::host(range.address).prefix_length - range.prefix_length;
                 bytes.extend(encode_address(
                     range.address,
@@ -199,8 +200,8 @@ fn encode_fields(fields: &[Field], end: End) -> Vec<u8> {
             }
             (Field::Protocol(protocol), _) => bytes.push(encode_protocol(protocol)),
             (Field::Port(port), _)
-            | (Field::Ports(port, _), End::First)
-            | (Field::Ports(_, port), End::Last) => bytes.extend(port.to_be_bytes()),
+            | (Field::Ports(port, _), RangeEnd::First)
+            | (Field::Ports(_, port), RangeEnd::Last) => bytes.extend(port.to_be_bytes()),
             (Field::MacAddress(address), _) => bytes.extend(address),
             (Field::Number(number), _) => bytes.extend(number.to_ne_bytes()),
             (Field::Zone(zone), _) => bytes.extend(zone.to_ne_bytes()),

@@ -24,15 +24,15 @@ pub(super) enum Probe {
 
 /// Truth value of a condition. The conjunction of two values is their minimum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Truth {
+enum TruthValue {
     No,
     Maybe,
     Yes,
 }
 
-impl From<bool> for Truth {
+impl From<bool> for TruthValue {
     fn from(holds: bool) -> Self {
-        if holds { Truth::Yes } else { Truth::No }
+        if holds { TruthValue::Yes } else { TruthValue::No }
     }
 }
 
@@ -130,7 +130,7 @@ impl Ruleset {
             };
             outcomes.is_accepted |= next.is_accepted;
             outcomes.returns |= next.returns;
-            if outcomes.is_accepted || (applies == Truth::Yes && !continues) {
+            if outcomes.is_accepted || (applies == TruthValue::Yes && !continues) {
                 return outcomes;
             }
         }
@@ -148,8 +148,8 @@ enum Verdict<'a> {
 }
 
 /// Returns the verdicts that a rule may give, each with whether it applies to the packet.
-fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(Truth, Verdict<'_>)> {
-    let (mut applies, mut verdicts) = (Truth::Yes, Vec::new());
+fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(TruthValue, Verdict<'_>)> {
+    let (mut applies, mut verdicts) = (TruthValue::Yes, Vec::new());
     for statement in rule {
         if let Some(verdict) = parse_verdict(statement) {
             verdicts.push((applies, verdict));
@@ -159,17 +159,17 @@ fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(Truth, Verdict<'_>)> {
         } else if let Some(map) = statement.get("vmap") {
             // The elements of a named map are not listed.
             if map["data"].is_string() {
-                verdicts.push((applies.min(Truth::Maybe), Verdict::Accept));
+                verdicts.push((applies.min(TruthValue::Maybe), Verdict::Accept));
             }
             for element in list_items(&map["data"]["set"]) {
                 let is_selected = applies.min(probe.compare(&map["key"], "==", &element[0]));
                 verdicts.extend(parse_verdict(&element[1]).map(|verdict| (is_selected, verdict)));
             }
         } else if statement.get("counter").or(statement.get("log")).is_none() {
-            applies = applies.min(Truth::Maybe);
+            applies = applies.min(TruthValue::Maybe);
         }
     }
-    verdicts.retain(|(applies, _)| *applies != Truth::No);
+    verdicts.retain(|(applies, _)| *applies != TruthValue::No);
     verdicts
 }
 
@@ -217,38 +217,38 @@ impl Probe {
     }
 
     /// Compares a property of the packet with a value, or with a set of values.
-    fn compare(self, property: &Value, operator: &str, values: &Value) -> Truth {
+    fn compare(self, property: &Value, operator: &str, values: &Value) -> TruthValue {
         // A condition on a header that the packet lacks is false, also if it is negated.
         let header = property["payload"]["protocol"].as_str();
         if header.is_some_and(|header| !["ether", "th", self.family(), self.protocol().0].contains(&header)) {
-            return Truth::No;
+            return TruthValue::No;
         }
         let values = list_items(values.get("set").unwrap_or(values));
         let is_equal =
-            values.iter().map(|value| self.has_value(property, value)).max().unwrap_or(Truth::Maybe);
+            values.iter().map(|value| self.has_value(property, value)).max().unwrap_or(TruthValue::Maybe);
         match (operator, is_equal) {
             ("==" | "in", _) => is_equal,
-            ("!=", Truth::Yes) => Truth::No,
-            ("!=", Truth::No) => Truth::Yes,
-            _ => Truth::Maybe,
+            ("!=", TruthValue::Yes) => TruthValue::No,
+            ("!=", TruthValue::No) => TruthValue::Yes,
+            _ => TruthValue::Maybe,
         }
     }
 
-    fn has_value(self, property: &Value, value: &Value) -> Truth {
+    fn has_value(self, property: &Value, value: &Value) -> TruthValue {
         let kinds = [("meta", "key"), ("ct", "key"), ("payload", "field")];
         let Some(name) =
             kinds.iter().find_map(|(kind, field)| Some((*kind, property[kind][field].as_str()?)))
         else {
-            return Truth::Maybe;
+            return TruthValue::Maybe;
         };
         let is_forwarded = matches!(self, Probe::Forward { .. });
         match (name, value.as_str()) {
             // The elements of a named set are not listed.
-            (_, Some(text)) if text.starts_with('@') => Truth::Maybe,
+            (_, Some(text)) if text.starts_with('@') => TruthValue::Maybe,
             (("meta", "iifname"), Some(pattern)) => match_link(pattern),
             (("meta", "oifname"), Some(pattern)) if is_forwarded => match_link(pattern),
             // These name one interface or one machine, and containers come and go.
-            (("meta", "iif" | "oif") | ("payload", "saddr"), Some(_)) => Truth::No,
+            (("meta", "iif" | "oif") | ("payload", "saddr"), Some(_)) => TruthValue::No,
             (("meta", "nfproto"), Some(family)) => ((family == "ipv6") == (self.family() == "ip6")).into(),
             (("meta", "l4proto") | ("payload", "protocol" | "nexthdr"), Some(protocol)) => {
                 (protocol == self.protocol().0).into()
@@ -257,29 +257,29 @@ impl Probe {
                 (*value == self.protocol().1).into()
             }
             (("ct", "state"), Some(state)) => (state == "new").into(),
-            (("ct", "status"), Some("dnat")) if is_forwarded => Truth::No,
+            (("ct", "status"), Some("dnat")) if is_forwarded => TruthValue::No,
             (("payload", "dport"), None) => self.has_port(value),
-            _ => Truth::Maybe,
+            _ => TruthValue::Maybe,
         }
     }
 
     /// Returns whether the packet's destination port is this number, or in this range.
-    fn has_port(self, ports: &Value) -> Truth {
+    fn has_port(self, ports: &Value) -> TruthValue {
         let (first, last) = ports.get("range").map_or((ports, ports), |range| (&range[0], &range[1]));
         match (self, first.as_u64(), last.as_u64()) {
             (Probe::Dns { port }, Some(first), Some(last)) => {
                 (first..=last).contains(&u64::from(port)).into()
             }
-            _ => Truth::Maybe,
+            _ => TruthValue::Maybe,
         }
     }
 }
 
 /// Returns whether the name of a container's link matches a pattern.
-fn match_link(pattern: &str) -> Truth {
+fn match_link(pattern: &str) -> TruthValue {
     match pattern.strip_suffix('*') {
-        Some(prefix) if LINK_PREFIX.starts_with(prefix) => Truth::Yes,
-        Some(prefix) if prefix.starts_with(LINK_PREFIX) => Truth::Maybe,
-        _ => Truth::No,
+        Some(prefix) if LINK_PREFIX.starts_with(prefix) => TruthValue::Yes,
+        Some(prefix) if prefix.starts_with(LINK_PREFIX) => TruthValue::Maybe,
+        _ => TruthValue::No,
     }
 }

@@ -2,6 +2,15 @@
 //!
 //! All times are numbers of ticks. An agent that was not scheduled for a while has sent no probes meanwhile, so that time must
 //! not count as silence.
+//!
+//! ```text
+//! listening --the holder is silent--> probing --silent for this node's timeout--> holding
+//!     ^                                  |                                           |
+//!     +------ another machine answers ---+                                           |
+//!     +------ a conflict lasts, or occurs while this node has no session ------------+
+//! ```
+//!
+//! The timeout grows with the node's rank, so that nodes do not take the address at the same time.
 
 use std::time::Duration;
 
@@ -22,7 +31,7 @@ const CONFLICT_TICKS: u32 = 20;
 
 /// Circumstances of a tick.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Situation {
+pub(super) struct TickInput {
     /// True if another machine has used the address since the last tick.
     pub(super) has_heard_other: bool,
     /// True if the agent has a session with the leader.
@@ -62,7 +71,7 @@ impl Claim {
         self.held.is_some()
     }
 
-    pub(super) fn tick(&mut self, Situation { has_heard_other, is_connected, rank }: Situation) -> Action {
+    pub(super) fn tick(&mut self, TickInput { has_heard_other, is_connected, rank }: TickInput) -> Action {
         self.silence = if has_heard_other { 0 } else { self.silence.saturating_add(1) };
         let Some(held) = self.held else {
             let delay = rank.saturating_mul(RANK_TICKS) + if is_connected { 0 } else { DISCONNECTED_TICKS };
@@ -74,8 +83,8 @@ impl Claim {
         };
         self.conflict = if self.silence < RENEWAL_TICKS { self.conflict + 1 } else { 0 };
         // One packet may be the last one of the previous holder, so a connected node waits whether the conflict lasts.
-        let patience = CONFLICT_TICKS.saturating_sub(rank.saturating_mul(RENEWAL_TICKS));
-        if has_heard_other && (!is_connected || self.conflict > patience) {
+        let conflict_timeout = CONFLICT_TICKS.saturating_sub(rank.saturating_mul(RENEWAL_TICKS));
+        if has_heard_other && (!is_connected || self.conflict > conflict_timeout) {
             *self = Claim::default();
             return Action::Release;
         }
@@ -106,7 +115,7 @@ mod tests {
             for rank in 0..nodes.len() {
                 let (claim, is_connected) = &mut nodes[rank];
                 let (has_heard_other, is_connected) = (heard[rank], *is_connected);
-                match claim.tick(Situation { has_heard_other, is_connected, rank: rank as u32 }) {
+                match claim.tick(TickInput { has_heard_other, is_connected, rank: rank as u32 }) {
                     Action::Hold => (0..next.len()).for_each(|other| next[other] |= other != rank),
                     Action::Probe => {
                         next[rank] |= has_stranger || list_holders(nodes).iter().any(|other| *other != rank);

@@ -11,10 +11,9 @@ use rtnetlink::packet_route::route::RouteAttribute;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::routes::{build_gateway_route, link_route, with_preferred_source};
-use super::{Entry, Netlink, derive_mac_address, failed, has_errno};
+use super::{Entry, Netlink, Route, derive_mac_address, failed, has_errno};
 use crate::network::address::{Cidr, DOCKER_DNS_ADDRESS, both_addresses, dual_stack_addresses};
 use crate::network::attachment::SourceRoute;
-use crate::network::expected::list_container_entries;
 use crate::network::sysctl::{disable_ipv6, enable_ipv6, set_sysctl, supports_ipv6};
 use crate::network::{NetworkError, netns};
 
@@ -222,4 +221,17 @@ fn disable_ipv6_on_both_ends(link: &ContainerLink<'_>) -> Result<(), NetworkErro
     netns::run_in_namespace(link.namespace, || {
         disable_ipv6(CONTAINER_INTERFACE).map_err(std::io::Error::other)
     })
+}
+
+/// Returns the node's entries for an address of the container behind `link`. The neighbour entry is permanent, so no ARP
+/// request is needed, and no reply can be forged.
+pub(in crate::network) fn list_container_entries(
+    link: u32,
+    address: IpAddr,
+    mac_address: [u8; 6],
+) -> Vec<Entry> {
+    vec![
+        Entry::Neighbour { link, address, mac_address },
+        Entry::Route(Route::on_link(Cidr::host(address), link)),
+    ]
 }

@@ -10,7 +10,18 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, 
 use super::Netlink;
 use super::routes::find_route_subnet;
 use crate::network::NetworkError;
-use crate::network::machine_routes::MachineRoute;
+use crate::network::address::Subnet;
+
+/// IPv4 route in the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MachineRoute {
+    /// Destination.
+    pub subnet: Subnet,
+    /// True if it uses a link of the agent.
+    pub is_own: bool,
+    /// True if a route of the agent with the same destination would replace it, because table and metric are the same.
+    pub is_replaceable: bool,
+}
 
 impl Netlink {
     /// Returns the routes that lead to other machines or to containers. `is_own_link` recognises the agent's links by name.

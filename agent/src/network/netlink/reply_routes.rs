@@ -9,7 +9,7 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use super::{Entry, Netlink, has_errno, ignore_missing};
+use super::{Netlink, has_errno, ignore_missing};
 use crate::network::NetworkError;
 use crate::network::sysctl::supports_ipv6;
 
@@ -24,10 +24,6 @@ const SKIP_MASK: u32 = 0xff00_0000;
 /// Priority of the rules for replies. They come before the rules with which VPNs take all packets to their
 /// peers, such as the rules of Tailscale, which begin at 5210.
 const PRIORITY: u32 = 748;
-/// Priorities of the rules that agents added up to feature level 6. These rules expect other marks.
-const FORMER_PRIORITIES: [u32; 3] = [7480, 7481, 7482];
-/// Mask of the marks in the rules with these priorities.
-const FORMER_MASK: u32 = 0xffff_0000;
 
 /// Routing rule for IPv4 or IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +97,7 @@ impl ReplyRule {
     }
 
     /// Returns the agent's rule that has the same action as a listed rule, whatever its priority and mark are.
-    fn guess_from_action(listed: &RuleMessage) -> Option<Self> {
+    pub(super) fn guess_from_action(listed: &RuleMessage) -> Option<Self> {
         let find_position = |attribute: &RuleAttribute| match attribute {
             RuleAttribute::Table(table) => u16::try_from(table.checked_sub(FIRST_TABLE)?).ok(),
             _ => None,
@@ -125,10 +121,6 @@ impl fmt::Display for ReplyRule {
         }
     }
 }
-
-/// Rules of an agent of an earlier version.
-#[derive(Debug, Default)]
-pub(in crate::network) struct FormerRules(Vec<RuleMessage>);
 
 impl Netlink {
     /// Adds a rule, unless it exists.
@@ -155,39 +147,6 @@ impl Netlink {
             );
         }
         Ok(rules)
-    }
-
-    /// Adds the current rule for each rule of an earlier version, and returns the earlier rules. Both use the same routing
-    /// tables. So no reply is lost if the packet filter changes its marks before [`Netlink::remove_former_rules`].
-    pub(in crate::network) async fn renew_former_rules(&self) -> Result<FormerRules, NetworkError> {
-        let [skip, node, end] = FORMER_PRIORITIES.map(RuleAttribute::Priority);
-        let mut former = Vec::new();
-        for listed in self.list_rules().await? {
-            let Some(rule) = ReplyRule::guess_from_action(&listed) else { continue };
-            let has = |attribute: &RuleAttribute| listed.attributes.contains(attribute);
-            let is_former = match rule.kind {
-                RuleKind::End => has(&end),
-                RuleKind::Skip => has(&skip) && has(&RuleAttribute::FwMask(FORMER_MASK)),
-                RuleKind::Node(_) => has(&node),
-            };
-            if is_former {
-                self.add_entry(Entry::Rule(rule)).await?;
-                former.push(listed);
-            }
-        }
-        Ok(FormerRules(former))
-    }
-
-    /// Removes the rules that [`Netlink::renew_former_rules`] has found.
-    pub(in crate::network) async fn remove_former_rules(
-        &self,
-        rules: FormerRules,
-    ) -> Result<(), NetworkError> {
-        for rule in rules.0 {
-            let removed = self.handle.rule().del(rule).execute().await;
-            ignore_missing(removed, "remove a routing rule of an earlier version")?;
-        }
-        Ok(())
     }
 }
 

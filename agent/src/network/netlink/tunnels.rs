@@ -11,9 +11,8 @@ use rtnetlink::packet_route::neighbour::{
 use rtnetlink::{LinkUnspec, LinkVxlan, LinkWireguard};
 
 use super::routes::build_gateway_route;
-use super::{Netlink, derive_mac_address, failed, has_errno, ignore_missing};
+use super::{Entry, Netlink, Route, derive_mac_address, failed, has_errno, ignore_missing};
 use crate::network::address::{Cidr, Subnet, both_addresses};
-use crate::network::expected::list_wireguard_entries;
 use crate::network::sysctl::enable_ipv6;
 use crate::network::{NetworkError, wireguard};
 
@@ -39,6 +38,15 @@ pub(in crate::network) struct Vxlan<'a> {
     pub(in crate::network) group: u32,
     /// This node's address in the network.
     pub(in crate::network) address: Ipv4Addr,
+}
+
+/// Result of a request for a device of the kernel's WireGuard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::network) enum KernelWireguard {
+    Created,
+    Existing,
+    /// The kernel has no WireGuard, or its WireGuard cannot do the work.
+    Unavailable,
 }
 
 impl Netlink {
@@ -115,12 +123,11 @@ impl Netlink {
         Ok(())
     }
 
-    /// Creates a device of the kernel's WireGuard unless it exists. Returns whether it was created, or `None` if the
-    /// kernel doesn't support WireGuard.
+    /// Creates a device of the kernel's WireGuard unless it exists.
     pub(in crate::network) async fn create_wireguard(
         &self,
         name: &str,
-    ) -> Result<Option<bool>, NetworkError> {
+    ) -> Result<KernelWireguard, NetworkError> {
         let found = self.handle.link().get().match_name(name).execute().try_next().await;
         let is_wireguard = |link: &LinkMessage| {
             link.attributes.iter().any(|attribute| match attribute {
@@ -129,7 +136,7 @@ impl Netlink {
             })
         };
         match found {
-            Ok(Some(link)) if is_wireguard(&link) => return Ok(Some(false)),
+            Ok(Some(link)) if is_wireguard(&link) => return Ok(KernelWireguard::Existing),
             // A device of another kind belongs to the process that encrypts on nodes whose kernel has no WireGuard. This
             // function is only called if that process doesn't respond. Deleting its device makes the process exit.
             Ok(_) => drop(self.delete_link(name).await?),
@@ -137,8 +144,8 @@ impl Netlink {
             Err(error) => return Err(failed(format!("find link {name}"))(error)),
         }
         match self.handle.link().add(LinkWireguard::new(name).build()).execute().await {
-            Ok(()) => Ok(Some(true)),
-            Err(error) if has_errno(&error, libc::EOPNOTSUPP) => Ok(None),
+            Ok(()) => Ok(KernelWireguard::Created),
+            Err(error) if has_errno(&error, libc::EOPNOTSUPP) => Ok(KernelWireguard::Unavailable),
             Err(error) => Err(failed(format!("create link {name}"))(error)),
         }
     }
@@ -156,4 +163,18 @@ impl Netlink {
         self.handle.link().set(message).execute().await.map_err(failed(format!("set {name} up")))?;
         self.add_entries(list_wireguard_entries(device, index)).await
     }
+}
+
+/// Returns the node's addresses on the WireGuard device, and the routes to the addresses of other nodes.
+pub(in crate::network) fn list_wireguard_entries(
+    device: wireguard::WireguardDevice,
+    link: u32,
+) -> Vec<Entry> {
+    let route =
+        Route { source: Some(device.source.into()), ..Route::on_link(wireguard::node_addresses(), link) };
+    // Nothing is sent to these addresses. But a reverse path filter, as firewalld has by default, drops packets from an address
+    // to which no route leads back.
+    let way_back = Route::on_link(wireguard::key_addresses(), link);
+    let addresses = [device.address, device.source].map(|address| Entry::host_address(link, address.into()));
+    addresses.into_iter().chain([route, way_back].map(Entry::Route)).collect()
 }

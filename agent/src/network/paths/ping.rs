@@ -13,7 +13,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
 use super::forwarding::is_forwarded;
-use super::{PathFault, Target};
+use super::{PathFault, ProbeTarget};
 
 /// Size of packets that every IPv4 host accepts (RFC 791). A path that carries less counts as broken.
 const MIN_SIZE: u32 = 576;
@@ -36,7 +36,7 @@ const IDENTIFIER: [u8; 2] = *b"wh";
 ///
 /// # Errors
 /// If the node cannot open a socket.
-pub(in crate::network) async fn check_path(target: Target) -> io::Result<Option<PathFault>> {
+pub(in crate::network) async fn check_path(target: ProbeTarget) -> io::Result<Option<PathFault>> {
     let outside = ask_routers(&target);
     let socket = open_socket()?;
     let (size, forwards) =
@@ -51,7 +51,7 @@ pub(in crate::network) async fn check_path(target: Target) -> io::Result<Option<
 
 /// Sends a datagram of the largest size beside the tunnel, which routers must not split. One that cannot pass it on reports its
 /// MTU to the returned socket (RFC 1191). The other node ignores the datagram.
-fn ask_routers(target: &Target) -> Option<std::net::UdpSocket> {
+fn ask_routers(target: &ProbeTarget) -> Option<std::net::UdpSocket> {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.set_nonblocking(true).ok()?;
     socket.connect(target.endpoint?).ok()?;
@@ -83,7 +83,7 @@ fn open_socket() -> io::Result<UdpSocket> {
 }
 
 /// Returns the size of the largest request that gets a reply.
-async fn find_largest_size(socket: &UdpSocket, target: &Target) -> Option<u32> {
+async fn find_largest_size(socket: &UdpSocket, target: &ProbeTarget) -> Option<u32> {
     // The socket then gets no packets of other machines. Without a route this fails, and so would every request.
     socket.connect((target.address, 0)).await.ok()?;
     let max = target.max_size;

@@ -10,9 +10,7 @@ use wharf_cluster::model::AllowedSources;
 
 use super::attach::allow_ports_on_localhost;
 use super::{LINK_PREFIX, Router};
-use crate::network::address::DOCKER_DNS_ADDRESS;
-use crate::network::netlink::Netlink;
-use crate::network::{Attachment, Network, NetworkError, RequestedNetwork};
+use crate::network::{Attachment, NetworkError, RequestedNetwork};
 
 impl Router {
     /// Connects an attached task to exactly these networks. Returns its new attachment. After an error, the worker repeats
@@ -128,22 +126,5 @@ impl Router {
         let routes = attached.routes_with_source(self.state.lock().view());
         self.netlink.update_container(&link, &routes, removed).await?;
         allow_ports_on_localhost(&name, attached)
-    }
-
-    /// Adds the route to the DNS server to containers that an older version of the agent connected without it.
-    pub(super) async fn add_missing_dns_routes(&self) {
-        for (task, attached) in self.attachments() {
-            let result = match Netlink::has_dns_route(&attached.netns) {
-                Ok(true) => continue,
-                Ok(false) => self.update_addresses(task, &attached, &[]).await,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = result {
-                tracing::warn!(
-                    %task, %error,
-                    "cannot add the route to the DNS server at {DOCKER_DNS_ADDRESS} to a container"
-                );
-            }
-        }
     }
 }

@@ -11,8 +11,9 @@ use wharf_cluster::ids::NodeId;
 use super::Router;
 use super::ticks::find_next_tick;
 use crate::network::NetworkError;
+use crate::network::path_fault::{Path, PathFault};
 use crate::network::paths::ping::check_path;
-use crate::network::paths::{Path, PathFault, Schedule, list_targets};
+use crate::network::paths::{Schedule, list_targets};
 
 /// Length of a round of the [`Schedule`].
 const ROUND: Duration = Duration::from_secs(1);

@@ -13,11 +13,11 @@ use wharf_cluster::ids::TaskId;
 use super::damage::Part;
 use super::ticks::wait_for_tick;
 use super::{LINK_PREFIX, Router};
+use crate::network::encryption::Encryption;
 use crate::network::expected::{Comparison, ContainerEnd, Difference, Findings, LinkRole};
 use crate::network::netlink::{KernelConfig, Netlink, Notifications, derive_mac_address};
 use crate::network::network_config::NetworkConfigs;
 use crate::network::sysctl::Sysctl;
-use crate::network::wireguard::Encryption;
 use crate::network::{Attachment, Network, NetworkError};
 
 /// Time from a notification to the comparison. Most changes consist of several steps.

@@ -22,7 +22,7 @@ use crate::network::netns::is_network_namespace;
 use crate::network::network_config::{
     NetworkConfig, NetworkConfigs, Step, calculate_position, choose_networks, list_steps,
 };
-use crate::network::paths::Detours;
+use crate::network::paths::UnreachableTasks;
 use crate::network::rules::{BridgeConfig, ByteOrder, Inputs, Rules, VXLAN_PORT};
 use crate::network::sysctl::supports_ipv6;
 use crate::network::view::{ClusterView, PeerNode};
@@ -64,7 +64,7 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
         rules: Rules::new(Inputs {
             node: options.node,
             subnet,
-            view: Detours::default().avoid_broken_paths(&view),
+            view: UnreachableTasks::default().avoid_broken_paths(&view),
             attached: containers
                 .iter()
                 .map(|(task, container)| (*task, container.attached.clone()))

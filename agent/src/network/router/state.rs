@@ -11,7 +11,8 @@ use wharf_cluster::model::{INGRESS_NETWORK, Subnet};
 use wharf_proto::v1::NetworkNews;
 
 use crate::network::address::AddressPool;
-use crate::network::paths::{Detours, Path, PathFault};
+use crate::network::path_fault::{Path, PathFault};
+use crate::network::paths::UnreachableTasks;
 use crate::network::ports::{NodePort, PortAllocator, SocketBinder, list_listening_ports};
 use crate::network::rules::{Inputs, list_ingress_ports};
 use crate::network::view::{ClusterView, DnsData, TaskEndpoint, list_changes};
@@ -34,7 +35,7 @@ pub(super) struct State {
     view: ClusterView,
     /// Tasks of this node that have ended, although the controllers still report them as reachable. They may start again.
     withdrawn: BTreeMap<TaskId, TaskEndpoint>,
-    detours: Detours,
+    detours: UnreachableTasks,
 }
 
 /// Former descriptions of the tasks that an update has changed or removed.
@@ -80,7 +81,7 @@ impl State {
             is_rootless,
             view,
             withdrawn: BTreeMap::new(),
-            detours: Detours::default(),
+            detours: UnreachableTasks::default(),
         };
         state.update_pools();
         state.set_ingress_ports(&published);

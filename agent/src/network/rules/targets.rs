@@ -24,7 +24,7 @@ const TARGETS_PER_MARGIN: usize = 64;
 
 /// Targets of a chain.
 #[derive(Debug)]
-pub(super) struct Targets {
+pub(super) struct ChainTargets {
     /// Number of the chain's block; `None` if all were in use when the chain was created.
     pub(super) block: Option<u16>,
     list: Vec<IpAddr>,
@@ -36,9 +36,9 @@ pub(super) struct Targets {
     counts: RangeInclusive<usize>,
 }
 
-impl Targets {
+impl ChainTargets {
     pub(super) fn new(block: Option<u16>) -> Self {
-        Targets { block, list: Vec::new(), positions: BTreeMap::new(), mixed: None, counts: 0..=0 }
+        ChainTargets { block, list: Vec::new(), positions: BTreeMap::new(), mixed: None, counts: 0..=0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -46,7 +46,7 @@ impl Targets {
     }
 
     /// Returns whether both rounds have the same targets, each equally often.
-    pub(super) fn is_equivalent_to(&self, other: &Targets) -> bool {
+    pub(super) fn is_equivalent_to(&self, other: &ChainTargets) -> bool {
         let [own, other] = [self, other].map(|targets| {
             let mut round = targets.get_round().to_vec();
             round.sort_unstable();
@@ -156,7 +156,7 @@ mod tests {
     fn a_target_beyond_the_block_waits_for_a_free_position() {
         let addresses: Vec<IpAddr> =
             (0..=65_536u32).map(|number| IpAddr::from(number.to_be_bytes())).collect();
-        let mut targets = Targets::new(Some(u16::MAX));
+        let mut targets = ChainTargets::new(Some(u16::MAX));
         assert_eq!(targets.update(&addresses, &[], &[]).len(), 65_536);
         let changes = targets.update(&[], &addresses[..1], &[]);
         let (key, value) = targets.create_element(0, addresses[65_536]).unwrap();

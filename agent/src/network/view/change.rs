@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 
 use super::{ClusterView, NodeNetwork, PeerNode, Service, TaskEndpoint};
-use crate::network::paths::{Path, PathFault};
+use crate::network::path_fault::{Path, PathFault};
 
 /// New values of the entries that have changed. `None` stands for a removed entry.
 type Entries<K, V> = Vec<(K, Option<V>)>;

@@ -20,7 +20,7 @@ pub(super) const NO_TAG: Tag = [0; 3];
 /// Type of the message that initiates a handshake.
 const HANDSHAKE_INITIATION: u8 = 1;
 /// Interval between datagrams that keep a way through NAT open. Linux forgets one after 30 s.
-pub(super) const KEEPALIVE_SECONDS: u16 = 10;
+pub(in crate::network) const KEEPALIVE_SECONDS: u16 = 10;
 /// Keepalive interval where a relay is involved. It decides how soon the loss of a path is noticed, and
 /// another path is used.
 const RELAY_KEEPALIVE: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ pub(super) fn derive_tag(tunnel_address: Ipv6Addr) -> Tag {
 
 /// Facts on which the ways to all nodes depend.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Situation {
+pub(super) struct PathConditions {
     pub(super) now: Instant,
     /// Address of the first relay that answers.
     pub(super) relay: Option<SocketAddrV4>,
@@ -104,7 +104,7 @@ impl Endpoints {
 
     /// Returns whether a keepalive is due, and counts it as sent. Two nodes that a relay connects send none while they are idle, so
     /// the cost does not grow with the square of their number.
-    pub(super) fn take_keepalive(&mut self, situation: Situation) -> bool {
+    pub(super) fn take_keepalive(&mut self, situation: PathConditions) -> bool {
         let is_within = |time: Option<Instant>, limit| {
             time.is_some_and(|time| situation.now.duration_since(time) < limit)
         };
@@ -121,11 +121,11 @@ impl Endpoints {
 
     /// Returns whether the node is not heard although it should be. It may have lost the session, and cannot reach this node to
     /// begin another.
-    pub(super) fn is_silent(&self, situation: Situation) -> bool {
+    pub(super) fn is_silent(&self, situation: PathConditions) -> bool {
         self.find_live(situation.now).is_none() && self.find_relay(situation).is_none()
     }
 
-    fn find_relay(&self, situation: Situation) -> Option<SocketAddrV4> {
+    fn find_relay(&self, situation: PathConditions) -> Option<SocketAddrV4> {
         situation.relay.filter(|_| self.peer.way == Way::Relayed)
     }
 
@@ -133,7 +133,7 @@ impl Endpoints {
     /// candidates.
     pub(super) fn push(
         &self,
-        situation: Situation,
+        situation: PathConditions,
         out: &mut Batch,
         max_length: usize,
         fill: impl FnOnce(&mut [u8]) -> usize,

@@ -22,7 +22,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use wharf_cluster::ways::Way;
 
 use super::batch::Batch;
-use super::endpoints::{Endpoints, NO_TAG, Situation, TAG_BYTES, Tag, derive_tag};
+use super::endpoints::{Endpoints, NO_TAG, PathConditions, TAG_BYTES, Tag, derive_tag};
 use super::relay::RelayClients;
 use super::{Key, Peer, derive_key_address};
 
@@ -50,7 +50,7 @@ pub(super) struct Sessions {
     nodes_by_index: HashMap<u32, Ipv6Addr>,
     next_index: u32,
     /// Time and relay, as [`Sessions::run_timers`] has last set them.
-    situation: Situation,
+    situation: PathConditions,
     clients: RelayClients,
 }
 
@@ -106,7 +106,7 @@ impl Session {
     }
 
     /// Encrypts a packet, and adds it to `out` for a node.
-    fn encrypt(&mut self, packet: &[u8], to: &Endpoints, situation: Situation, out: &mut Batch) {
+    fn encrypt(&mut self, packet: &[u8], to: &Endpoints, situation: PathConditions, out: &mut Batch) {
         // Without a valid session, `encapsulate` writes a handshake and keeps the packet.
         to.push(situation, out, (packet.len() + DATA_OVERHEAD).max(MAX_CONTROL_MESSAGE), |buffer| {
             message_length(&self.tunnel.encapsulate(packet, buffer))
@@ -123,7 +123,7 @@ fn find_latest(sessions: &mut [Session]) -> Option<&mut Session> {
 
 impl RemoteNode {
     /// Sends the waiting packets if there is a session now.
-    fn send_waiting(&mut self, situation: Situation, out: &mut Batch) {
+    fn send_waiting(&mut self, situation: PathConditions, out: &mut Batch) {
         if !self.waiting.is_empty()
             && let Some(session) = find_latest(&mut self.sessions)
         {
@@ -147,7 +147,7 @@ impl Sessions {
             nodes: BTreeMap::new(),
             nodes_by_index: HashMap::new(),
             next_index: 0,
-            situation: Situation { now: Instant::now(), relay: None, has_relays: false },
+            situation: PathConditions { now: Instant::now(), relay: None, has_relays: false },
             clients: RelayClients::default(),
         })
     }
@@ -290,7 +290,7 @@ impl Sessions {
         // All clients prefer the same relay, so that two of them meet there.
         let relay = list_live(Way::Relay).next().map(|(_, endpoint)| endpoint);
         let has_relays = self.nodes.values().any(|node| node.endpoints.peer.way == Way::Relay);
-        self.situation = Situation { now, relay, has_relays };
+        self.situation = PathConditions { now, relay, has_relays };
         self.clients = RelayClients::default();
         for (address, endpoint) in list_live(Way::Client) {
             self.clients.insert(derive_tag(address), endpoint);

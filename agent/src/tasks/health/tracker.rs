@@ -1,5 +1,13 @@
 //! Decides when to check a container's health, and whether it is healthy. The functions are pure: the caller passes
 //! the time.
+//!
+//! ```text
+//! Starting --a check passes--> Healthy
+//!     |                         |   ^
+//!     |      `retries` failures |   | a check passes
+//!     |                         v   |
+//!     +--`retries` failures--> Unhealthy
+//! ```
 
 use std::time::Duration;
 

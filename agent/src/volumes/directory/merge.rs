@@ -15,7 +15,7 @@ use wharf_proto::project::{CHUNK_BYTES, CONFLICTS_NAME, JOURNAL_ENDS, digest_chu
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
 
 use super::{
-    Content, DataRoot, Delivered, DirectoryCopy, RECORD_NAME, REMOVAL_CONFLICTS, Record, is_mount_point,
+    Content, DataRoot, DeliveredEntry, DirectoryCopy, RECORD_NAME, REMOVAL_CONFLICTS, Record, is_mount_point,
 };
 
 /// File in `_data` that gets its final name when it is complete.
@@ -41,7 +41,7 @@ pub struct Delivery<'a> {
 }
 
 /// State of a path on the disk.
-enum Found {
+enum DiskEntry {
     Nothing,
     /// A file or a link is where the project has a directory on the way.
     Blocked,
@@ -73,7 +73,7 @@ impl DirectoryCopy {
         };
         let entries: BTreeMap<String, &ProjectEntry> =
             listing.entries.iter().map(|entry| (join_paths(&top, &entry.path), entry)).collect();
-        let is_removed = |(path, old): &(&String, &Delivered)| {
+        let is_removed = |(path, old): &(&String, &DeliveredEntry)| {
             Path::new(path).starts_with(&top)
                 && !entries.contains_key(*path)
                 && (has_no_data || !old.lineage.is_empty() && old.lineage == delivery.lineage)
@@ -101,7 +101,12 @@ impl DirectoryCopy {
             let lineage = delivery.lineage.to_owned();
             record.insert(
                 path.clone(),
-                Delivered { content: describe(entry), mode: entry.mode, modified: find_time(entry), lineage },
+                DeliveredEntry {
+                    content: describe(entry),
+                    mode: entry.mode,
+                    modified: find_time(entry),
+                    lineage,
+                },
             );
         }
         if record == merge.base { Ok(()) } else { merge.write_record(&record) }
@@ -160,12 +165,12 @@ fn set_owner(
 }
 
 impl Merge<'_> {
-    fn find(&self, path: &str) -> io::Result<Found> {
+    fn find(&self, path: &str) -> io::Result<DiskEntry> {
         match self.root.open(path) {
-            Ok(file) => Ok(Found::Entry(file)),
+            Ok(file) => Ok(DiskEntry::Entry(file)),
             Err(error) => match Errno::from_io_error(&error) {
-                Some(Errno::NOENT) => Ok(Found::Nothing),
-                Some(Errno::NOTDIR | Errno::LOOP) => Ok(Found::Blocked),
+                Some(Errno::NOENT) => Ok(DiskEntry::Nothing),
+                Some(Errno::NOTDIR | Errno::LOOP) => Ok(DiskEntry::Blocked),
                 _ => Err(error),
             },
         }
@@ -182,7 +187,7 @@ impl Merge<'_> {
         let files = JOURNAL_ENDS.iter().chain(&[""]).map(|end| format!("{database}{end}"));
         for other in files.filter(|other| other != path) {
             // A name can be too long with such an end.
-            if let Ok(Found::Entry(file)) = self.find(&other)
+            if let Ok(DiskEntry::Entry(file)) = self.find(&other)
                 && file.metadata().is_file()
                 && !self.is_untouched(&other, &file)?
             {
@@ -196,7 +201,7 @@ impl Merge<'_> {
     fn remove(&self, path: &str, is_in_use: bool) -> io::Result<()> {
         self.remove_conflict(path);
         // The record may name any path.
-        let Ok(Found::Entry(file)) = self.find(path) else { return Ok(()) };
+        let Ok(DiskEntry::Entry(file)) = self.find(path) else { return Ok(()) };
         if self.delivery.mount_points.iter().any(|covered| covered == path) {
             Ok(())
         } else if !is_in_use && self.is_untouched(path, &file)? {
@@ -238,11 +243,11 @@ impl Merge<'_> {
         let was_delivered =
             old.is_some_and(|old| matches!(old.content, Content::File { .. } | Content::Link(_)));
         match found {
-            Found::Nothing if has_new_content && !is_in_use && !was_delivered => {
+            DiskEntry::Nothing if has_new_content && !is_in_use && !was_delivered => {
                 self.remove_conflict(path);
                 self.install(path, entry, (0, 0))
             }
-            Found::Entry(file) if !is_in_use && self.is_untouched(path, &file)? => {
+            DiskEntry::Entry(file) if !is_in_use && self.is_untouched(path, &file)? => {
                 if file.metadata().is_dir() {
                     self.unlink(path, &file)?;
                 }
@@ -250,7 +255,7 @@ impl Merge<'_> {
                 self.install(path, entry, (file.metadata().uid(), file.metadata().gid()))
             }
             _ if !has_new_content => Ok(()),
-            Found::Entry(file) if has_content(&file, &content)? => {
+            DiskEntry::Entry(file) if has_content(&file, &content)? => {
                 self.remove_conflict(path);
                 Ok(())
             }
@@ -258,25 +263,25 @@ impl Merge<'_> {
         }
     }
 
-    fn update_directory(&self, path: &str, entry: &ProjectEntry, found: Found) -> io::Result<()> {
+    fn update_directory(&self, path: &str, entry: &ProjectEntry, found: DiskEntry) -> io::Result<()> {
         let old_mode =
             self.base.get(path).filter(|old| old.content == Content::Directory).map(|old| old.mode);
         let directory = match found {
             // A directory that the project did not deliver may hold uploaded data, or be a mount point.
-            Found::Entry(file) if file.metadata().is_dir() => {
+            DiskEntry::Entry(file) if file.metadata().is_dir() => {
                 Some(file).filter(|_| old_mode.is_some_and(|mode| mode != entry.mode))
             }
-            Found::Entry(file) if self.is_untouched(path, &file)? => {
+            DiskEntry::Entry(file) if self.is_untouched(path, &file)? => {
                 self.unlink(path, &file)?;
                 self.root.create_directory(path)?;
                 Some(self.root.open(path)?)
             }
-            Found::Nothing => {
+            DiskEntry::Nothing => {
                 self.root.create_directory(path)?;
                 Some(self.root.open(path)?)
             }
             // The files within it become conflicts.
-            Found::Entry(_) | Found::Blocked => None,
+            DiskEntry::Entry(_) | DiskEntry::Blocked => None,
         };
         let directory = directory.filter(|file| file.metadata().is_dir());
         directory.map_or(Ok(()), |file| fs::set_permissions(file.path(), Permissions::from_mode(entry.mode)))
@@ -291,7 +296,7 @@ impl Merge<'_> {
         };
         let Some(owner) = owner else { return Ok(()) };
         match self.find(path)? {
-            Found::Entry(file) if file.metadata().uid() == 0 && !file.metadata().is_symlink() => {
+            DiskEntry::Entry(file) if file.metadata().uid() == 0 && !file.metadata().is_symlink() => {
                 set_owner(|user, group| chown(file.path(), user, group), owner)
             }
             _ => Ok(()),
@@ -309,7 +314,7 @@ impl Merge<'_> {
     /// Creates the directories for the file of a conflict. The files of earlier conflicts may be in the way.
     fn make_room(&self, kept: &str) -> io::Result<()> {
         for (end, _) in kept.match_indices('/') {
-            if let Found::Entry(file) = self.find(&kept[..end])?
+            if let DiskEntry::Entry(file) = self.find(&kept[..end])?
                 && !file.metadata().is_dir()
             {
                 self.unlink(&kept[..end], &file)?;

@@ -9,7 +9,7 @@ use std::path::Path;
 use wharf_files::if_exists;
 use wharf_proto::project::{CONTENT_NAME, JOURNAL_ENDS, MAX_MOUNT_BYTES, join_paths};
 
-use super::{Content, Delivered, RECORD_NAME, Record};
+use super::{Content, DeliveredEntry, RECORD_NAME, Record};
 
 /// Largest number of entries that are examined. The entries nearest to the root come first, and the others
 /// count as written.
@@ -33,7 +33,7 @@ pub fn record_upload(data: &Path) -> io::Result<()> {
             }
         } else if let Some(content) = describe(&location, &path, &found)? {
             // No version has an empty lineage, so none removes these files: they may be the only copy of the data.
-            record.insert(path, Delivered { content, mode: 0, modified: 0, lineage: String::new() });
+            record.insert(path, DeliveredEntry { content, mode: 0, modified: 0, lineage: String::new() });
         }
     }
     // The client has chosen all entries, so this name may be a link.

@@ -72,7 +72,7 @@ impl Scanner {
     pub(crate) fn scan(&mut self, sink: &mut dyn UpdateSink, is_last: bool) -> io::Result<Round> {
         let mut previous = std::mem::take(&mut self.entries);
         let mut entries = HashMap::with_capacity(previous.len());
-        let mut pass = Pass { scanner: self, sink, bytes: 0, new_linked_files: HashSet::new() };
+        let mut pass = ScanRound { scanner: self, sink, bytes: 0, new_linked_files: HashSet::new() };
         let mut digest = TreeDigest::default();
         describe_tree(&self.root, &mut |handle, file| {
             let entry = pass.update_file(handle, &file, previous.remove(&file.path))?;
@@ -92,7 +92,7 @@ impl Scanner {
 }
 
 /// State of one round.
-struct Pass<'a> {
+struct ScanRound<'a> {
     scanner: &'a Scanner,
     sink: &'a mut dyn UpdateSink,
     bytes: u64,
@@ -100,7 +100,7 @@ struct Pass<'a> {
     new_linked_files: HashSet<Bytes>,
 }
 
-impl Pass<'_> {
+impl ScanRound<'_> {
     fn send(&mut self, path: &Bytes, update: Update) -> io::Result<()> {
         let update = FileUpdate { path: path.clone(), update: Some(update) };
         self.bytes += update.encoded_len() as u64;

@@ -15,20 +15,13 @@ use crate::tasks::next_step::{ObservedContainer, ProgramGoal};
 use crate::tasks::task::{Status, TaskAssignment, to_millis};
 use crate::worker::PreparedContainer;
 use crate::worker::entry::Assignment;
+use crate::worker::requests::{ArrivalStep, ContainerRequest};
 use crate::worker::runner::Runner;
-use crate::worker::standalone::requests::ContainerRequest;
 
 /// File in the directory of a task with its [`SavedTask`]. It exists while the restored container stands still.
 const ARRIVAL_FILE: &str = "arrived.json";
 
 const ENDED: &str = "the move has ended";
-
-/// Step of a move on the new node, with the directory of its requirements or of its checkpoint.
-pub(in crate::worker) enum ArrivalStep {
-    /// Does what is possible while the container still runs.
-    Prepare(PathBuf),
-    Restore(PathBuf),
-}
 
 impl Runner {
     /// Takes the next step that a move demands. Returns false if there is none.

@@ -10,8 +10,8 @@ use wharf_runtime::checkpoint::Connections;
 
 use super::parts::{create_checkpoint_dir, sync_file_system};
 use super::run_blocking;
-use crate::worker::standalone::requests::ContainerRequest;
-use crate::worker::steps::cleanup::remove_dir;
+use crate::worker::requests::ContainerRequest;
+use crate::worker::storage::remove_dir;
 use crate::worker::{RequestError, StartOutcome, Worker};
 
 /// Directory in the agent's data with the checkpoints, by task and name.

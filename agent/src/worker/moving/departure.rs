@@ -21,9 +21,9 @@ use super::{
 use crate::error::format_error;
 use crate::network::moving::ServiceConnection;
 use crate::worker::Worker;
-use crate::worker::steps::cleanup::remove_dir;
+use crate::worker::storage::remove_dir;
 
-/// File in the directory of a task with its [`Hold`].
+/// File in the directory of a task with its [`HoldRecord`].
 const HOLD_FILE: &str = "held.json";
 /// Longest wait for a moment without commands in the container, such as health checks.
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ const CONTINUE_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default, Serialize, Deserialize)]
-struct Hold {
+struct HoldRecord {
     /// Number of the move whose end decides if the container continues. `None` if it continues in any case.
     number: Option<u64>,
     /// Connections that this node has forgotten, because the container's new node translates them.
@@ -49,7 +49,7 @@ impl Worker {
     }
 
     pub(in crate::worker) fn is_held_for_move(&self, task: TaskId) -> bool {
-        read_json::<Hold>(&self.hold_file(task)).is_ok_and(|hold| hold.number.is_some())
+        read_json::<HoldRecord>(&self.hold_file(task)).is_ok_and(|hold| hold.number.is_some())
     }
 
     /// Fails while nobody may change a container.
@@ -67,7 +67,7 @@ impl Worker {
             (&self.components.runtime, task.to_string(), Instant::now() + COMMANDS_TIMEOUT);
         let container = runtime.inspect(&id).await?;
         ensure!(!container.paused, "the container is paused");
-        write_json(&self.hold_file(task), &Hold { number, ..Hold::default() })?;
+        write_json(&self.hold_file(task), &HoldRecord { number, ..HoldRecord::default() })?;
         let find_command = async || {
             let processes = runtime.processes(&id).await?;
             let has_parent = |parent: i32| processes.iter().any(|process| process.pid == parent);
@@ -126,7 +126,8 @@ impl Worker {
     }
 
     async fn describe_for_move(&self, task: TaskId) -> Result<SavedTask> {
-        let (network, mut hold): (_, Hold) = (self.moving_network()?, read_json(&self.hold_file(task))?);
+        let (network, mut hold): (_, HoldRecord) =
+            (self.moving_network()?, read_json(&self.hold_file(task))?);
         hold.connections = network.list_connections(task).await?;
         if hold.number.is_some() {
             // If a server is on this node, these entries would translate its answers a second time.
@@ -156,7 +157,7 @@ impl Worker {
     /// Lets a held container continue, unless its move is complete. Waits for the end of that move, however long it takes: the
     /// container may run on the other node.
     pub(super) async fn end_hold(&self, task: TaskId) {
-        let Ok(hold) = read_json::<Hold>(&self.hold_file(task)) else { return };
+        let Ok(hold) = read_json::<HoldRecord>(&self.hold_file(task)) else { return };
         let stays = || match self.assignment(task) {
             Some(assigned) => assigned
                 .moving
@@ -180,7 +181,7 @@ impl Worker {
     }
 
     /// Undoes each part of a hold, also if another one fails.
-    async fn continue_container(&self, task: TaskId, hold: &Hold) -> Result<()> {
+    async fn continue_container(&self, task: TaskId, hold: &HoldRecord) -> Result<()> {
         // This comes first, because it waits for CRIU, which must not see packets.
         let resumed = match self.change_pause(task, false).await {
             Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) => Ok(()),

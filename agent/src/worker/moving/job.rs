@@ -21,10 +21,10 @@ use wharf_proto::v1::{OpenTaskMove, StreamData, TaskPart, VolumeReply};
 use super::page_stream::FirstPages;
 use super::parts::{FULL_CHECKPOINT, Parts, create_private_dir, sync_file_system};
 use super::warm_memory::WarmMemory;
-use super::{ArrivalStep, CLEANUP_TIMEOUT, MoveClaim, pages, run_blocking};
+use super::{CLEANUP_TIMEOUT, MoveClaim, pages, run_blocking};
 use crate::error::format_error;
-use crate::worker::standalone::requests::ContainerRequest;
-use crate::worker::steps::cleanup::remove_dir;
+use crate::worker::requests::{ArrivalStep, ContainerRequest};
+use crate::worker::storage::remove_dir;
 use crate::worker::{Worker, stream_data};
 
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);

@@ -12,7 +12,7 @@ use crate::network::Attachment;
 use crate::spec;
 use crate::tasks::task::TaskAssignment;
 use crate::worker::Worker;
-use crate::worker::steps::prepare::PreparationFailure;
+use crate::worker::preparation_failure::PreparationFailure;
 
 /// Text before the id of the task in the address of a linked container.
 const TASK_PREFIX: &str = "task:";

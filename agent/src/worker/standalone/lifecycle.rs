@@ -13,15 +13,15 @@ use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{ContainerHealth, ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{Exit, RuntimeError, Started, StopSignal};
 
-use super::requests::{ContainerRequest, StartFailure, StartOutcome, StopOutcome};
 use crate::spec;
 use crate::tasks::health::HealthLog;
 use crate::tasks::lifecycle::{ContainerRecord, SettingsChange};
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal};
 use crate::tasks::task::{Status, TaskAssignment, now_millis, to_millis};
 use crate::worker::entry::Assignment;
+use crate::worker::exit::{convert_exit, describe_exit, join_messages};
+use crate::worker::requests::{ContainerRequest, StartFailure, StartOutcome, StopOutcome};
 use crate::worker::runner::Runner;
-use crate::worker::steps::exit::{convert_exit, describe_exit, join_messages};
 
 /// Exit code of a program that ran when the machine was switched off, as in Docker.
 const LOST_CODE: i32 = 255;

@@ -1,133 +1,22 @@
 //! Requests of users to standalone containers, whose program can be started several times (`docker run`). The runner of a
 //! container handles them one after the other, and decides on the next step like for every other task.
 
-use std::fmt::Display;
 use std::panic::resume_unwind;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Result;
-use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 use wharf_cluster::ids::TaskId;
-use wharf_runtime::api::{CommandError, CreateError, RuntimeError, StopSignal};
+use wharf_runtime::api::{RuntimeError, StopSignal};
 
-use super::stopped_root::ContainerRoot;
-use crate::error::format_error;
 use crate::tasks::lifecycle::SettingsChange;
-use crate::worker::moving::ArrivalStep;
+use crate::worker::requests::{
+    ContainerRequest, ContainerRoot, RequestError, StartOutcome, StopOptions, StopOutcome,
+};
 use crate::worker::{Worker, runner};
 
 /// Signals with which users end programs, besides the stop signal of the container.
 const ENDING_SIGNALS: [i32; 4] = [libc::SIGKILL, libc::SIGTERM, libc::SIGINT, libc::SIGQUIT];
-
-/// Request of a user. The sender gets the result.
-pub(in crate::worker) enum ContainerRequest {
-    /// Start the program.
-    Start(oneshot::Sender<Result<StartOutcome, StartFailure>>),
-    /// Start the program from the checkpoint in this directory.
-    StartFrom(PathBuf, oneshot::Sender<Result<StartOutcome, StartFailure>>),
-    /// Take a step of the move to this node. The leader requests this, also for other tasks.
-    Arrive(ArrivalStep, oneshot::Sender<Result<()>>),
-    /// Stop the program.
-    Stop(oneshot::Sender<StopOutcome>),
-    /// Stop the program if it runs, and start it again, also if the user disconnects meanwhile.
-    Restart(oneshot::Sender<Result<StartOutcome, StartFailure>>),
-    /// Change settings.
-    Change(Box<SettingsChange>, oneshot::Sender<Result<(), RuntimeError>>),
-    /// Open the root filesystem without a running program.
-    OpenRoot(oneshot::Sender<Result<ContainerRoot>>),
-}
-
-/// Result of a request to start a program.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StartOutcome {
-    Started,
-    AlreadyRunning,
-}
-
-/// Result of a request to stop a program.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StopOutcome {
-    Stopped,
-    NotRunning,
-}
-
-/// Options for stopping a program. Without an option, the setting of the container applies.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct StopOptions {
-    /// Signal that asks the program to stop.
-    pub(crate) signal: Option<i32>,
-    /// Time until the program is killed.
-    pub(crate) grace: Option<Duration>,
-}
-
-/// Reason why a program was not started, with Docker's exit code for it.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{message}")]
-pub(crate) struct StartFailure {
-    pub(crate) code: i32,
-    pub(crate) message: String,
-}
-
-impl StartFailure {
-    const NOT_EXECUTABLE: i32 = 126;
-    const NOT_FOUND: i32 = 127;
-    const OTHER: i32 = 128;
-
-    pub(crate) fn new(error: &(impl Display + ?Sized)) -> Self {
-        StartFailure { code: Self::OTHER, message: error.to_string() }
-    }
-}
-
-impl From<anyhow::Error> for StartFailure {
-    fn from(error: anyhow::Error) -> Self {
-        StartFailure::new(&format_error(&error))
-    }
-}
-
-impl From<&CommandError> for StartFailure {
-    fn from(error: &CommandError) -> Self {
-        let code = match error {
-            CommandError::NotFound(_) => Self::NOT_FOUND,
-            CommandError::NotExecutable(_) => Self::NOT_EXECUTABLE,
-        };
-        StartFailure { code, message: error.to_string() }
-    }
-}
-
-impl From<&CreateError> for StartFailure {
-    fn from(error: &CreateError) -> Self {
-        match error {
-            CreateError::Command(error) => error.into(),
-            error => StartFailure::new(error),
-        }
-    }
-}
-
-/// Reason why a container cannot handle a request.
-#[derive(Debug, Error)]
-pub(crate) enum RequestError {
-    /// The container is not on this node, or is being removed.
-    #[error("the container has been removed")]
-    Removed,
-    /// The task's container ends with its program.
-    #[error("its container ends with its program, so it can only be replaced: run wharf restart")]
-    NotStandalone,
-    /// The container could not be created, for the given reason.
-    #[error("its container was not created: {0}")]
-    NotCreated(String),
-    /// The container's program cannot be started.
-    #[error(transparent)]
-    Start(#[from] StartFailure),
-    /// The runtime failed.
-    #[error(transparent)]
-    Runtime(#[from] RuntimeError),
-    /// The root filesystem cannot be opened.
-    #[error("cannot open its root filesystem: {}", format_error(.0))]
-    Root(anyhow::Error),
-}
 
 impl Worker {
     /// Starts the program of a container, and returns when it runs.

@@ -7,12 +7,12 @@ use wharf_cluster::model::{ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{CreateError, Started};
 use wharf_runtime::checkpoint::Restore;
 
-use super::requests::StartFailure;
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal, Step};
 use crate::tasks::task::{Status, TaskAssignment, now_millis};
 use crate::worker::ordering::permit::run_with_permit;
+use crate::worker::preparation_failure::PreparationFailure;
+use crate::worker::requests::StartFailure;
 use crate::worker::runner::Runner;
-use crate::worker::steps::prepare::PreparationFailure;
 
 impl From<PreparationFailure> for StartFailure {
     fn from(failure: PreparationFailure) -> Self {

@@ -1,7 +1,6 @@
 //! Access to the files of a container whose program does not run: its root filesystem with its volumes, as the program
 //! would see them. They are mounted in a mount namespace of their own, which disappears when nobody uses it any more.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -20,29 +19,13 @@ use wharf_runtime::spec::{Mount, MountKind, Submounts, create_mount_point};
 
 use crate::tasks::task::TaskAssignment;
 use crate::worker::Worker;
+use crate::worker::requests::ContainerRoot;
 use crate::worker::steps::prepare::MountedRoot;
 use crate::worker::storage::mounts::Fill;
 
 /// Mount points that every container has, without leading slashes.
 const STANDARD_MOUNT_POINTS: [&str; 6] =
     ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf"];
-
-/// Root directory of a container, as its program sees it.
-pub(crate) struct ContainerRoot {
-    /// The directory.
-    pub(crate) directory: Root,
-    /// Mount points, without leading slashes. Their content does not count as changes of the image (`docker diff`).
-    pub(crate) mounts: BTreeSet<PathBuf>,
-    /// Keeps the mounts if the program does not run.
-    _namespace: Option<File>,
-}
-
-impl ContainerRoot {
-    /// Returns the root directory of a running program.
-    pub(crate) fn new(directory: Root, mounts: BTreeSet<PathBuf>) -> Self {
-        ContainerRoot { directory, mounts, _namespace: None }
-    }
-}
 
 impl Worker {
     /// Mounts the root filesystem of a container and its volumes, also after a restart of the machine. Only the

@@ -1,16 +1,15 @@
 //! Removes what tasks leave on the node: after they have ended, and when they are no longer assigned.
 
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use tokio::time::timeout;
 use wharf_cluster::ids::TaskId;
-use wharf_files::if_exists;
 
 use crate::spec::anonymous_volumes_dir;
+use crate::worker::Worker;
 use crate::worker::ordering::permit::run_with_permit;
-use crate::worker::{Worker, storage::mounts};
+use crate::worker::storage::{mounts, remove_dir};
 
 /// Time for readers to finish reading the log of a task that is being removed.
 const LOG_READERS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,9 +62,4 @@ impl Worker {
         components.store.remove_status(id);
         Ok(())
     }
-}
-
-pub(in crate::worker) fn remove_dir(path: &Path) -> Result<()> {
-    let removed = if_exists(wharf_image::remove_tree(path));
-    removed.map(drop).map_err(|error| anyhow!("cannot remove {}: {error}", path.display()))
 }

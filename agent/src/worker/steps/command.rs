@@ -9,9 +9,9 @@ use wharf_cluster::model::{ContainerSpec, TaskState};
 use wharf_runtime::api::{CommandRequest, CreateError, ExecSpec, LogOptions};
 use wharf_runtime::spec::User;
 
-use super::prepare::PreparationFailure;
 use crate::tasks::next_step::ObservedContainer;
 use crate::tasks::task::TaskAssignment;
+use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
 
 /// Interval at which a paused container is checked.

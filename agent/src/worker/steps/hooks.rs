@@ -6,11 +6,11 @@ use anyhow::Context;
 use wharf_cluster::model::TaskState;
 use wharf_runtime::api::Started;
 
-use super::prepared::StopHooks;
 use crate::error::format_error;
 use crate::tasks::hooks;
 use crate::tasks::next_step::ObservedContainer;
 use crate::tasks::task::{Status, now_millis, to_millis};
+use crate::worker::prepared::StopHooks;
 use crate::worker::runner::Runner;
 use crate::worker::{FailureCause, PreparedContainer};
 

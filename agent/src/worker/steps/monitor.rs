@@ -13,11 +13,11 @@ use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState};
 use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
-use super::exit::join_messages;
 use crate::tasks::health::HealthMonitor;
 use crate::tasks::next_step::ObservedContainer;
 use crate::tasks::task::{Status, to_millis};
 use crate::worker::FailureCause;
+use crate::worker::exit::join_messages;
 use crate::worker::networks::NetworkState;
 use crate::worker::ordering::shutdown::SHUTDOWN_REASON;
 use crate::worker::runner::Runner;

@@ -17,14 +17,16 @@ use wharf_runtime::spec::{IdRange, create_mount_point};
 use crate::error::format_error;
 use crate::host::cdi::DeviceCatalogue;
 use crate::images::{ImageError, PullProgress};
-use crate::network::{AttachOptions, Attachment, NetworkError, RequestedNetwork};
+use crate::network::{AttachOptions, Attachment, NetworkError};
 use crate::spec::{self, MountRequest, NodeContext, SpecError};
 use crate::tasks::encrypted_values::insert_encrypted_values;
 use crate::tasks::task::{Status, TaskAssignment};
+use crate::worker::networks::list_requested_networks;
 use crate::worker::ordering::links::find_named_links;
 use crate::worker::ordering::permit::run_with_permit;
-use crate::worker::ordering::slot::SlotWriter;
+use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
+use crate::worker::slot_writer::SlotWriter;
 use crate::worker::storage::mounts::Fill;
 use crate::worker::storage::project_directories::TaskDirectoryMounts;
 use crate::worker::{
@@ -54,53 +56,6 @@ struct CheckedSettings {
     log: LogOptions,
     user_namespace: Option<UserNamespace>,
     mounts: Vec<MountRequest>,
-}
-
-/// Reason why a task ended before its start, or why the program of a standalone container was not started.
-/// The agent does not prepare an ended task again: the controllers may create another task.
-pub(in crate::worker) struct PreparationFailure {
-    /// Set if a retry would fail too. The task is then `rejected` instead of `failed`.
-    is_permanent: bool,
-    pub(in crate::worker) error: anyhow::Error,
-    /// Set if a published port is in use.
-    pub(in crate::worker) is_port_taken: bool,
-}
-
-impl PreparationFailure {
-    pub(in crate::worker) fn new(is_permanent: bool, error: impl Into<anyhow::Error>) -> Self {
-        PreparationFailure { is_permanent, error: error.into(), is_port_taken: false }
-    }
-
-    /// Creates a failure that may not occur again.
-    pub(in crate::worker) fn temporary(error: impl Into<anyhow::Error>) -> Self {
-        let is_permanent = false;
-        PreparationFailure::new(is_permanent, error)
-    }
-}
-
-impl From<SpecError> for PreparationFailure {
-    fn from(error: SpecError) -> Self {
-        PreparationFailure { is_permanent: true, ..PreparationFailure::temporary(error) }
-    }
-}
-
-impl From<ImageError> for PreparationFailure {
-    fn from(error: ImageError) -> Self {
-        PreparationFailure::new(error.is_permanent(), error)
-    }
-}
-
-impl From<NetworkError> for PreparationFailure {
-    fn from(error: NetworkError) -> Self {
-        let is_port_taken = error.is_port_taken();
-        PreparationFailure { is_port_taken, ..PreparationFailure::new(error.is_permanent(), error) }
-    }
-}
-
-impl From<mounts::MountError> for PreparationFailure {
-    fn from(error: mounts::MountError) -> Self {
-        PreparationFailure::new(error.is_permanent(), error)
-    }
 }
 
 impl Runner {
@@ -511,16 +466,4 @@ impl Worker {
         let created = tokio::task::spawn_blocking(create).await;
         Ok(created.map_err(PreparationFailure::temporary)??)
     }
-}
-
-/// Returns the cluster's networks of a container, with the highest priority first. The container's
-/// connections to the outside use the first network.
-pub(in crate::worker) fn list_requested_networks(spec: &ContainerSpec) -> Vec<RequestedNetwork<'_>> {
-    let settings = |name: &str| spec.networks.get(name);
-    let mut networks: Vec<RequestedNetwork<'_>> = spec
-        .network_names()
-        .map(|name| (name, settings(name).and_then(|settings| settings.address)))
-        .collect();
-    networks.sort_by_key(|(name, _)| std::cmp::Reverse(settings(name).map(|settings| settings.priority)));
-    networks
 }

@@ -3,11 +3,11 @@
 
 use wharf_runtime::api::CreateError;
 
-use super::prepare::PreparationFailure;
 use crate::tasks::next_step::{ObservedContainer, Step};
 use crate::tasks::task::TaskAssignment;
 use crate::worker::PreparedContainer;
 use crate::worker::ordering::permit::run_with_permit;
+use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
 
 impl Runner {

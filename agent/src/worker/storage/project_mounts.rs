@@ -12,7 +12,7 @@ use wharf_runtime::spec::{self as runtime, create_mount_point, resolve_user};
 use crate::spec::{MountRequest, MountSource};
 use crate::tasks::project_files::Owner;
 use crate::worker::Worker;
-use crate::worker::steps::cleanup::remove_dir;
+use crate::worker::storage::remove_dir;
 
 impl Worker {
     /// Creates the project's files for a task that has downloaded them, and sets the sources of their mounts in `requests`, which

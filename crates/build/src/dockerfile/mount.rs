@@ -139,7 +139,7 @@ impl Mount {
                 Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
                 None => (field, None),
             };
-            options.0.push((key.trim().to_ascii_lowercase(), value));
+            options.0.push(MountOption { key: key.trim().to_ascii_lowercase(), value });
         }
         let kind = options.take_text("type").unwrap_or_else(|| "bind".into());
         let target = options.take_first_text(&["target", "dst", "destination"]);
@@ -203,17 +203,23 @@ impl Mount {
 }
 
 /// Options of `--mount` that are not processed yet.
-struct RemainingOptions(Vec<(String, Option<String>)>);
+struct RemainingOptions(Vec<MountOption>);
+
+struct MountOption {
+    key: String,
+    /// `None` for a flag without `=`, such as `readonly`.
+    value: Option<String>,
+}
 
 impl RemainingOptions {
-    /// Removes an option. Returns `None` if it is missing, and `Some(None)` if it has no value.
-    fn take(&mut self, key: &str) -> Option<Option<String>> {
-        let index = self.0.iter().position(|(k, _)| k == key)?;
-        Some(self.0.remove(index).1)
+    /// Removes an option. Returns `None` if it is missing.
+    fn take(&mut self, key: &str) -> Option<MountOption> {
+        let index = self.0.iter().position(|option| option.key == key)?;
+        Some(self.0.remove(index))
     }
 
     fn take_text(&mut self, key: &str) -> Option<String> {
-        self.take(key).flatten()
+        self.take(key)?.value
     }
 
     /// Removes an option that has several names, also if several of them are given. Returns the value of the first one.
@@ -222,7 +228,7 @@ impl RemainingOptions {
     }
 
     fn take_flag(&mut self, key: &str) -> Result<bool> {
-        self.take(key).map_or(Ok(false), |value| parse_flag(key, value.as_deref()))
+        self.take(key).map_or(Ok(false), |option| parse_flag(key, option.value.as_deref()))
     }
 
     /// Removes the options that allow or forbid writes, and returns whether the mount is read-only. As with BuildKit, every
@@ -230,8 +236,8 @@ impl RemainingOptions {
     fn take_read_only(&mut self, default: bool) -> Result<bool> {
         let mut read_only = default;
         let is_access = |key: &str| matches!(key, "ro" | "readonly" | "rw" | "readwrite");
-        while let Some(index) = self.0.iter().position(|(key, _)| is_access(key)) {
-            let (key, value) = self.0.remove(index);
+        while let Some(index) = self.0.iter().position(|option| is_access(&option.key)) {
+            let MountOption { key, value } = self.0.remove(index);
             let forbids_writes = matches!(key.as_str(), "ro" | "readonly");
             // `rw=false` is the same as `ro`.
             read_only = parse_flag(&key, value.as_deref())? == forbids_writes;
@@ -257,7 +263,9 @@ impl RemainingOptions {
     fn check_none_left(&self) -> Result<()> {
         match self.0.first() {
             None => Ok(()),
-            Some((key, _)) => Err(anyhow!("the option {key:?} does not apply to this type of mount")),
+            Some(MountOption { key, .. }) => {
+                Err(anyhow!("the option {key:?} does not apply to this type of mount"))
+            }
         }
     }
 }

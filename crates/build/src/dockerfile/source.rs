@@ -34,7 +34,7 @@ pub(crate) struct LogicalLine {
 
 /// Instructions of a Dockerfile as text.
 #[derive(Debug, Clone)]
-pub(crate) struct Source {
+pub(crate) struct DockerfileText {
     /// Character that continues lines and escapes others.
     pub escape: char,
     pub lines: Vec<LogicalLine>,
@@ -42,7 +42,7 @@ pub(crate) struct Source {
     pub notes: Vec<String>,
 }
 
-pub(crate) fn split_instructions(text: &str) -> DockerfileResult<Source> {
+pub(crate) fn split_instructions(text: &str) -> DockerfileResult<DockerfileText> {
     if text.len() > MAX_DOCKERFILE_SIZE {
         let message =
             format!("the Dockerfile has {} bytes, at most {MAX_DOCKERFILE_SIZE} are allowed", text.len());
@@ -54,7 +54,7 @@ pub(crate) fn split_instructions(text: &str) -> DockerfileResult<Source> {
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines: Vec<&str> = text.lines().collect();
-    let mut source = Source { escape: '\\', lines: Vec::new(), notes: Vec::new() };
+    let mut source = DockerfileText { escape: '\\', lines: Vec::new(), notes: Vec::new() };
     let mut next = read_directives(&lines, &mut source)?;
     while next < lines.len() {
         let first = lines[next].trim_start();
@@ -102,7 +102,7 @@ fn strip_continuation(line: &str, escape: char) -> Option<&str> {
 }
 
 /// Parses the directives (`# name=value`) at the top of the file. Returns the index of the first other line.
-fn read_directives(lines: &[&str], source: &mut Source) -> DockerfileResult<usize> {
+fn read_directives(lines: &[&str], source: &mut DockerfileText) -> DockerfileResult<usize> {
     let mut seen: Vec<String> = Vec::new();
     for (i, line) in lines.iter().enumerate() {
         let Some((name, value)) = line.trim_start().strip_prefix('#').and_then(|rest| rest.split_once('='))

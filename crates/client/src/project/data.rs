@@ -2,8 +2,8 @@
 //! still uploaded, so that new code arrives beside a large database.
 
 use super::{
-    meaning::{is_server_file, is_sqlite_file},
     tree::{FileTree, TreeEntry},
+    write_heuristics::{is_server_file, is_sqlite_file},
 };
 use std::{
     collections::BTreeSet,

@@ -1,7 +1,7 @@
 //! Loads a project, and remembers the files and variables that it has used.
 
 use super::{
-    offer::{self, Origin},
+    collect::{self, Origin},
     tree::{self, Directory, FileTree, TreeEntry, read_up_to},
 };
 use crate::{
@@ -111,7 +111,7 @@ impl<'a> Loader<'a> {
             texts: &texts,
             relative_mounts: &relative_mounts,
         };
-        stack.spec.project = Some(offer::collect_project(&origin, &stack.project, variables)?);
+        stack.spec.project = Some(collect::collect_project(&origin, &stack.project, variables)?);
         Ok(stack)
     }
 

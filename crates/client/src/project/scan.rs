@@ -19,16 +19,16 @@ pub(super) type Chunks = BTreeMap<String, Bytes>;
 
 /// Reason why the files of a mount cannot be uploaded, as a clause for users.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Obstacle {
+pub(super) enum UploadBlocker {
     #[error("{subject} more than {limit}")]
     Size { subject: &'static str, limit: String },
     #[error("{0}")]
     Other(String),
 }
 
-impl Obstacle {
+impl UploadBlocker {
     pub(super) fn new(reason: impl Into<String>) -> Self {
-        Obstacle::Other(reason.into())
+        UploadBlocker::Other(reason.into())
     }
 }
 
@@ -37,7 +37,7 @@ pub(super) fn list_entries(
     tree: &dyn FileTree,
     root: &Path,
     excluded: &BTreeSet<PathBuf>,
-) -> Result<ProjectListing, Obstacle> {
+) -> Result<ProjectListing, UploadBlocker> {
     let (mut entries, mut waiting, mut bytes) = (Vec::new(), vec![(root.to_owned(), String::new())], 0_u64);
     while let Some((location, path)) = waiting.pop() {
         let entry = match tree.describe(&location).map_err(|error| explain_failure(&path, &error))? {
@@ -51,27 +51,33 @@ pub(super) fn list_entries(
                     if !name.to_str().is_some_and(is_git_directory) && !excluded.contains(&inner) {
                         let name = name
                             .to_str()
-                            .ok_or_else(|| Obstacle::new("it contains a name that is not UTF-8"))?;
+                            .ok_or_else(|| UploadBlocker::new("it contains a name that is not UTF-8"))?;
                         waiting.push((inner, join_paths(&path, name)));
                     }
                 }
                 ProjectEntry::directory(path, mode)
             }
             TreeEntry::Link(target) => create_link(path, &target)
-                .ok_or_else(|| Obstacle::new("it contains a link that is not UTF-8"))?,
+                .ok_or_else(|| UploadBlocker::new("it contains a link that is not UTF-8"))?,
             TreeEntry::Other => {
-                return Err(Obstacle::new(format!("{} is a socket, a pipe or a device", name_entry(&path))));
+                return Err(UploadBlocker::new(format!(
+                    "{} is a socket, a pipe or a device",
+                    name_entry(&path)
+                )));
             }
         };
         entries.push(entry);
         if bytes > MAX_MOUNT_BYTES {
-            return Err(Obstacle::Size {
+            return Err(UploadBlocker::Size {
                 subject: "it has",
                 limit: format!("{} MiB", MAX_MOUNT_BYTES >> 20),
             });
         }
         if entries.len() + waiting.len() > MAX_MOUNT_ENTRIES {
-            return Err(Obstacle::Size { subject: "it has", limit: format!("{MAX_MOUNT_ENTRIES} entries") });
+            return Err(UploadBlocker::Size {
+                subject: "it has",
+                limit: format!("{MAX_MOUNT_ENTRIES} entries"),
+            });
         }
     }
     entries.sort_by(|first, second| first.path.cmp(&second.path));
@@ -83,14 +89,17 @@ pub(super) fn read_files(
     tree: &dyn FileTree,
     root: &Path,
     listing: &mut ProjectListing,
-) -> Result<Chunks, Obstacle> {
+) -> Result<Chunks, UploadBlocker> {
     let mut chunks = Chunks::new();
     for entry in listing.entries.iter_mut().filter(|entry| entry.kind() == Kind::File) {
         // One more byte shows that the file has grown.
         let content = tree.read(&entry.locate(root), entry.size + 1);
         let content = content.map_err(|error| explain_failure(&entry.path, &error))?;
         if content.len() as u64 != entry.size {
-            return Err(Obstacle::new(format!("{} has changed while it was read", name_entry(&entry.path))));
+            return Err(UploadBlocker::new(format!(
+                "{} has changed while it was read",
+                name_entry(&entry.path)
+            )));
         }
         *entry = create_file(std::mem::take(&mut entry.path), entry.mode, &content, &mut chunks);
     }
@@ -121,6 +130,6 @@ fn name_entry(path: &str) -> &str {
     if path.is_empty() { "it" } else { path }
 }
 
-fn explain_failure(path: &str, error: &std::io::Error) -> Obstacle {
-    Obstacle::new(format!("{} cannot be read: {error}", name_entry(path)))
+fn explain_failure(path: &str, error: &std::io::Error) -> UploadBlocker {
+    UploadBlocker::new(format!("{} cannot be read: {error}", name_entry(path)))
 }

@@ -100,7 +100,7 @@ pub(super) fn read_up_to(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Entry of a tree to which a path leads.
-pub(super) struct Resolved {
+pub(super) struct ResolvedEntry {
     /// Its path in the tree, without links.
     pub(super) path: PathBuf,
     /// Links on the way, with their targets.
@@ -108,7 +108,7 @@ pub(super) struct Resolved {
 }
 
 /// Follows an absolute path in a tree that pretends to be at `root`. Fails if it leaves the tree, also for a part of the way.
-pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Result<Resolved> {
+pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Result<ResolvedEntry> {
     let outside = || io::Error::new(io::ErrorKind::PermissionDenied, "it is not part of the project");
     // The next part is the last one.
     let split = |path: &Path| -> Vec<OsString> {
@@ -116,7 +116,7 @@ pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Resu
         parts.map(|part| part.as_os_str().to_owned()).collect()
     };
     let mut rest = split(path.strip_prefix(root).map_err(|_| outside())?);
-    let mut found = Resolved { path: PathBuf::new(), links: Vec::new() };
+    let mut found = ResolvedEntry { path: PathBuf::new(), links: Vec::new() };
     while let Some(name) = rest.pop() {
         if name == ".." {
             // The root of a machine is its own parent.

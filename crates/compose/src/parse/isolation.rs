@@ -60,10 +60,36 @@ fn parse_host_users(field: &Field<'_>, report: &mut Report) -> bool {
     is_host
 }
 
+/// Value of a key that selects a namespace, such as `ipc` or `network_mode`.
+pub(super) enum NamespaceValue {
+    /// `service:NAME`: the namespace of this service is shared.
+    Service(String),
+    /// `container:NAME`, for which an error was reported.
+    InvalidReference,
+    /// Any other value. The caller parses it as a mode.
+    Mode,
+}
+
+/// Parses a reference to the service whose namespace is shared.
+pub(super) fn parse_shared_service(field: &Field<'_>, report: &mut Report) -> NamespaceValue {
+    let Some(text) = field.raw_text() else { return NamespaceValue::Mode };
+    if let Some(service) = text.strip_prefix(SERVICE_PREFIX) {
+        return NamespaceValue::Service(service.trim().to_owned());
+    }
+    if !text.starts_with(CONTAINER_PREFIX) {
+        return NamespaceValue::Mode;
+    }
+    let hint = "name a service of this file: service:NAME";
+    field.error_hint(report, "containers cannot be referenced by name", hint);
+    NamespaceValue::InvalidReference
+}
+
 /// Parses `ipc`: a mode, or the service whose namespace replaces the private one.
 fn parse_ipc(field: &Field<'_>, report: &mut Report) -> (IpcMode, Option<String>) {
-    if let Some(service) = parse_shared_service(field, report) {
-        return (IpcMode::Private, service);
+    match parse_shared_service(field, report) {
+        NamespaceValue::Service(service) => return (IpcMode::Private, Some(service)),
+        NamespaceValue::InvalidReference => return (IpcMode::Private, None),
+        NamespaceValue::Mode => {}
     }
     let modes = [
         ("private", IpcMode::Private),
@@ -78,24 +104,12 @@ fn parse_ipc(field: &Field<'_>, report: &mut Report) -> (IpcMode, Option<String>
 /// Parses `pid`: whether it is the node's namespace, or the service whose namespace it is.
 fn parse_pid(field: &Field<'_>, report: &mut Report) -> (bool, Option<String>) {
     match parse_shared_service(field, report) {
-        Some(service) => (false, service),
-        None => (field.parse_choice(report, &[("host", true), ("private", false)]).unwrap_or(false), None),
+        NamespaceValue::Service(service) => (false, Some(service)),
+        NamespaceValue::InvalidReference => (false, None),
+        NamespaceValue::Mode => {
+            (field.parse_choice(report, &[("host", true), ("private", false)]).unwrap_or(false), None)
+        }
     }
-}
-
-/// Parses the service whose namespace is shared. Returns `None` if the field is not a reference, and `Some(None)` if
-/// the reference is invalid.
-pub(super) fn parse_shared_service(field: &Field<'_>, report: &mut Report) -> Option<Option<String>> {
-    let text = field.raw_text()?;
-    if let Some(service) = text.strip_prefix(SERVICE_PREFIX) {
-        return Some(Some(service.trim().to_owned()));
-    }
-    if !text.starts_with(CONTAINER_PREFIX) {
-        return None;
-    }
-    let hint = "name a service of this file: service:NAME";
-    field.error_hint(report, "containers cannot be referenced by name", hint);
-    Some(None)
 }
 
 /// Parses `security_opt` into `isolation`. Returns the path of the seccomp profile.

@@ -8,6 +8,7 @@ use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{MTU_OPTION, NetworkDriver, NetworkUse, parse_mtu};
 
 use super::field::{Field, Object};
+use super::isolation::NamespaceValue;
 use super::names::is_host_name;
 use super::{is_valid_name, isolation, parse_named_entries, stored_files};
 use crate::model::{Network, NetworkMode, Service};
@@ -293,9 +294,11 @@ pub(super) fn parse_network_mode(
     if networks.is_some() {
         field.error(report, "cannot be combined with networks");
     }
-    if let Some(service) = isolation::parse_shared_service(&field, report) {
+    match isolation::parse_shared_service(&field, report) {
+        NamespaceValue::Service(service) => return NetworkMode::Service(service),
         // An invalid reference was already reported as an error, so the mode does not matter.
-        return service.map_or(NetworkMode::Bridge, NetworkMode::Service);
+        NamespaceValue::InvalidReference => return NetworkMode::Bridge,
+        NamespaceValue::Mode => {}
     }
     let modes = [("bridge", NetworkMode::Bridge), ("host", NetworkMode::Host), ("none", NetworkMode::None)];
     // A text that resembles no mode is probably the name of a network.

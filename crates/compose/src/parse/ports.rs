@@ -49,6 +49,23 @@ pub(super) fn parse_ports(field: &Field<'_>, report: &mut Report) -> Vec<Port> {
     ports
 }
 
+/// Address or port of the node on which a container's port is published.
+#[derive(Clone, Copy)]
+enum Binding<T> {
+    /// All addresses, or any free port.
+    Any,
+    Only(T),
+}
+
+impl<T> Binding<T> {
+    fn into_option(self) -> Option<T> {
+        match self {
+            Binding::Any => None,
+            Binding::Only(value) => Some(value),
+        }
+    }
+}
+
 /// Parses one port. Returns `None` if the port is left out, after an error or a warning.
 fn parse_port(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Option<Port> {
     let Some(target) = object.field("target") else {
@@ -57,8 +74,9 @@ fn parse_port(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Opt
     let target = target.parse_integer(report, 1..=65_535).and_then(|number| u16::try_from(number).ok());
     let published = object.field("published").map(|field| parse_published(&field, report));
     let protocol = object.field("protocol").map(|field| parse_protocol(&field, report));
-    let host_ip = object.field("host_ip").map(|field| parse_host_ip(&field, report)).unwrap_or(Some(None));
-    if let Some(Some(IpAddr::V6(address))) = host_ip {
+    let host_ip =
+        object.field("host_ip").map(|field| parse_host_ip(&field, report)).unwrap_or(Some(Binding::Any));
+    if let Some(Binding::Only(IpAddr::V6(address))) = host_ip {
         let path = item.path();
         if address.is_loopback() {
             let message =
@@ -70,13 +88,13 @@ fn parse_port(item: &Field<'_>, object: &Object<'_>, report: &mut Report) -> Opt
         }
         return None;
     }
-    let mode = parse_publish_mode(object, host_ip.flatten(), report);
+    let mode = parse_publish_mode(object, host_ip.and_then(Binding::into_option), report);
     Some(Port {
         name: object.field("name").and_then(|field| field.parse_text(report)),
         mode: mode?,
-        host_ip: host_ip?,
+        host_ip: host_ip?.into_option(),
         target: target?,
-        published: published.unwrap_or(Some(None))?,
+        published: published.unwrap_or(Some(Binding::Any))?.into_option(),
         protocol: protocol.unwrap_or(Some(Protocol::Tcp))?,
     })
 }
@@ -94,17 +112,17 @@ fn parse_publish_mode(object: &Object<'_>, host_ip: Option<IpAddr>, report: &mut
     Some(mode)
 }
 
-/// Parses the published port or range. 0 and an empty string mean any free port (`Some(None)`). Returns `None` after
+/// Parses the published port or range. 0 and an empty string mean any free port. Returns `None` after
 /// an error.
-fn parse_published(field: &Field<'_>, report: &mut Report) -> Option<Option<PortRange>> {
+fn parse_published(field: &Field<'_>, report: &mut Report) -> Option<Binding<PortRange>> {
     let text = field.parse_text(report)?;
     if text.is_empty() {
-        return Some(None);
+        return Some(Binding::Any);
     }
     match parse_port_range(&text) {
-        Ok(PortRange { last: 0, .. }) => Some(None),
+        Ok(PortRange { last: 0, .. }) => Some(Binding::Any),
         Ok(PortRange { first: 0, .. }) => field.reject(report, "port 0 cannot be published"),
-        Ok(range) => Some(Some(range)),
+        Ok(range) => Some(Binding::Only(range)),
         Err(problem) => field.reject(report, problem),
     }
 }
@@ -122,16 +140,16 @@ fn parse_protocol(field: &Field<'_>, report: &mut Report) -> Option<Protocol> {
     }
 }
 
-/// Parses the address on which a port is published. `Some(None)` means all addresses, and `None` an invalid value.
-fn parse_host_ip(field: &Field<'_>, report: &mut Report) -> Option<Option<IpAddr>> {
+/// Parses the address on which a port is published. Returns `None` after an error.
+fn parse_host_ip(field: &Field<'_>, report: &mut Report) -> Option<Binding<IpAddr>> {
     let text = field.parse_text(report)?;
     if text.is_empty() {
-        return Some(None);
+        return Some(Binding::Any);
     }
     match text.parse::<IpAddr>() {
         // The unspecified address means all addresses, like an absent one.
-        Ok(address) if address.is_unspecified() => Some(None),
-        Ok(address) => Some(Some(address)),
+        Ok(address) if address.is_unspecified() => Some(Binding::Any),
+        Ok(address) => Some(Binding::Only(address)),
         Err(_) => field.reject(report, format_args!("{text:?} is not an IP address")),
     }
 }

@@ -43,14 +43,14 @@ struct Builder<'a, 'input> {
     report: &'a mut Report,
     budget: &'a mut Budget,
     /// Values of the anchors so far, by the parser's number of the anchor.
-    anchors: BTreeMap<usize, Anchored>,
+    anchors: BTreeMap<usize, AnchorValue>,
     /// Length of the file in characters, if its last line has no line break.
     unterminated_end: Option<usize>,
 }
 
 /// Value of an anchor, which replaces its aliases. `weight` is its cost (see [`Node::weight`]), and `height` the
 /// number of nested levels in it.
-struct Anchored {
+struct AnchorValue {
     node: Node,
     weight: usize,
     height: usize,
@@ -180,8 +180,11 @@ impl<'input> Builder<'_, 'input> {
             result.node.tag = tag;
         }
         if let Some(id) = anchor {
-            let anchored =
-                Anchored { weight: result.node.weight(), height: result.height, node: result.node.clone() };
+            let anchored = AnchorValue {
+                weight: result.node.weight(),
+                height: result.height,
+                node: result.node.clone(),
+            };
             self.charge_budget(anchored.weight, pos)?;
             self.anchors.insert(id, anchored);
         }

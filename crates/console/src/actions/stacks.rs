@@ -14,7 +14,7 @@ use wharf_proto::{
 
 use super::{Reply, check_typed_name};
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     compose,
     route::Fields,
     stopping::{Switch, is_lasting_container},

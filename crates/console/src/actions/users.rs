@@ -13,7 +13,7 @@ use wharf_proto::v1::{
 
 use super::Reply;
 use crate::{
-    api::{Result, Visitor, read_clock, select},
+    api::{Result, Visitor, list_request, read_clock},
     pages::access::render_invitation,
     route::Fields,
 };
@@ -31,7 +31,7 @@ pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>
             "choose a role or a group; without one, the user may do nothing",
         ));
     }
-    let controllers: Vec<Controller> = visitor.get(select(Kind::Controller)).await?;
+    let controllers: Vec<Controller> = visitor.get(list_request(Kind::Controller)).await?;
     let addresses = controllers.into_iter().map(|controller| controller.address);
     let cluster = ClusterUrl {
         addresses: addresses.filter(|address| !address.is_empty()).collect(),

@@ -6,7 +6,7 @@ use wharf_client::images::{self, CurrentImages, ImageProblem, PreferredRegistry,
 use wharf_proto::v1::{Kind, Registry, StackSpec};
 
 use super::draft::Finding;
-use crate::api::{Result, Visitor, select};
+use crate::api::{Result, Visitor, list_request};
 
 /// Adds digests to the images, and returns findings for the images that get no digest. Their services keep
 /// the digest that they have.
@@ -15,7 +15,7 @@ pub(crate) async fn pin_images(
     spec: &mut StackSpec,
     context_registry: Option<&str>,
 ) -> Result<Vec<Finding>> {
-    let (client, request) = (visitor.client(), select(Kind::Registry));
+    let (client, request) = (visitor.client(), list_request(Kind::Registry));
     let (registries, current) =
         tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(&client, &spec.name))?;
     let default_registry = images::find_default_registry(&registries);

@@ -9,7 +9,7 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{Kind, Node, Port, Route, Service, Task};
 
-use crate::api::{Result, Visitor, select};
+use crate::api::{Result, Visitor, list_request};
 
 /// Largest number of addresses of one service on a page.
 const MAX_ADDRESSES: usize = 4;
@@ -88,7 +88,7 @@ impl Addresses<'_> {
 pub(crate) async fn load_publishers(visitor: &Visitor, services: &[Service]) -> Result<Vec<Node>> {
     match services.iter().all(|service| list_ports(service).is_empty()) {
         true => Ok(Vec::new()),
-        false => visitor.get(select(Kind::Node)).await,
+        false => visitor.get(list_request(Kind::Node)).await,
     }
 }
 

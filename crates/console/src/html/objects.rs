@@ -93,15 +93,31 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
     ];
     let table = Table { name: "tasks", columns, empty: "There are no tasks.", command: "wharf get tasks" };
     table.render_first(200, tasks, |task| {
-        let state = html! { (render_task_state(task)) @if !task.message.is_empty() { small { (task.message) } } };
+        let state =
+            html! { (render_task_state(task)) @if !task.message.is_empty() { small { (task.message) } } };
         // The owner of a standalone container is in its labels, which a task does not have. The shell names a refusal.
-        let may_enter = rights.allows(Action::Exec, &task.stack) || task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok();
+        let may_enter = rights.allows(Action::Exec, &task.stack)
+            || task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok();
         let actions = html! {
             a href=(link("logs", "of", &task.id)) aria-label={ "Logs of " (task.name) } { "Logs" }
-            @if task.is_starting_or_running() && task.node_state() != Some(NodeState::Down) && may_enter { a href=(link("shell", "task", &task.id)) aria-label={ "Shell in " (task.name) } { "Shell" } }
+            @if task.is_starting_or_running() && task.node_state() != Some(NodeState::Down) && may_enter {
+                a href=(link("shell", "task", &task.id)) aria-label={ "Shell in " (task.name) } { "Shell" }
+            }
         };
         let name = html! { a href=(link("service", "name", &task.service)) { (task.name) } };
-        (task.id.clone(), cells![name, state, link_node(&task.node), task.template, render_placeholder(task), task.restarts, render_age(task.since), actions])
+        (
+            task.id.clone(),
+            cells![
+                name,
+                state,
+                link_node(&task.node),
+                task.template,
+                render_placeholder(task),
+                task.restarts,
+                render_age(task.since),
+                actions
+            ],
+        )
     })
 }
 

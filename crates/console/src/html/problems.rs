@@ -9,7 +9,7 @@ use wharf_proto::v1::Problem;
 
 use super::{
     buttons,
-    remedies::{Offer, choose_offer},
+    remedies::{RemedyControl, choose_offer},
     render_age, render_command, render_time,
 };
 use crate::route::link;
@@ -79,8 +79,8 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                     div .actions {
                         @for remedy in &problem.remedies {
                             @match choose_offer(problem, remedy, rights) {
-                                Offer::Explained(text, button) => div title=(text.trim_end_matches(':')) { (button) },
-                                Offer::Advice(_) if is_common(remedy) => {},
+                                RemedyControl::Explained(text, button) => div title=(text.trim_end_matches(':')) { (button) },
+                                RemedyControl::Advice(_) if is_common(remedy) => {},
                                 offer => (offer.render()),
                             }
                         }
@@ -88,7 +88,7 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                 }
             }
             @for remedy in first.remedies.iter().filter(|remedy| is_common(remedy)) {
-                @if let Offer::Advice(advice) = choose_offer(first, remedy, rights) { p .muted .more { (advice) } }
+                @if let RemedyControl::Advice(advice) = choose_offer(first, remedy, rights) { p .muted .more { (advice) } }
             }
         }
     }

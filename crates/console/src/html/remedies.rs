@@ -12,7 +12,7 @@ use super::{buttons, render_command};
 use crate::route::link;
 
 /// Form in which a page offers a remedy.
-pub(super) enum Offer {
+pub(super) enum RemedyControl {
     /// A button whose label says everything.
     Button(Markup),
     /// A button, and the sentence that says when or why it helps.
@@ -21,26 +21,26 @@ pub(super) enum Offer {
     Advice(Markup),
 }
 
-impl Offer {
+impl RemedyControl {
     pub(super) fn render(&self) -> Markup {
         match self {
-            Offer::Button(button) => button.clone(),
-            Offer::Explained(text, button) => html! { div .explained { span { (text) } (button) } },
-            Offer::Advice(advice) => html! { p { (advice) } },
+            RemedyControl::Button(button) => button.clone(),
+            RemedyControl::Explained(text, button) => html! { div .explained { span { (text) } (button) } },
+            RemedyControl::Advice(advice) => html! { p { (advice) } },
         }
     }
 }
 
-pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) -> Offer {
+pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) -> RemedyControl {
     let Problem { service, stack, .. } = problem;
     let restrict = |action, purpose: &str, role: &str, button| match rights.allows(action, stack) {
-        true => Offer::Button(button),
-        false => {
-            Offer::Advice(html! { "To " (purpose) ", ask somebody with the role " (role) " in " (stack) "." })
-        }
+        true => RemedyControl::Button(button),
+        false => RemedyControl::Advice(
+            html! { "To " (purpose) ", ask somebody with the role " (role) " in " (stack) "." },
+        ),
     };
     match remedy.action.as_str() {
-        "logs" => Offer::Button(render_link(&link("logs", "of", &remedy.task), "Read its last log")),
+        "logs" => RemedyControl::Button(render_link(&link("logs", "of", &remedy.task), "Read its last log")),
         "restart" if problem.kind() == Some(Kind::JobFailed) => {
             restrict(Action::Restart, "run it again", "operate", buttons::render_run(service))
         }
@@ -51,9 +51,9 @@ pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) 
         }
         _ => match replace_command(&remedy.command, problem, rights) {
             // The text would only repeat the label.
-            Some(button) if remedy.command.starts_with("wharf logs ") => Offer::Button(button),
-            Some(button) => Offer::Explained(remedy.text.replace(", and run:", ":"), button),
-            None => Offer::Advice(html! { (remedy.text) " " (render_command(&remedy.command)) }),
+            Some(button) if remedy.command.starts_with("wharf logs ") => RemedyControl::Button(button),
+            Some(button) => RemedyControl::Explained(remedy.text.replace(", and run:", ":"), button),
+            None => RemedyControl::Advice(html! { (remedy.text) " " (render_command(&remedy.command)) }),
         },
     }
 }

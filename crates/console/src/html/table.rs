@@ -134,7 +134,9 @@ impl Table<'_> {
                         thead { tr { @for column in self.columns { (render_heading(*column)) } } }
                         tbody {
                             @for (key, cells) in rows {
-                                tr data-key=(key) { @for (cell, column) in cells.iter().zip(self.columns) { td class=[column.class()] data-label=[column.label()] { (cell) } } }
+                                tr data-key=(key) {
+                                    @for (cell, column) in cells.iter().zip(self.columns) { td class=[column.class()] data-label=[column.label()] { (cell) } }
+                                }
                             }
                         }
                     }

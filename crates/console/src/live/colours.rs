@@ -7,19 +7,19 @@ use wharf_proto::display::remove_escapes;
 const MAX_CHANGES: usize = 50;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Pen {
+struct TextStyle {
     /// One of the 16 colours of terminals. Others and backgrounds are left out, because they may be unreadable on the page.
     colour: Option<u8>,
     is_bold: bool,
 }
 
-impl Pen {
+impl TextStyle {
     /// Applies the numbers of a sequence such as `ESC [ 1;31 m`.
     fn change(&mut self, numbers: &str) {
         let mut numbers = numbers.split(';').map(|number| number.parse::<u8>().unwrap_or_default());
         while let Some(number) = numbers.next() {
             match number {
-                0 => *self = Pen::default(),
+                0 => *self = TextStyle::default(),
                 1 | 22 => self.is_bold = number == 1,
                 30..=37 => self.colour = Some(number - 30),
                 90..=97 => self.colour = Some(number - 90 + 8),
@@ -55,7 +55,7 @@ pub(super) fn make_plain(text: &str) -> String {
 }
 
 pub(super) fn render_coloured(line: &str) -> Markup {
-    let (mut parts, mut pen, mut start) = (Vec::new(), Pen::default(), 0);
+    let (mut parts, mut pen, mut start) = (Vec::new(), TextStyle::default(), 0);
     for (position, opening) in line.match_indices("\x1b[").take(MAX_CHANGES) {
         let rest = &line[position + opening.len()..];
         let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     actions::parse_number,
-    api::{Result, Visitor, read_clock, select},
+    api::{Result, Visitor, list_request, read_clock},
     html::render_time,
     route::Fields,
 };

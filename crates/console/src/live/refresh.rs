@@ -15,7 +15,7 @@ use super::{Output, usage::Meters};
 use crate::{
     api::Visitor,
     html::layout,
-    pages::{self, Outlook, View},
+    pages::{self, RetryHint, View},
     route::Route,
 };
 
@@ -42,10 +42,10 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
             sent = page;
         }
         match view.outlook {
-            Outlook::Changes => {}
+            RetryHint::Changes => {}
             // The page connects again.
-            Outlook::OtherController => return sleep(RETRY_DELAY).await,
-            Outlook::Nothing => {
+            RetryHint::OtherController => return sleep(RETRY_DELAY).await,
+            RetryHint::Nothing => {
                 drop((watches, meters));
                 return std::future::pending().await;
             }

@@ -35,9 +35,9 @@ impl From<Size> for WindowSize {
 
 /// Answers to the questions that shells and editors ask their terminal.
 #[derive(Default)]
-struct Answers(String);
+struct QueryReplies(String);
 
-impl Callbacks for Answers {
+impl Callbacks for QueryReplies {
     fn unhandled_csi(
         &mut self,
         screen: &mut Screen,
@@ -59,11 +59,16 @@ impl Callbacks for Answers {
     }
 }
 
-pub(super) struct Terminal(Parser<Answers>);
+pub(super) struct Terminal(Parser<QueryReplies>);
 
 impl Terminal {
     pub(super) fn new(size: Size) -> Self {
-        Terminal(Parser::new_with_callbacks(size.rows, size.columns, MAX_SCROLLED_LINES, Answers::default()))
+        Terminal(Parser::new_with_callbacks(
+            size.rows,
+            size.columns,
+            MAX_SCROLLED_LINES,
+            QueryReplies::default(),
+        ))
     }
 
     pub(super) fn resize(&mut self, size: Size) {

@@ -11,7 +11,7 @@ use wharf_proto::v1::{
 
 use super::View;
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::{
         Tone, buttons, render_age, render_command, render_commands, render_heading, render_list_heading,
         render_state, render_time,
@@ -99,7 +99,7 @@ pub(super) async fn load_users(visitor: &Visitor, filter: &str) -> Result<View> 
             ("Show quotas", "wharf quota ls"),
         ]))
     };
-    Ok(View { watches: vec![select(Kind::Account)], ..View::new("Users", "users", content) })
+    Ok(View { watches: vec![list_request(Kind::Account)], ..View::new("Users", "users", content) })
 }
 
 fn render_form(groups: &[AccessRecord]) -> Markup {

@@ -13,7 +13,7 @@ use wharf_proto::{
 
 use super::{View, source::find_source};
 use crate::{
-    api::{Result, Visitor, read_clock, select},
+    api::{Result, Visitor, list_request, read_clock},
     compose::{
         Finding,
         project::{MAX_FILE_BYTES, find_variables_file, hash_shown, read_text},
@@ -80,7 +80,10 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
         @if !rolled_back.is_empty() {
             div #rolled-back .card .problem .warning {
-                p { "Rolled back to an earlier version: " strong { (rolled_back.join(", ")) } ". This file may still have the change that was undone. Its plan shows the differences." }
+                p {
+                    "Rolled back to an earlier version: " strong { (rolled_back.join(", ")) }
+                    ". This file may still have the change that was undone. Its plan shows the differences."
+                }
             }
         }
         form #deploy method="post" action="plan" autocomplete="off" data-checked[start.is_checked] {
@@ -96,7 +99,11 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                 details {
                     summary { "Variables" }
                     @if let Some(variables) = &start.variables {
-                        label { "One in each line, as in a file .env" textarea name="variables" rows="4" spellcheck="false" autocapitalize="off" placeholder="TAG=1.27" { "\n" (variables) } }
+                        label {
+                            "One in each line, as in a file .env"
+                            textarea name="variables" rows="4" spellcheck="false" autocapitalize="off"
+                            placeholder="TAG=1.27" { "\n" (variables) }
+                        }
                     }
                     @for (name, value) in &start.environment {
                         input type="hidden" name="variable" value=(name);

@@ -12,7 +12,7 @@ use wharf_proto::{
 
 use super::{View, volume};
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::{
         Tone, buttons,
         objects::{judge_service, link_service},
@@ -27,8 +27,8 @@ use crate::{
 
 pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
     let (mut jobs, mut volumes, problems, work) = tokio::try_join!(
-        visitor.get::<Service>(select(Kind::Service)),
-        visitor.get::<Volume>(select(Kind::Volume)),
+        visitor.get::<Service>(list_request(Kind::Service)),
+        visitor.get::<Volume>(list_request(Kind::Volume)),
         visitor.list_problems(""),
         volume::read_jobs(visitor),
     )?;
@@ -74,7 +74,7 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
         section #jobs { h2 { "Jobs" } (jobs) }
         section #backups { h2 { "Backups" } (render_backups(&volumes, rights, filter)) }
     };
-    let watches = vec![select(Kind::Service), select(Kind::Volume)];
+    let watches = vec![list_request(Kind::Service), list_request(Kind::Volume)];
     Ok(View { watches, ..View::new("Jobs and backups", "jobs", content) })
 }
 

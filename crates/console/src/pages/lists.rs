@@ -10,7 +10,7 @@ use wharf_proto::{
 
 use super::View;
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::{
         format_size,
         objects::link_services,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -> Result<View> {
-    let requests: Vec<_> = page.kinds.iter().map(|kind| visitor.get::<Object>(select(*kind))).collect();
+    let requests: Vec<_> = page.kinds.iter().map(|kind| visitor.get::<Object>(list_request(*kind))).collect();
     let objects: Vec<Object> = try_join_all(requests).await?.into_iter().flatten().collect();
     let messages: Vec<_> = objects.iter().filter_map(Object::message).collect();
     let columns = messages.first().map(|first| list_columns(*first)).unwrap_or_default();
@@ -56,7 +56,7 @@ pub(super) fn create_view(page: &Page, filter: &str, list: &Markup) -> View {
     let Page { title, summary, commands, .. } = page;
     let content = html! { (render_list_heading(title, summary, filter)) section #list aria-label=(title) { (list) } (render_commands(commands)) };
     View {
-        watches: page.kinds.iter().copied().map(select).collect(),
+        watches: page.kinds.iter().copied().map(list_request).collect(),
         ..View::new(title, page.address, content)
     }
 }

@@ -6,7 +6,7 @@ use wharf_proto::v1::{GetRequest, Kind, Service, Task};
 
 use super::View;
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::count,
     live::logs::{LogQuery, MAX_LINES, MAX_SOURCES, RANGES, list_removed_services},
     route::Fields,

@@ -15,7 +15,7 @@ use wharf_proto::{
 
 use super::View;
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     graphs::{self, Limits, Subject},
     html::{
         Tone, buttons, judge_use,
@@ -33,8 +33,8 @@ use crate::{
 
 pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let (nodes, controllers, used) = tokio::try_join!(
-        visitor.get::<Node>(select(Kind::Node)),
-        visitor.get::<Controller>(select(Kind::Controller)),
+        visitor.get::<Node>(list_request(Kind::Node)),
+        visitor.get::<Controller>(list_request(Kind::Controller)),
         async { Ok(graphs::load_node_use(visitor).await) },
     )?;
     let content = html! {
@@ -47,7 +47,7 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
             ("Remove a node", "wharf node rm NODE"),
         ]))
     };
-    Ok(View { watches: vec![select(Kind::Node)], ..View::new("Nodes", "nodes", content) })
+    Ok(View { watches: vec![list_request(Kind::Node)], ..View::new("Nodes", "nodes", content) })
 }
 
 fn judge_node(node: &Node) -> (Tone, String) {
@@ -143,7 +143,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let limits = Limits { nano_cpus: machine.nano_cpus, memory: machine.memory, disk };
     let (tasks, events, graphs) = tokio::try_join!(
         visitor.get::<Task>(own_tasks.clone()),
-        visitor.get::<Event>(select(Kind::Event)),
+        visitor.get::<Event>(list_request(Kind::Event)),
         async { Ok(graphs::load(visitor, query, Subject::Node(&node.name), limits).await) },
     )?;
     let figures = ["CPUs in use", "Memory in use", "Disk in use"]

@@ -11,7 +11,7 @@ use wharf_proto::{
 
 use super::View;
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     graphs,
     html::{
         Tone,
@@ -31,7 +31,7 @@ use crate::{
 pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let (mut routes, certificates, problems) = tokio::try_join!(
         visitor.list_routes(""),
-        visitor.get::<SiteCertificate>(select(Kind::Certificate)),
+        visitor.get::<SiteCertificate>(list_request(Kind::Certificate)),
         visitor.list_problems(""),
     )?;
     let traffic = if routes.is_empty() { None } else { graphs::load_traffic(visitor).await };
@@ -76,7 +76,7 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
             ("Show the settings of the proxies", "wharf proxy show"),
         ]))
     };
-    Ok(View { watches: vec![select(Kind::Service)], ..View::new("Routes", "routes", content) })
+    Ok(View { watches: vec![list_request(Kind::Service)], ..View::new("Routes", "routes", content) })
 }
 
 fn judge_route(route: &Route, problems: &[Problem]) -> (Tone, &'static str) {
@@ -144,7 +144,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let route = visitor.list_routes(stack).await?.into_iter().find(|route| route.name() == name);
     let route = route.ok_or_else(|| Status::not_found(format!("there is no route {name}")))?;
     let (certificates, problems, graphs) = tokio::join!(
-        visitor.get::<SiteCertificate>(select(Kind::Certificate)),
+        visitor.get::<SiteCertificate>(list_request(Kind::Certificate)),
         visitor.list_problems(stack),
         graphs::load(
             visitor,

@@ -9,14 +9,14 @@ use wharf_proto::{
 
 use super::{View, lists};
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::{buttons, table::Column},
 };
 
 pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -> Result<View> {
     let (mut files, configs) = tokio::try_join!(
-        visitor.get::<StoredFile>(select(Kind::Secret)),
-        visitor.get::<StoredFile>(select(Kind::Config))
+        visitor.get::<StoredFile>(list_request(Kind::Secret)),
+        visitor.get::<StoredFile>(list_request(Kind::Config))
     )?;
     files.extend(configs);
     let mut columns = lists::list_columns(&StoredFile::default());

@@ -61,7 +61,11 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         header #heading {
             div {
                 h1 { a href=(link("stack", "name", &service.owner)) { (service.owner) } (service.name.strip_prefix(&service.stack).unwrap_or_default()) }
-                p .muted { span role="status" { (render_state(tone, state)) @if state != running { " · tasks: " (running) } } " · version " (service.template) @if service.schedule().is_some() { " · next run: " (jobs::render_next_run(&service)) } }
+                p .muted {
+                    span role="status" { (render_state(tone, state)) @if state != running { " · tasks: " (running) } }
+                    " · version " (service.template)
+                    @if service.schedule().is_some() { " · next run: " (jobs::render_next_run(&service)) }
+                }
                 (addresses)
             }
             div .actions { a .button href=(link("logs", "of", &service.name)) { "Logs" } (render_actions(&service, rights)) }

@@ -11,7 +11,7 @@ use wharf_proto::{
 
 use super::{View, deploy::render_changes};
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::{
         Tone, buttons,
         problems::render_problems,
@@ -70,7 +70,11 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let content = html! {
         header #heading {
             div {
-                h1 { "Commits of " @if stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some() { a href=(link("stack", "name", name)) { (name) } } @else { (name) } }
+                h1 {
+                    "Commits of "
+                    @if stack.deployments.iter().any(|known| known.applied > 0) || stack.running.is_some() { a href=(link("stack", "name", name)) { (name) } }
+                    @else { (name) }
+                }
                 p .muted {
                     span role="status" { (render_progress(&source, name)) }
                     @if let Some(running) = &stack.running { " · runs " code { (running.short_commit()) } " of " (running.short_reference()) }
@@ -106,7 +110,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         ]))
     };
     Ok(View {
-        watches: vec![select(Kind::Source)],
+        watches: vec![list_request(Kind::Source)],
         ..View::new(&format!("Commits of {name}"), "stacks", content)
     })
 }

@@ -13,7 +13,7 @@ use wharf_proto::v1::{Event, GetRequest, Kind, Node, Problem, Route, Service, So
 
 use super::{View, select_kinds, source};
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     html::{
         Tone,
         addresses::{Addresses, load_publishers},
@@ -38,7 +38,7 @@ const KEPT_DATA: &str = " The volumes that its file declares stay. Other files i
 
 pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     let (services, problems, sources) = tokio::try_join!(
-        visitor.get::<Service>(select(Kind::Service)),
+        visitor.get::<Service>(list_request(Kind::Service)),
         visitor.list_problems(""),
         source::list_sources(visitor, "")
     )?;
@@ -50,7 +50,7 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
         section #stacks aria-label="Stacks" { (render_list(visitor, &services, &problems, &addresses, Selection::Matching(filter))) }
         @if !sources.is_empty() { section #sources { h2 { "From Git" } (source::render_list(&sources, filter)) } }
     };
-    let watches = vec![select(Kind::Service), select(Kind::Source)];
+    let watches = vec![list_request(Kind::Service), list_request(Kind::Source)];
     Ok(View { watches, ..View::new("Stacks", "stacks", content) })
 }
 

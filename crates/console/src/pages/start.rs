@@ -14,9 +14,9 @@ use wharf_proto::{
     v1::{Event, GetRequest, Kind, Node, NodeUse, Problem, Problems, Service},
 };
 
-use super::{Outlook, View, nodes, select_kinds, stack};
+use super::{RetryHint, View, nodes, select_kinds, stack};
 use crate::{
-    api::{Result, Visitor, select},
+    api::{Result, Visitor, list_request},
     graphs::load_node_use,
     html::{
         Tone,
@@ -34,13 +34,13 @@ const ROWS: Selection = Selection::First(12);
 
 pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     // Without a leader, an admin can still read what this controller knows.
-    let (nodes, stale) = match visitor.get::<Node>(select(Kind::Node)).await {
+    let (nodes, stale) = match visitor.get::<Node>(list_request(Kind::Node)).await {
         Err(status) if status.code() == Code::Unavailable => {
             (visitor.get(GetRequest { stale: true, ..select(Kind::Node) }).await?, true)
         }
         nodes => (nodes?, false),
     };
-    let select = |kind| GetRequest { stale, ..select(kind) };
+    let select = |kind| GetRequest { stale, ..list_request(kind) };
     let client = visitor.client();
     let (services, events, Problems { problems, incomplete, .. }, used) = tokio::try_join!(
         visitor.get::<Service>(select(Kind::Service)),
@@ -66,7 +66,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         (render_events("Recent changes", events.iter().filter(|event| event.kind() != Some(Kind::Task))))
     };
     let watches = select_kinds(&GetRequest::default(), &[Kind::Event, Kind::Service, Kind::Node]);
-    let outlook = if stale { Outlook::OtherController } else { Outlook::Changes };
+    let outlook = if stale { RetryHint::OtherController } else { RetryHint::Changes };
     Ok(View { watches, outlook, ..View::new(&title, "./", content) })
 }
 

@@ -21,7 +21,7 @@ use super::{
     volume::{link_volume, render_last_backup},
 };
 use crate::{
-    api::{NODE_TIMEOUT, Result, Visitor, select},
+    api::{NODE_TIMEOUT, Result, Visitor, list_request},
     html::{
         Tone, count, format_size,
         objects::{link_node, link_services},
@@ -37,7 +37,7 @@ use crate::{
 const PARALLEL_REQUESTS: usize = 32;
 
 pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View> {
-    let volumes: Vec<Volume> = visitor.get(select(Kind::Volume)).await?;
+    let volumes: Vec<Volume> = visitor.get(list_request(Kind::Volume)).await?;
     let homes =
         volumes.iter().flat_map(|volume| &volume.homes).filter(|home| home.state() == Some(NodeState::Ready));
     let standbys = volumes.iter().filter_map(|volume| Some(&volume.standby.as_ref()?.node_id));

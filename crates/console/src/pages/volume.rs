@@ -15,7 +15,7 @@ use wharf_proto::v1::{
 
 use super::{View, jobs::render_schedule};
 use crate::{
-    api::{Result, Visitor, read_clock, select},
+    api::{Result, Visitor, list_request, read_clock},
     html::{
         Tone, buttons, format_size,
         objects::{link_node, link_services, render_events},
@@ -32,7 +32,7 @@ use crate::{
 pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let (volume, events, mut problems, mut work) = tokio::try_join!(
         visitor.find::<Volume>(Kind::Volume, name),
-        visitor.get::<Event>(select(Kind::Event)),
+        visitor.get::<Event>(list_request(Kind::Event)),
         visitor.list_problems(""),
         read_jobs(visitor),
     )?;
@@ -74,7 +74,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         div #copies .stacked data-keep { p .muted { "Reading the backups and snapshots…" } }
         (render_events("Events", events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name)))
     };
-    Ok(View { watches: vec![select(Kind::Volume)], ..View::new(name, "volumes", content) })
+    Ok(View { watches: vec![list_request(Kind::Volume)], ..View::new(name, "volumes", content) })
 }
 
 fn render_actions(volume: &Volume) -> Markup {

@@ -15,7 +15,7 @@ use super::{
     files::{Selection, Transfer},
     grants, ignore,
     jobs::Job,
-    options::{Attributes, Definition, Directory, Source},
+    options::{Attributes, BuildSource, Definition, Directory},
     output::{CacheExport, Output},
     progress::{NodeSteps, Progress},
     push::push,
@@ -70,7 +70,7 @@ pub(super) async fn run(
     let mut files = ClientFiles { engine, client, progress, excluded: Vec::new() };
     // If the context is an archive, the node reads the Dockerfile and `.dockerignore` from it.
     let has_upload = upload.is_some();
-    if let Source::Directories { context, dockerfile } = &source
+    if let BuildSource::Directories { context, dockerfile } = &source
         && !has_upload
     {
         image.dockerfile_text = Some(files.load_dockerfile(context, dockerfile, &image.dockerfile).await?);
@@ -229,16 +229,16 @@ impl ClientFiles<'_> {
     /// Sends the main context and the additional ones to the node.
     async fn send_contexts(
         &self,
-        source: &Source,
+        source: &BuildSource,
         contexts: &[Directory],
         node: &FrameSender,
     ) -> Result<(), ApiError> {
         let sending = async {
             match source {
-                Source::Directories { context, .. } => {
+                BuildSource::Directories { context, .. } => {
                     self.send_directory(context, &self.excluded, node).await?;
                 }
-                Source::Archive(path) => send_archive(self.client, path, node).await?,
+                BuildSource::Archive(path) => send_archive(self.client, path, node).await?,
             }
             for context in contexts {
                 let excluded = self.load_ignore_file(context).await?;

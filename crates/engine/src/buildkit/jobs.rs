@@ -36,7 +36,7 @@ pub(super) struct Job {
     /// Calls of the frontend by the id in their response.
     calls: Mutex<BTreeMap<String, FrontendCall>>,
     /// Call whose result the client has selected for the build.
-    selected: watch::Sender<Option<Selected>>,
+    selected: watch::Sender<Option<CallSelection>>,
     /// Set if other builds use the image as a build context.
     is_context: AtomicBool,
     /// Id of the image for builds that use it as a build context, or the reason why there is none.
@@ -52,7 +52,7 @@ pub(super) struct FrontendCall {
 }
 
 /// The selected call, `None` if the client needs no result, or the error with which the client has ended the build.
-type Selected = Result<Option<FrontendCall>, ApiError>;
+type CallSelection = Result<Option<FrontendCall>, ApiError>;
 
 impl Job {
     /// Stores a call of the frontend, and returns its id.
@@ -80,7 +80,7 @@ impl Job {
     }
 
     /// Waits until the client has selected a call of the frontend, or has failed.
-    pub(super) async fn wait_for_selection(&self) -> Selected {
+    pub(super) async fn wait_for_selection(&self) -> CallSelection {
         let mut changes = self.selected.subscribe();
         let selected = changes.wait_for(Option::is_some).await;
         let selected = selected.ok().and_then(|selected| selected.clone());

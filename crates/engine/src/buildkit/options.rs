@@ -26,7 +26,7 @@ const UPLOAD_PREFIX: &str = "http://buildkit-session/";
 pub(super) struct Definition {
     /// Request for the node. The caller adds the text of the Dockerfile, and the names and the destination of the image.
     pub(super) image: BuildImage,
-    pub(super) source: Source,
+    pub(super) source: BuildSource,
     /// Directories for the additional build contexts in `image.contexts`, in the same order.
     pub(super) contexts: Vec<Directory>,
     /// Additional build contexts that are results of other builds: names of the inputs, by the name of the context.
@@ -35,7 +35,7 @@ pub(super) struct Definition {
 
 /// Source of the build context and the Dockerfile.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Source {
+pub(super) enum BuildSource {
     Directories {
         context: Directory,
         dockerfile: Directory,
@@ -64,12 +64,12 @@ pub(super) fn parse(attributes: &Attributes) -> Result<Definition, ApiError> {
         session: get(&format!("local-sessionid:{name}")).map(str::to_owned),
     };
     let source = match get("context") {
-        None => Source::Directories {
+        None => BuildSource::Directories {
             context: directory(get("contextkey").unwrap_or("context")),
             dockerfile: directory(get("dockerfilekey").unwrap_or("dockerfile")),
         },
         Some(url) => match url.strip_prefix(UPLOAD_PREFIX) {
-            Some(path) => Source::Archive(path.to_owned()),
+            Some(path) => BuildSource::Archive(path.to_owned()),
             None => {
                 return Err(ApiError::unsupported(format!(
                     "Wharf does not download the build context {url}: build a local directory"
@@ -257,13 +257,13 @@ mod tests {
         assert_eq!(definition.inputs["app"], "0-app");
         assert_eq!((image.contexts, definition.contexts), (vec!["files".to_owned()], vec![local("files")]));
         let context = Directory { name: "context".to_owned(), session: Some("s2".to_owned()) };
-        assert_eq!(definition.source, Source::Directories { context, dockerfile: local("dockerfile") });
+        assert_eq!(definition.source, BuildSource::Directories { context, dockerfile: local("dockerfile") });
     }
 
     #[test]
     fn an_archive_contains_context_and_dockerfile() {
         let definition = parse(&attributes(&[("context", "http://buildkit-session/abc")])).unwrap();
-        assert_eq!(definition.source, Source::Archive("abc".to_owned()));
+        assert_eq!(definition.source, BuildSource::Archive("abc".to_owned()));
         assert_eq!(definition.image.dockerfile, "Dockerfile");
     }
 

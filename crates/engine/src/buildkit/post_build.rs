@@ -17,7 +17,7 @@ use super::{
     api::control::{Exporter, StatusResponse},
     build::{self, Build},
     jobs::ActiveJob,
-    options::{Attributes, Definition, Directory, Entry, Source},
+    options::{Attributes, BuildSource, Definition, Directory, Entry},
     output::{CacheExport, Output},
     progress::CANCELLED,
     rendezvous::Rendezvous,
@@ -71,7 +71,8 @@ pub(crate) async fn build_by_post(engine: &Arc<Engine>, mut call: Call) -> Reply
     let output = parse_output(call.param("outputs"), &image.names)?;
     // Directories in the session. An uploaded archive replaces them.
     let directory = |name: &str| Directory { name: name.to_owned(), session: None };
-    let source = Source::Directories { context: directory("context"), dockerfile: directory("dockerfile") };
+    let source =
+        BuildSource::Directories { context: directory("context"), dockerfile: directory("dockerfile") };
     let dockerfile = if image.dockerfile.is_empty() { "Dockerfile".to_owned() } else { image.dockerfile };
     let image = BuildImage { dockerfile, ..image };
     let definition = Definition { image, source, contexts: Vec::new(), inputs: BTreeMap::new() };

@@ -20,7 +20,7 @@ use crate::{
     error::ApiError,
     reply::Reply,
     session::Session,
-    streams::{self, Connection, Input, LogOptions, Outcome, Output, Source},
+    streams::{self, Connection, Input, LogOptions, Outcome, Output, StdStream},
 };
 
 /// Docker's keys to detach from a terminal.
@@ -153,7 +153,7 @@ async fn serve(
             // The client learns the reason from the state of the container.
             Outcome::Failed(error) => {
                 tracing::debug!(container = container.name(), %error, "an attached client was disconnected");
-                let _ = output.write(Source::Stderr, format!("{error}\r\n").as_bytes()).await;
+                let _ = output.write(StdStream::Stderr, format!("{error}\r\n").as_bytes()).await;
             }
             Outcome::Ended(_) | Outcome::ClientGone => {}
         }

@@ -29,7 +29,7 @@ pub(super) async fn stats(engine: &Arc<Engine>, call: &Call, name: &str) -> Repl
     // Without the parameter, samples are sent until the client disconnects.
     if call.param("stream").is_none() || call.flag("stream") {
         let follower =
-            Follower { engine: engine.clone(), container, samples, previous: None, is_idle: false };
+            StatsStream { engine: engine.clone(), container, samples, previous: None, is_idle: false };
         let described =
             stream::unfold(follower, |mut follower| async move { Some((follower.next().await?, follower)) });
         return Ok(reply::json_stream(described.boxed()));
@@ -48,7 +48,7 @@ pub(super) async fn stats(engine: &Arc<Engine>, call: &Call, name: &str) -> Repl
 }
 
 /// Samples of a container across the starts of its program. As in Docker, they are empty while it does not run.
-struct Follower {
+struct StatsStream {
     engine: Arc<Engine>,
     container: Container,
     samples: Option<Samples>,
@@ -57,7 +57,7 @@ struct Follower {
     is_idle: bool,
 }
 
-impl Follower {
+impl StatsStream {
     /// Returns the next sample, or `None` if the container was removed or cannot start again.
     async fn next(&mut self) -> Option<Value> {
         if self.is_idle {

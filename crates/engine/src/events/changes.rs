@@ -10,7 +10,7 @@ const MAX_MISSED_RESTARTS: u32 = 16;
 
 /// State of a container, as far as events report its changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Observed {
+pub(super) struct ObservedState {
     running: bool,
     paused: bool,
     health: String,
@@ -40,7 +40,7 @@ impl Change {
     }
 }
 
-impl Observed {
+impl ObservedState {
     /// `predefined` is the network of the container while it is in none of the cluster.
     pub(super) fn new(container: &Container, predefined: Option<&str>) -> Self {
         let (task, running) = (&container.task, container.status().has_process());
@@ -54,7 +54,7 @@ impl Observed {
         if networks.is_empty() && requested().next().is_none() {
             networks.extend(predefined.map(str::to_owned));
         }
-        Observed {
+        ObservedState {
             running,
             paused: task.paused,
             health: container.health().to_owned(),
@@ -69,10 +69,10 @@ impl Observed {
 
     /// Returns the events that lead from the state `before` to this state. `None` is the time before the
     /// creation.
-    pub(super) fn events_since(&self, before: Option<&Observed>) -> Vec<Change> {
+    pub(super) fn events_since(&self, before: Option<&ObservedState>) -> Vec<Change> {
         let mut changes: Vec<Change> =
             before.is_none().then(|| Change::plain("create")).into_iter().collect();
-        let initial = Observed::default();
+        let initial = ObservedState::default();
         let before = before.unwrap_or(&initial);
         let has_exited = self.finished > before.finished;
         if has_exited {
@@ -114,7 +114,7 @@ impl Observed {
         self.list_connections("connect").chain([Change::plain("start")])
     }
 
-    fn describe_exit(&self, before: &Observed) -> Change {
+    fn describe_exit(&self, before: &ObservedState) -> Change {
         // After a restart, `started` is the time of the next start.
         let started = if self.started <= self.finished { self.started } else { before.started };
         let seconds = self.finished.saturating_sub(started) / 1000;
@@ -142,8 +142,8 @@ impl Observed {
 mod tests {
     use super::*;
 
-    fn observed(running: bool, started: u64, finished: u64) -> Observed {
-        Observed { running, started, finished, ..Observed::default() }
+    fn observed(running: bool, started: u64, finished: u64) -> ObservedState {
+        ObservedState { running, started, finished, ..ObservedState::default() }
     }
 
     fn actions(changes: Vec<Change>) -> Vec<String> {
@@ -158,7 +158,7 @@ mod tests {
     fn the_life_of_a_container_is_reported() {
         let created = observed(false, 0, 0);
         let running = observed(true, 1000, 0);
-        let exited = Observed { exit_code: 3, ..observed(false, 1000, 4500) };
+        let exited = ObservedState { exit_code: 3, ..observed(false, 1000, 4500) };
         assert_eq!(actions(created.events_since(None)), ["create"]);
         assert_eq!(actions(running.events_since(Some(&created))), ["start"]);
         assert!(running.events_since(Some(&running)).is_empty());
@@ -182,18 +182,18 @@ mod tests {
 
     #[test]
     fn health_is_reported_when_it_changes() {
-        let starting = Observed { health: "starting".to_owned(), ..observed(true, 1, 0) };
-        let healthy = Observed { health: "healthy".to_owned(), ..starting.clone() };
+        let starting = ObservedState { health: "starting".to_owned(), ..observed(true, 1, 0) };
+        let healthy = ObservedState { health: "healthy".to_owned(), ..starting.clone() };
         assert!(starting.events_since(Some(&observed(true, 1, 0))).is_empty());
         assert_eq!(actions(healthy.events_since(Some(&starting))), ["health_status: healthy"]);
-        let paused = Observed { paused: true, ..healthy.clone() };
+        let paused = ObservedState { paused: true, ..healthy.clone() };
         assert_eq!(actions(paused.events_since(Some(&healthy))), ["pause"]);
         assert_eq!(actions(healthy.events_since(Some(&paused))), ["unpause"]);
     }
 
     #[test]
     fn each_restart_is_reported() {
-        let restarted = Observed { restarts: 2, ..observed(true, 3000, 2900) };
+        let restarted = ObservedState { restarts: 2, ..observed(true, 3000, 2900) };
         assert_eq!(
             actions(restarted.events_since(Some(&observed(true, 1000, 0)))),
             ["die", "start", "die", "start"]
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_program_is_in_its_networks_while_it_runs() {
-        let within = |names: &[&str], state| Observed {
+        let within = |names: &[&str], state| ObservedState {
             networks: names.iter().map(|name| (*name).to_owned()).collect(),
             ..state
         };

@@ -16,7 +16,7 @@ use wharf_proto::v1::{
 
 use super::{
     Kind, Log,
-    changes::{Change, Observed},
+    changes::{Change, ObservedState},
     container_attributes,
 };
 use crate::{containers::Container, engine::Scope, networks, volumes};
@@ -74,13 +74,13 @@ async fn watch(log: Weak<Log>, client: Client, scope: Scope, request: GetRequest
 }
 
 /// Object whose changes are published.
-struct Known {
+struct WatchedObject {
     kind: Kind,
     /// Id that clients see.
     id: String,
     attributes: BTreeMap<String, String>,
     /// State of a container.
-    observed: Observed,
+    observed: ObservedState,
     /// Name of a container's task, which changes when the container is renamed.
     task_name: String,
     /// Network of a container while it is in none of the cluster.
@@ -114,7 +114,7 @@ struct Watcher {
     /// Keys of the existing objects, until the stream has sent them all.
     existing: Option<HashSet<String>>,
     /// Objects by their ids or names in the cluster.
-    known: HashMap<String, Known>,
+    known: HashMap<String, WatchedObject>,
     /// Services by id, while the existing tasks are listed.
     services: HashMap<String, Arc<v1::Service>>,
     is_for_containers: bool,
@@ -194,11 +194,11 @@ impl Watcher {
         if self.known.contains_key(&key) {
             return;
         }
-        let known = Known {
+        let known = WatchedObject {
             kind,
             id,
             attributes,
-            observed: Observed::default(),
+            observed: ObservedState::default(),
             task_name: String::new(),
             predefined_network: None,
         };
@@ -222,10 +222,11 @@ impl Watcher {
                 (container_attributes(&container), networks::find_predefined_network(&container))
             }
         };
-        let observed = Observed::new(&container, predefined_network);
+        let observed = ObservedState::new(&container, predefined_network);
         let changes = observed.events_since(before.as_ref().map(|before| &before.observed));
         let (id, task_name) = (container.id(), container.task.name);
-        let known = Known { kind: Kind::Container, id, attributes, observed, task_name, predefined_network };
+        let known =
+            WatchedObject { kind: Kind::Container, id, attributes, observed, task_name, predefined_network };
         self.publish(&known, changes).await;
         self.known.insert(key, known);
     }
@@ -285,7 +286,7 @@ impl Watcher {
         }
     }
 
-    async fn publish(&mut self, known: &Known, changes: Vec<Change>) {
+    async fn publish(&mut self, known: &WatchedObject, changes: Vec<Change>) {
         let Some(log) = self.log.upgrade().filter(|_| self.publishes_changes) else { return };
         for change in changes {
             match change {

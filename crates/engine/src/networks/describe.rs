@@ -8,7 +8,7 @@ use wharf_proto::v1;
 
 use super::{
     PREDEFINED, id_of, id_of_predefined,
-    settings::{LABEL, Stored},
+    settings::{LABEL, StoredSettings},
     shown_name,
 };
 use crate::{
@@ -69,7 +69,7 @@ pub(super) fn network(network: &v1::Network, scope: &Scope) -> Value {
     let spec = network.spec.clone().unwrap_or_default();
     let name = shown_name(network, scope);
     // Settings that the cluster does not store itself. They are kept in a label.
-    let stored = Stored::of(&spec);
+    let stored = StoredSettings::of(&spec);
     let pools = if stored.ipam.config.is_empty() {
         let part = network.parts.iter().find(|part| part.node_id == node).map(|part| &part.subnet);
         let subnet: Option<Subnet> = part.unwrap_or(&network.subnet).parse().ok();

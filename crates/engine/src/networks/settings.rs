@@ -71,17 +71,20 @@ pub(super) struct Pool {
 /// Settings in the label.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Stored {
+pub(super) struct StoredSettings {
     pub(super) driver: String,
     pub(super) ipam: Ipam,
     pub(super) options: BTreeMap<String, String>,
 }
 
-impl Stored {
+impl StoredSettings {
     /// Returns the settings of a network, or the default ones if no client of Docker has created it.
     pub(super) fn of(spec: &v1::NetworkSpec) -> Self {
         let stored = spec.labels.get(LABEL).and_then(|text| serde_json::from_str(text).ok());
-        stored.unwrap_or_else(|| Stored { driver: driver_name(&spec.driver).to_owned(), ..Stored::default() })
+        stored.unwrap_or_else(|| StoredSettings {
+            driver: driver_name(&spec.driver).to_owned(),
+            ..StoredSettings::default()
+        })
     }
 }
 
@@ -127,10 +130,10 @@ impl CreateRequest {
             }
         }
         let requested_driver = if self.driver.is_empty() { "bridge".to_owned() } else { self.driver };
-        let stored = Stored { driver: requested_driver, ipam: self.ipam, options: self.options };
+        let stored = StoredSettings { driver: requested_driver, ipam: self.ipam, options: self.options };
         let mut labels = self.labels;
         // Without special settings, the cluster's own record is sufficient.
-        if stored != (Stored { driver: driver.to_owned(), ..Stored::default() }) {
+        if stored != (StoredSettings { driver: driver.to_owned(), ..StoredSettings::default() }) {
             let text =
                 serde_json::to_string(&stored).map_err(|error| ApiError::invalid(error.to_string()))?;
             labels.insert(LABEL.to_owned(), text);
@@ -231,7 +234,7 @@ mod tests {
         let (spec, warnings) = convert(request, &node()).unwrap();
         assert_eq!((spec.driver.as_str(), spec.labels.len(), warnings.len()), ("bridge", 1, 0));
         let (spec, _) = convert(request, &Scope::Cluster).unwrap();
-        assert_eq!((spec.driver.as_str(), Stored::of(&spec).driver.as_str()), ("overlay", "bridge"));
+        assert_eq!((spec.driver.as_str(), StoredSettings::of(&spec).driver.as_str()), ("overlay", "bridge"));
         let (spec, _) =
             convert(r#"{"Name":"x","Driver":"overlay","Options":{"encrypted":""}}"#, &Scope::Cluster)
                 .unwrap();
@@ -247,7 +250,7 @@ mod tests {
         let (spec, warnings) = convert(request, &node()).unwrap();
         assert_eq!((spec.subnet.as_str(), spec.ipv6, warnings.len()), ("172.28.0.0/16", true, 4));
         assert!(warnings.iter().any(|warning| warning.contains("router=172.28.1.5")), "{warnings:?}");
-        let config = serde_json::to_value(Stored::of(&spec).ipam.config).unwrap();
+        let config = serde_json::to_value(StoredSettings::of(&spec).ipam.config).unwrap();
         assert_eq!(config[0]["Gateway"], "172.28.5.254");
         assert_eq!(config[0]["AuxiliaryAddresses"]["router"], "172.28.1.5");
         assert_eq!(config[1], serde_json::json!({ "Subnet": "fd00::/64" }));

@@ -12,7 +12,7 @@ use wharf_proto::v1::{LogEntry, LogsRequest};
 
 use super::{
     connection::media_type,
-    output::{Source, put_header},
+    output::{StdStream, put_header},
 };
 use crate::{
     call::Call,
@@ -126,8 +126,8 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
     fn write(&self, entry: &LogEntry, output: &mut BytesMut) {
         let options = &self.options;
         let (source, is_selected) = match entry.stream.as_str() {
-            "stdout" => (Source::Stdout, options.stdout),
-            "stderr" => (Source::Stderr, options.stderr),
+            "stdout" => (StdStream::Stdout, options.stdout),
+            "stderr" => (StdStream::Stderr, options.stderr),
             // Notes of the cluster about the log are for users of `wharf`.
             _ => return,
         };

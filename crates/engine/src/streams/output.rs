@@ -7,7 +7,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// Stream of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum StdStream {
     Stdout = 1,
     Stderr = 2,
 }
@@ -16,14 +16,14 @@ pub(crate) enum Source {
 const HEADER_SIZE: usize = 8;
 
 /// Writes the header of a chunk: the number of its stream, three zeros, and its length in big endian.
-pub(crate) fn put_header(output: &mut BytesMut, source: Source, length: usize) {
+pub(crate) fn put_header(output: &mut BytesMut, source: StdStream, length: usize) {
     output.put_u32((source as u32) << 24);
     // Frames of interactions and lines of logs are far below 4 GiB.
     output.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
 }
 
 /// Returns a chunk with its header.
-fn encode_frame(source: Source, data: &[u8]) -> Bytes {
+fn encode_frame(source: StdStream, data: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(HEADER_SIZE + data.len());
     put_header(&mut frame, source, data.len());
     frame.put_slice(data);
@@ -52,10 +52,10 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 
     /// Writes a chunk, unless the client has not requested its stream.
-    pub(crate) async fn write(&mut self, source: Source, data: &[u8]) -> io::Result<()> {
+    pub(crate) async fn write(&mut self, source: StdStream, data: &[u8]) -> io::Result<()> {
         let is_selected = match source {
-            Source::Stdout => self.stdout,
-            Source::Stderr => self.stderr,
+            StdStream::Stdout => self.stdout,
+            StdStream::Stderr => self.stderr,
         };
         if !is_selected || data.is_empty() {
             return Ok(());
@@ -89,20 +89,20 @@ mod tests {
     async fn chunks_have_headers_without_a_terminal() {
         let mut written = Vec::new();
         let mut output = Output::new(&mut written, true);
-        output.write(Source::Stdout, b"hi").await.unwrap();
-        output.write(Source::Stderr, b"no").await.unwrap();
+        output.write(StdStream::Stdout, b"hi").await.unwrap();
+        output.write(StdStream::Stderr, b"no").await.unwrap();
         assert_eq!(written, b"\x01\0\0\0\0\0\0\x02hi\x02\0\0\0\0\0\0\x02no");
         let mut written = Vec::new();
         let mut output = Output::new(&mut written, false).select(true, false);
-        output.write(Source::Stdout, b"hi").await.unwrap();
-        output.write(Source::Stderr, b"no").await.unwrap();
+        output.write(StdStream::Stdout, b"hi").await.unwrap();
+        output.write(StdStream::Stderr, b"no").await.unwrap();
         assert_eq!(written, b"hi");
     }
 
     proptest! {
         #[test]
         fn a_header_has_the_length_of_its_chunk(data: Vec<u8>) {
-            let frame = encode_frame(Source::Stderr, &data);
+            let frame = encode_frame(StdStream::Stderr, &data);
             prop_assert_eq!(&frame[..4], &[2, 0, 0, 0]);
             let length = u32::from_be_bytes([frame[4], frame[5], frame[6], frame[7]]);
             prop_assert_eq!(length as usize, data.len());

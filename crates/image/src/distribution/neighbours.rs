@@ -20,7 +20,7 @@ use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
 use crate::images::{Images, ImagesError};
 use crate::registry::RegistryError;
-use crate::storage::content::GrowingBlob;
+use crate::storage::content::PartialBlobReader;
 use crate::storage::store::ImageRecord;
 
 /// Largest number of bytes in one item of [`Images::read_offered`].
@@ -110,11 +110,11 @@ pub(crate) struct SharingPull {
     pub neighbours: Arc<dyn Neighbours>,
     name: ImageName,
     /// Latest downloads, by the image's target and their own digest.
-    layers: Mutex<HashMap<(Digest, Digest), GrowingBlob>>,
+    layers: Mutex<HashMap<(Digest, Digest), PartialBlobReader>>,
 }
 
 impl SharingPull {
-    pub(crate) fn add_layer(&self, target: Digest, digest: Digest, download: GrowingBlob) {
+    pub(crate) fn add_layer(&self, target: Digest, digest: Digest, download: PartialBlobReader) {
         self.layers.lock().insert((target, digest), download);
     }
 }
@@ -132,7 +132,7 @@ impl SharingPulls {
         pull
     }
 
-    fn find_layer(&self, name: &ImageName, target: Digest, digest: Digest) -> Option<GrowingBlob> {
+    fn find_layer(&self, name: &ImageName, target: Digest, digest: Digest) -> Option<PartialBlobReader> {
         let pulls: Vec<Arc<SharingPull>> = self.0.lock().iter().rev().filter_map(Weak::upgrade).collect();
         let mut related = pulls.iter().filter(|pull| pull.name.is_same_repository(name));
         related.find_map(|pull| pull.layers.lock().get(&(target, digest)).cloned())
@@ -142,7 +142,7 @@ impl SharingPulls {
 /// Blob that is being passed on. It stays readable if garbage collection deletes its file.
 enum OfferedBlob {
     Stored(File),
-    Growing(GrowingBlob),
+    Growing(PartialBlobReader),
 }
 
 impl OfferedBlob {

@@ -8,7 +8,7 @@ use crate::formats::digest::Digest;
 use crate::formats::manifest::{Descriptor, Document, ImageSearch, Manifest, ManifestError};
 use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
-use crate::registry::{Credentials, FetchedManifest, RegistryClient, RegistryError, Source};
+use crate::registry::{Credentials, FetchedManifest, PullSource, RegistryClient, RegistryError};
 
 /// Image in a registry.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ impl RegistryClient {
     /// Describes the image for a platform in the manifest or index `top`, if it has one.
     pub(super) async fn describe_variant(
         &self,
-        Source { name, credentials }: &Source,
+        PullSource { name, credentials }: &PullSource,
         top: FetchedManifest,
         platform: &Platform,
     ) -> Result<Option<ImageVariant>, RegistryError> {

@@ -17,7 +17,7 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Place at which an image is requested: a mirror, the cache, or the registry itself.
 #[derive(Debug, Clone)]
-pub struct Source {
+pub struct PullSource {
     /// Name of the image there.
     pub name: ImageName,
     /// Credentials for this place.
@@ -31,7 +31,7 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<Digest, RegistryError> {
-        let resolve = |source: Source| async move {
+        let resolve = |source: PullSource| async move {
             self.resolve_without_mirrors(&source.name, source.credentials.as_ref()).await
         };
         self.ask_in_order(name, credentials, RESOLVE_TIMEOUT, resolve).await
@@ -42,8 +42,8 @@ impl RegistryClient {
         &self,
         name: &ImageName,
         credentials: Option<&Credentials>,
-    ) -> Result<(FetchedManifest, Source), RegistryError> {
-        let fetch = |source: Source| async move {
+    ) -> Result<(FetchedManifest, PullSource), RegistryError> {
+        let fetch = |source: PullSource| async move {
             Ok((self.fetch_manifest(&source.name, source.credentials.as_ref()).await?, source))
         };
         self.ask_in_order(name, credentials, DOWNLOAD_TIMEOUT, fetch).await
@@ -58,7 +58,7 @@ impl RegistryClient {
         self.ask_in_order(name, credentials, DOWNLOAD_TIMEOUT, |source| self.list_tags_at(name, source)).await
     }
 
-    async fn list_tags_at(&self, name: &ImageName, source: Source) -> Result<Vec<String>, RegistryError> {
+    async fn list_tags_at(&self, name: &ImageName, source: PullSource) -> Result<Vec<String>, RegistryError> {
         let tags = self.list_tags(&source.name, source.credentials.as_ref()).await?;
         // A mirror without the repository has no tags. Neither has the cache, which stores images by digest.
         if tags.is_empty() && source.name.registry() != name.registry() {
@@ -74,7 +74,7 @@ impl RegistryClient {
     /// Returns the digest that a name refers to now, without a request that counts as a pull. The registry itself is asked
     /// first, because a cache would download the manifest.
     pub async fn probe_digest(&self, name: &ImageName) -> Result<Digest, RegistryError> {
-        let probe = |source: Source| async move {
+        let probe = |source: PullSource| async move {
             let digest = self.resolve(&source.name, source.credentials.as_ref()).await?;
             digest.ok_or_else(|| RegistryError::Protocol {
                 registry: source.name.registry().to_owned(),
@@ -106,13 +106,13 @@ impl RegistryClient {
         &self,
         name: &ImageName,
         time_limit: Duration,
-        ask: impl Fn(Source) -> F,
+        ask: impl Fn(PullSource) -> F,
     ) -> Result<T, RegistryError> {
         let mut mirrors = self.list_sources(name);
         mirrors.retain(|source| source.registry() != name.registry());
         let credentials = self.stored_credentials(name.registry()).await;
         let limit = if mirrors.is_empty() { Duration::MAX } else { time_limit };
-        let error = match timeout(limit, ask(Source { name: name.clone(), credentials })).await {
+        let error = match timeout(limit, ask(PullSource { name: name.clone(), credentials })).await {
             Ok(Err(error @ RegistryError::Unreachable { .. })) => error,
             Ok(answer) => return answer,
             Err(_) => {
@@ -123,7 +123,7 @@ impl RegistryClient {
         };
         for mirror in mirrors {
             let credentials = self.stored_credentials(mirror.registry()).await;
-            if let Ok(Ok(answer)) = timeout(time_limit, ask(Source { name: mirror, credentials })).await {
+            if let Ok(Ok(answer)) = timeout(time_limit, ask(PullSource { name: mirror, credentials })).await {
                 return Ok(answer);
             }
         }
@@ -137,17 +137,19 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
         mirror_timeout: Duration,
-        ask: impl Fn(Source) -> F,
+        ask: impl Fn(PullSource) -> F,
     ) -> Result<T, RegistryError> {
         for mirror in
             self.list_sources(name).into_iter().filter(|source| source.registry() != name.registry())
         {
             let credentials = self.stored_credentials(mirror.registry()).await;
-            if let Ok(Ok(answer)) = timeout(mirror_timeout, ask(Source { name: mirror, credentials })).await {
+            if let Ok(Ok(answer)) =
+                timeout(mirror_timeout, ask(PullSource { name: mirror, credentials })).await
+            {
                 return Ok(answer);
             }
         }
         let credentials = self.credentials_or_stored(credentials, name).await;
-        ask(Source { name: name.clone(), credentials }).await
+        ask(PullSource { name: name.clone(), credentials }).await
     }
 }

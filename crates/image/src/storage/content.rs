@@ -14,8 +14,8 @@ use wharf_files::if_exists;
 mod ingest;
 mod writer;
 
-pub(crate) use crate::storage::content::ingest::GrowingBlob;
 pub use crate::storage::content::ingest::Ingest;
+pub(crate) use crate::storage::content::ingest::PartialBlobReader;
 pub use crate::storage::content::writer::BlobWriter;
 
 use crate::filesystem::fs_error::{Context, FsError};

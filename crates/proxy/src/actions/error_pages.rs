@@ -21,12 +21,12 @@ pub(crate) struct ErrorPages {
 }
 
 /// Parts of a request that the request for its page needs.
-pub(super) struct Original {
+pub(super) struct OriginalRequest {
     target: Uri,
     headers: HeaderMap,
 }
 
-impl Original {
+impl OriginalRequest {
     pub(super) fn copy(head: &Parts) -> Self {
         // These would make the service wait for a body, or send something else than the whole page.
         let is_passed = |name: &str| {
@@ -34,7 +34,7 @@ impl Original {
                 && !matches!(name, "content-length" | "expect" | "connection" | "upgrade" | "range")
         };
         let passed = head.headers.iter().filter(|(name, _)| is_passed(name.as_str()));
-        Original {
+        OriginalRequest {
             target: head.uri.clone(),
             headers: passed.map(|(name, value)| (name.clone(), value.clone())).collect(),
         }
@@ -49,7 +49,7 @@ impl ErrorPages {
     /// Returns the page that replaces a response, if it has one and the service delivers it.
     pub(super) async fn fetch(
         &self,
-        original: Original,
+        original: OriginalRequest,
         (status, headers): (StatusCode, &HeaderMap),
         record: &mut Record,
     ) -> Option<Response<ResponseBody>> {

@@ -18,10 +18,10 @@ use crate::{record::Record, upstream::Http1Body};
 /// Level of gzip. Higher ones save a few percent in twice the time.
 const GZIP_LEVEL: u32 = 3;
 
-type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+type PolledFrame = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
 /// Origin of a body.
-pub(crate) enum Source {
+pub(crate) enum BodySource {
     /// The proxy itself; empty once it is sent.
     Text(Bytes),
     Http1(Http1Body),
@@ -34,7 +34,7 @@ pub(crate) enum Source {
 
 /// Body of a response.
 pub(crate) struct ResponseBody {
-    source: Source,
+    source: BodySource,
     gzip: Option<Box<Gzip>>,
     /// Connections of the client and of the task, if they switch to another protocol.
     pub(crate) tunnel: Option<Box<(OnUpgrade, OnUpgrade)>>,
@@ -48,15 +48,15 @@ struct Gzip {
     has_ended: bool,
 }
 
-impl From<Source> for ResponseBody {
-    fn from(source: Source) -> Self {
+impl From<BodySource> for ResponseBody {
+    fn from(source: BodySource) -> Self {
         ResponseBody { source, gzip: None, tunnel: None, record: None }
     }
 }
 
 impl ResponseBody {
     pub(crate) fn from_text(text: String) -> Self {
-        Source::Text(text.into()).into()
+        BodySource::Text(text.into()).into()
     }
 
     pub(crate) fn compress(&mut self) {
@@ -68,20 +68,20 @@ impl ResponseBody {
     }
 }
 
-impl Source {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+impl BodySource {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> PolledFrame {
         match self {
-            Source::Text(text) => {
+            BodySource::Text(text) => {
                 Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
             }
-            Source::Http1(body) => body.poll_frame(cx).map_err(Into::into),
-            Source::Http2 { incoming, .. } => Pin::new(incoming).poll_frame(cx).map_err(Into::into),
+            BodySource::Http1(body) => body.poll_frame(cx).map_err(Into::into),
+            BodySource::Http2 { incoming, .. } => Pin::new(incoming).poll_frame(cx).map_err(Into::into),
         }
     }
 }
 
 impl Gzip {
-    fn poll_frame(&mut self, source: &mut Source, cx: &mut Context<'_>) -> Polled {
+    fn poll_frame(&mut self, source: &mut BodySource, cx: &mut Context<'_>) -> PolledFrame {
         while self.encoder.get_ref().is_empty() {
             if self.has_ended {
                 return Poll::Ready(None);
@@ -109,7 +109,7 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> PolledFrame {
         let ResponseBody { source, gzip, record, .. } = self.get_mut();
         let polled = match gzip {
             Some(gzip) => gzip.poll_frame(source, cx),
@@ -131,8 +131,8 @@ impl Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match &self.source {
             _ if self.gzip.is_some() => false,
-            Source::Text(text) => text.is_empty(),
-            Source::Http1(Http1Body { incoming, .. }) | Source::Http2 { incoming, .. } => {
+            BodySource::Text(text) => text.is_empty(),
+            BodySource::Http1(Http1Body { incoming, .. }) | BodySource::Http2 { incoming, .. } => {
                 incoming.is_end_stream()
             }
         }
@@ -141,8 +141,8 @@ impl Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match &self.source {
             _ if self.gzip.is_some() => SizeHint::new(),
-            Source::Text(text) => SizeHint::with_exact(text.len() as u64),
-            Source::Http1(Http1Body { incoming, .. }) | Source::Http2 { incoming, .. } => {
+            BodySource::Text(text) => SizeHint::with_exact(text.len() as u64),
+            BodySource::Http1(Http1Body { incoming, .. }) | BodySource::Http2 { incoming, .. } => {
                 incoming.size_hint()
             }
         }

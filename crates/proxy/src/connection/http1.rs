@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    CHECK_INTERVAL, HEADER_TIMEOUT, IDLE_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADER_LINES, intake::ENDLESS,
+    CHECK_INTERVAL, HEADER_TIMEOUT, IDLE_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADER_LINES, input_buffer::ENDLESS,
     stream::ClientStream,
 };
 use crate::request;
@@ -29,7 +29,7 @@ const BUSY_GAP: Duration = Duration::from_millis(100);
 const MAX_BUFFER_BYTES: usize = 128 << 10;
 
 /// Reason why hyper stops serving a connection.
-enum Pause {
+enum PauseReason {
     Quiet,
     /// The time for a header is over.
     Late,
@@ -92,7 +92,7 @@ async fn serve_until_quiet(
     let first_total = checked_total;
     let pause = poll_fn(|cx| {
         if let Poll::Ready(result) = Pin::new(&mut connection).poll(cx) {
-            return Poll::Ready(Pause::Ended(result));
+            return Poll::Ready(PauseReason::Ended(result));
         }
         let total = client.total.load(Relaxed);
         if total != first_total {
@@ -109,10 +109,10 @@ async fn serve_until_quiet(
         // The rest of a body must never be taken for the next request.
         if client.has_unread_body.load(Relaxed) {
             Pin::new(&mut connection).graceful_shutdown();
-            return Pin::new(&mut connection).poll(cx).map(Pause::Ended);
+            return Pin::new(&mut connection).poll(cx).map(PauseReason::Ended);
         }
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        Poll::Ready(if is_late { Pause::Late } else { Pause::Quiet })
+        Poll::Ready(if is_late { PauseReason::Late } else { PauseReason::Quiet })
     });
     let pause = pause.await;
     let parts = connection.into_parts()?;
@@ -120,20 +120,20 @@ async fn serve_until_quiet(
     stream.intake.restart(&parts.read_buf);
     let start = stream.intake.unread();
     match pause {
-        Pause::Quiet => return Some(stream),
-        Pause::Late if !start.is_empty() => {
+        PauseReason::Quiet => return Some(stream),
+        PauseReason::Late if !start.is_empty() => {
             let problem =
                 format!("the header of the request is incomplete after {} seconds", HEADER_TIMEOUT.as_secs());
             client.report_unreadable((0, start), &problem);
         }
-        Pause::Ended(Err(error)) if error.is_parse() => {
+        PauseReason::Ended(Err(error)) if error.is_parse() => {
             // hyper removes a header from its buffer before some checks. The bytes after it do not belong to
             // the refused request.
             let start = &parts.read_buf;
             let (status, problem) = describe_invalid(&error, start);
             client.report_unreadable((status, start), &problem);
         }
-        Pause::Late | Pause::Ended(_) => {}
+        PauseReason::Late | PauseReason::Ended(_) => {}
     }
     None
 }

@@ -58,7 +58,7 @@ pub(super) async fn serve(mut stream: ClientStream) {
         if used.elapsed() > limit + HEADER_TIMEOUT || flowing.elapsed() > STALL_TIMEOUT {
             return;
         }
-        if (used.elapsed() > limit || client.place.proxy.is_retiring())
+        if (used.elapsed() > limit || client.slot.proxy.is_retiring())
             && !std::mem::replace(&mut is_closing, true)
         {
             connection.as_mut().graceful_shutdown();

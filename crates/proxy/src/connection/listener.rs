@@ -14,7 +14,7 @@ use nix::sys::socket::{
 use tokio::{runtime::Handle, task::JoinHandle};
 use wharf_routes::control::Entrance;
 
-use super::{Place, serve};
+use super::{ConnectionSlot, serve};
 use crate::state::Proxy;
 
 /// Seconds after which the kernel checks that a silent peer still exists.
@@ -74,8 +74,8 @@ async fn accept(proxy: &'static Proxy, entrance: Entrance, listener: tokio::net:
             Ok((socket, address)) => {
                 let address = address.ip().to_canonical();
                 // A connection above a limit is closed unread.
-                if let Some(place) = Place::take(proxy, entrance, address) {
-                    place.worker.runtime.spawn(serve(socket, address, place));
+                if let Some(slot) = ConnectionSlot::take(proxy, entrance, address) {
+                    slot.worker.runtime.spawn(serve(socket, address, slot));
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}

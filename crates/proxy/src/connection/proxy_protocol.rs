@@ -9,14 +9,28 @@ const BINARY_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const MIN_LENGTH: usize = 15;
 const MAX_TEXT_LENGTH: usize = 107;
 
-/// Reads the header, and no byte after it. Returns `None` if it is invalid, and `Some(None)` if it names no client.
-pub(super) async fn read_header(socket: &mut TcpStream) -> io::Result<Option<Option<IpAddr>>> {
+/// Valid header of the PROXY protocol.
+pub struct ProxyHeader {
+    /// `None` for a health check of the balancer, or a client without an IP address.
+    pub client: Option<IpAddr>,
+}
+
+/// Result of parsing bytes that can be the start of a valid header.
+pub enum HeaderProgress {
+    /// The bytes are a whole header.
+    Complete(ProxyHeader),
+    /// At least this number of bytes is missing.
+    Incomplete(usize),
+}
+
+/// Reads the header, and no byte after it. Returns `None` if it is invalid.
+pub(super) async fn read_header(socket: &mut TcpStream) -> io::Result<Option<ProxyHeader>> {
     let mut header = Vec::new();
     loop {
         match parse_proxy_header(&header) {
             None => return Ok(None),
-            Some(Ok(address)) => return Ok(Some(address)),
-            Some(Err(missing)) => {
+            Some(HeaderProgress::Complete(parsed)) => return Ok(Some(parsed)),
+            Some(HeaderProgress::Incomplete(missing)) => {
                 let start = header.len();
                 header.resize(start + missing, 0);
                 socket.read_exact(&mut header[start..]).await?;
@@ -25,34 +39,34 @@ pub(super) async fn read_header(socket: &mut TcpStream) -> io::Result<Option<Opt
     }
 }
 
-/// Returns the client in a header of the PROXY protocol, or as the error the number of bytes that are at least missing. Returns
-/// `None` if the bytes are no such header.
+/// Parses a header of the PROXY protocol, or its start. Returns `None` if the bytes are invalid.
 #[must_use]
-pub fn parse_proxy_header(bytes: &[u8]) -> Option<Result<Option<IpAddr>, usize>> {
+pub fn parse_proxy_header(bytes: &[u8]) -> Option<HeaderProgress> {
+    let complete = |client| HeaderProgress::Complete(ProxyHeader { client });
     if bytes.len() < MIN_LENGTH {
-        return Some(Err(MIN_LENGTH - bytes.len()));
+        return Some(HeaderProgress::Incomplete(MIN_LENGTH - bytes.len()));
     }
     if let Some(binary) = bytes.strip_prefix(BINARY_SIGNATURE) {
         let Some((&[command, family, high, low], addresses)) = binary.split_first_chunk() else {
-            return Some(Err(1));
+            return Some(HeaderProgress::Incomplete(1));
         };
         let missing = usize::from(u16::from_be_bytes([high, low])).saturating_sub(addresses.len());
         return match (command, family) {
-            (0x20 | 0x21, _) if missing > 0 => Some(Err(missing)),
-            (0x21, 0x11) => addresses.first_chunk::<4>().map(|source| Ok(Some(IpAddr::from(*source)))),
-            (0x21, 0x21) => addresses.first_chunk::<16>().map(|source| Ok(Some(IpAddr::from(*source)))),
+            (0x20 | 0x21, _) if missing > 0 => Some(HeaderProgress::Incomplete(missing)),
+            (0x21, 0x11) => addresses.first_chunk::<4>().map(|source| complete(Some(IpAddr::from(*source)))),
+            (0x21, 0x21) => addresses.first_chunk::<16>().map(|source| complete(Some(IpAddr::from(*source)))),
             // A health check of the balancer, or a client without an IP address.
-            (0x20 | 0x21, _) => Some(Ok(None)),
+            (0x20 | 0x21, _) => Some(complete(None)),
             _ => None,
         };
     }
     let text = std::str::from_utf8(bytes.strip_prefix(b"PROXY ")?).ok()?;
     let Some(line) = text.strip_suffix("\r\n") else {
-        return (bytes.len() < MAX_TEXT_LENGTH).then_some(Err(1));
+        return (bytes.len() < MAX_TEXT_LENGTH).then_some(HeaderProgress::Incomplete(1));
     };
     match line.split(' ').collect::<Vec<_>>()[..] {
-        ["UNKNOWN", ..] => Some(Ok(None)),
-        ["TCP4" | "TCP6", source, _, _, _] => source.parse().ok().map(|source| Ok(Some(source))),
+        ["UNKNOWN", ..] => Some(complete(None)),
+        ["TCP4" | "TCP6", source, _, _, _] => source.parse().ok().map(|source| complete(Some(source))),
         _ => None,
     }
 }

@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-use super::{Client, intake::Intake};
+use super::{Client, input_buffer::InputBuffer};
 
 /// Longest time for which the rest of a refused body is read.
 const LINGER_TIME: Duration = Duration::from_secs(10);
@@ -80,7 +80,7 @@ impl AsyncWrite for Transport {
 /// Connection of a client. It can wait for a request without a buffer, and tells its [`Client`] whether all is sent.
 pub(super) struct ClientStream {
     transport: Transport,
-    pub(super) intake: Intake,
+    pub(super) intake: InputBuffer,
     /// End of the time in which the rest of a refused body is read.
     lingering: Option<Pin<Box<Sleep>>>,
     pub(super) client: Arc<Client>,
@@ -88,7 +88,7 @@ pub(super) struct ClientStream {
 
 impl ClientStream {
     pub(super) fn new(transport: Transport, client: Arc<Client>) -> Self {
-        ClientStream { transport, intake: Intake::default(), lingering: None, client }
+        ClientStream { transport, intake: InputBuffer::default(), lingering: None, client }
     }
 
     pub(super) fn has_unread_bytes(&self) -> bool {

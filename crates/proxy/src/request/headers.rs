@@ -115,7 +115,7 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
     headers.try_reserve(6).map_err(|_| invalid("the request has too many headers"))?;
     let mut origin = Origin {
         authority,
-        is_https: client.place.entrance == Entrance::Https,
+        is_https: client.slot.entrance == Entrance::Https,
         forwarded_for: Vec::new(),
         address: client.address,
         proxy_credentials,

@@ -7,7 +7,7 @@ use regex::Regex;
 use wharf_routes::{host::covers, rule::Rule};
 
 /// Request, as rules see it.
-pub(crate) struct Subject<'a> {
+pub(crate) struct MatchInput<'a> {
     pub(crate) head: &'a Parts,
     /// In lower case, without the port.
     pub(crate) host: &'a str,
@@ -16,7 +16,7 @@ pub(crate) struct Subject<'a> {
     pub(crate) address: IpAddr,
 }
 
-impl Subject<'_> {
+impl MatchInput<'_> {
     pub(super) fn matches(&self, rule: &Rule<Regex>) -> bool {
         match rule {
             Rule::All(rules) => rules.iter().all(|rule| self.matches(rule)),

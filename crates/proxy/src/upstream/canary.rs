@@ -20,26 +20,26 @@ const MAX_CREDIT: u64 = 3 * PRICE;
 
 /// Canaries of one service in a pool.
 pub(super) struct Canaries {
-    ledger: Arc<Ledger>,
+    ledger: Arc<CanaryStats>,
     percent: u32,
     pub(super) servers: Vec<Arc<Server>>,
 }
 
 /// Numbers of one update. All pools of its service share them.
-struct Ledger {
+struct CanaryStats {
     opened: Instant,
     counters: Mutex<CanaryCounters>,
-    turns: Mutex<Turns>,
+    turns: Mutex<TrafficSplit>,
 }
 
 #[derive(Default)]
-struct Turns {
+struct TrafficSplit {
     credit: u64,
     /// Number of requests that the canaries have got.
     taken: usize,
 }
 
-impl Turns {
+impl TrafficSplit {
     /// Counts a request. Returns the number of the turn if it is for a canary.
     fn take(&mut self, percent: u32) -> Option<usize> {
         self.credit = (self.credit + u64::from(percent)).min(MAX_CREDIT);
@@ -55,9 +55,9 @@ impl Turns {
 
 /// Numbers of the updates whose canaries are in a pool, by the id of the service and the number of the update.
 #[derive(Default)]
-pub(super) struct Ledgers(HashMap<(u64, u64), Weak<Ledger>>);
+pub(super) struct CanaryStatsByUpdate(HashMap<(u64, u64), Weak<CanaryStats>>);
 
-impl Ledgers {
+impl CanaryStatsByUpdate {
     /// Adds a canary to the canaries of a pool.
     pub(super) fn add(
         &mut self,
@@ -70,7 +70,7 @@ impl Ledgers {
         self.0.retain(|_, ledger| ledger.strong_count() > 0);
         let ledger = self.0.get(&(service, update)).and_then(Weak::upgrade).unwrap_or_else(|| {
             let counters = Mutex::new(CanaryCounters { service, update, ..CanaryCounters::default() });
-            Arc::new(Ledger { opened: Instant::now(), counters, turns: Mutex::default() })
+            Arc::new(CanaryStats { opened: Instant::now(), counters, turns: Mutex::default() })
         });
         self.0.insert((service, update), Arc::downgrade(&ledger));
         match all.iter_mut().find(|known| Arc::ptr_eq(&known.ledger, &ledger)) {
@@ -88,9 +88,9 @@ impl Ledgers {
 pub(super) struct Sample {
     started: Instant,
     /// Numbers of all updates in the pool.
-    ledgers: Vec<Arc<Ledger>>,
+    ledgers: Vec<Arc<CanaryStats>>,
     /// Canary that gets the request, with the numbers of its update.
-    chosen: Option<(Arc<Server>, Arc<Ledger>)>,
+    chosen: Option<(Arc<Server>, Arc<CanaryStats>)>,
     pub(super) is_error: bool,
 }
 

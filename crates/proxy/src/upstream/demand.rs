@@ -27,7 +27,7 @@ const QUIET_TIME: Duration = Duration::from_millis(200);
 pub(super) struct Demand {
     requests: AtomicU64,
     can_sleep: AtomicBool,
-    absence: Mutex<Option<Absence>>,
+    absence: Mutex<Option<NoTaskReason>>,
     /// Each open request of a service that can sleep has a reference.
     open: Arc<()>,
     waiting: AtomicUsize,
@@ -37,7 +37,7 @@ pub(super) struct Demand {
 
 /// Reason why a pool gets no task by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Absence {
+pub(super) enum NoTaskReason {
     /// Its services sleep. The proxy knows that only if they have a rule for monitors.
     Asleep,
     /// A user has stopped its services.
@@ -49,10 +49,10 @@ pub(crate) struct OpenRequest {
     _reference: Arc<()>,
 }
 
-/// Place among the requests that wait.
-pub(super) struct Place<'a>(&'a AtomicUsize);
+/// Slot in the bounded queue of waiting requests.
+pub(super) struct QueueSlot<'a>(&'a AtomicUsize);
 
-impl Drop for Place<'_> {
+impl Drop for QueueSlot<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -63,11 +63,11 @@ impl Demand {
         self.can_sleep.store(can_sleep, Relaxed);
     }
 
-    pub(super) fn set_absence(&self, absence: Option<Absence>) {
+    pub(super) fn set_absence(&self, absence: Option<NoTaskReason>) {
         *self.absence.lock() = absence;
     }
 
-    pub(super) fn find_absence(&self) -> Option<Absence> {
+    pub(super) fn find_absence(&self) -> Option<NoTaskReason> {
         *self.absence.lock()
     }
 
@@ -81,7 +81,7 @@ impl Demand {
     /// pool has tasks that do not listen.
     pub(super) fn wait_for_wake<'a>(
         &'a self,
-        place: &mut Option<Place<'a>>,
+        slot: &mut Option<QueueSlot<'a>>,
         is_empty: bool,
         waited: Duration,
     ) -> Result<bool, Refusal> {
@@ -99,8 +99,8 @@ impl Demand {
         } else if !is_empty && !was_empty_within(WAKE_TIME) {
             return Ok(false);
         }
-        if place.is_none() {
-            *place = Some(Place(&self.waiting));
+        if slot.is_none() {
+            *slot = Some(QueueSlot(&self.waiting));
             if self.waiting.fetch_add(1, Relaxed) >= MAX_WAITING {
                 let cause = "too many requests wait for the service to start; try again";
                 return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, cause));

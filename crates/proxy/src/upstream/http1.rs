@@ -20,7 +20,7 @@ use tokio::task::unconstrained;
 
 use super::{Failure, MAX_HEADER_BYTES, Server, classify_error, connect::connect};
 use crate::{
-    body::{RequestBody, ResponseBody, Source},
+    body::{BodySource, RequestBody, ResponseBody},
     connection::MAX_HEADER_LINES,
 };
 
@@ -115,7 +115,7 @@ pub(super) async fn send(
     }
     let is_success = response.status().is_success();
     Ok(response.map(|incoming| {
-        Source::Http1(Http1Body {
+        BodySource::Http1(Http1Body {
             incoming,
             connection: Some(connection),
             server: server.clone(),

@@ -11,7 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use wharf_routes::table::Scheme;
 
 use super::{Failure, MAX_HEADER_BYTES, Server, classify_error, connect::connect};
-use crate::body::{RequestBody, ResponseBody, Source};
+use crate::body::{BodySource, RequestBody, ResponseBody};
 
 /// Largest number of requests on one connection. Servers allow at least 100, and further ones would wait.
 const MAX_STREAMS: usize = 64;
@@ -89,5 +89,5 @@ pub(super) async fn send(
     }
     let response =
         sender.try_send_request(request).await.map_err(|error| classify_error(error, was_reused))?;
-    Ok(response.map(|incoming| Source::Http2 { incoming, _token: token }.into()))
+    Ok(response.map(|incoming| BodySource::Http2 { incoming, _token: token }.into()))
 }

@@ -18,8 +18,8 @@ use wharf_routes::{
 };
 
 use super::{
-    canary::{Canaries, Ledgers},
-    demand::Absence,
+    canary::{Canaries, CanaryStatsByUpdate},
+    demand::NoTaskReason,
     http1::Http1Connection,
     http2::Http2Connection,
     sockets::OpenSockets,
@@ -136,7 +136,7 @@ impl Pool {
         key: &table::Pool,
         all: &Servers,
         threads: usize,
-        ledgers: &mut Ledgers,
+        ledgers: &mut CanaryStatsByUpdate,
     ) -> Vec<Weak<OpenSockets>> {
         let mut known: HashMap<_, _> =
             self.list_servers().into_iter().map(|server| ((server.address, server.source), server)).collect();
@@ -194,7 +194,7 @@ pub(crate) struct Pools {
     pools: HashMap<table::Pool, Weak<Pool>>,
     /// Sockets of the tasks that have left their pools.
     departed: Vec<Weak<OpenSockets>>,
-    ledgers: Ledgers,
+    ledgers: CanaryStatsByUpdate,
 }
 
 impl Pools {
@@ -204,7 +204,7 @@ impl Pools {
             servers: Servers::new(),
             pools: HashMap::new(),
             departed: Vec::new(),
-            ledgers: Ledgers::default(),
+            ledgers: CanaryStatsByUpdate::default(),
         }
     }
 
@@ -244,8 +244,8 @@ impl Pools {
         for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
             let wanted = || key.services.iter().filter(|id| !stopped.contains(id));
             pool.demand.set_absence(match wanted().next() {
-                None => Some(Absence::Stopped),
-                Some(_) => wanted().all(|id| asleep.contains(id)).then_some(Absence::Asleep),
+                None => Some(NoTaskReason::Stopped),
+                Some(_) => wanted().all(|id| asleep.contains(id)).then_some(NoTaskReason::Asleep),
             });
         }
     }

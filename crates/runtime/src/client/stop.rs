@@ -15,7 +15,7 @@ use crate::api::{ContainerRuntime, Exit, RuntimeError, StopRequest, StopSignal};
 use crate::layout::{self, STOP, STOPPING, StopRecord, to_nanos};
 
 /// Result of a request to stop a container.
-struct Stopping {
+struct StopProgress {
     /// Time until the container is killed.
     remaining: Duration,
     /// The shim hangs, so it may not report the exit.
@@ -58,7 +58,7 @@ impl Shims {
         id: &str,
         signal: StopSignal,
         grace: Duration,
-    ) -> Result<Stopping, RuntimeError> {
+    ) -> Result<StopProgress, RuntimeError> {
         // Two requests at the same time must not send two signals.
         let lock = self.inner.stop_lock(id);
         let _guard = lock.lock().await;
@@ -86,7 +86,7 @@ impl Shims {
         self.inner.write_stop(id, &record)?;
         // The clock may have been changed since the first request.
         let remaining = Duration::from_nanos(record.deadline_nanos.saturating_sub(now)).min(grace);
-        Ok(Stopping { remaining, is_shim_hung })
+        Ok(StopProgress { remaining, is_shim_hung })
     }
 }
 

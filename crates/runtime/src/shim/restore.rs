@@ -1,5 +1,6 @@
-//! Gives a container the processes of a checkpoint. The runtime has created the container as for a start, with its cgroups, their
-//! limits and its mount points. CRIU's processes then replace the one that waits for the start.
+//! Restores the processes of a checkpoint in a new container. The runtime has created the container as for a
+//! start, with its cgroups, limits and mount points, and with an init process that waits for the start. CRIU
+//! replaces this init process by the restored processes.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,12 +19,12 @@ use crate::checkpoint::Connections;
 use crate::criu::{Criu, PIPES};
 use crate::layout::{CONFIG, RUNTIME_PID, RestoreConfig, ShimConfig, read_json};
 
-/// Replaces the waiting process `placeholder`, and returns the pid of the new first process. It is a child of the shim, which
+/// Replaces the waiting process `init_pid`, and returns the pid of the new first process. It is a child of the shim, which
 /// inherits it when CRIU exits.
 pub(super) fn restore(
     config: &ShimConfig,
     checkpoint: &RestoreConfig,
-    placeholder: i32,
+    init_pid: i32,
     stdio: &[OwnedFd; 3],
 ) -> anyhow::Result<i32> {
     let pipes: [Option<u64>; 3] =
@@ -32,8 +33,15 @@ pub(super) fn restore(
     let pid_file = std::env::current_dir()?.join(RUNTIME_PID);
     let mut criu = Criu::new(&checkpoint.criu, &["restore"], &checkpoint.directory);
     criu.command.arg("--restore-detached").arg("--pidfile").arg(&pid_file);
-    criu.command.args(checkpoint.moved.map(|_| "--leave-stopped"));
-    checkpoint.mounts.iter().for_each(|(destination, source)| criu.supply_mount(destination, source));
+    let is_move = checkpoint.moved.is_some();
+    if is_move {
+        // Until the move is committed, the original may still continue on the old node.
+        criu.command.arg("--leave-stopped");
+    }
+    for (destination, source) in &checkpoint.mounts {
+        criu.supply_mount(destination, source);
+    }
+    // These descriptors must stay open until CRIU has run.
     let mut inherited = Vec::new();
     for (pipe, inode) in stdio.iter().zip(pipes) {
         let Some(inode) = inode else { continue };
@@ -43,11 +51,14 @@ pub(super) fn restore(
         inherited.push(pipe);
     }
     join_cgroups(&mut criu, checkpoint)?;
-    criu.enter_namespace(placeholder, "cgroup")?;
-    let connections = if checkpoint.moved.is_some() { Connections::Keep } else { Connections::Close };
-    criu.set_container(&spec, placeholder, connections)?;
-    kill(Pid::from_raw(placeholder), Signal::SIGKILL)?;
-    wait_for(Pid::from_raw(placeholder))?;
+    // The cgroup and network namespaces are opened through /proc, so the init process must still live.
+    criu.enter_namespace(init_pid, "cgroup")?;
+    let connections = if is_move { Connections::Keep } else { Connections::Close };
+    criu.set_container(&spec, init_pid, connections)?;
+    // The open descriptors now keep the namespaces. The init process ends before the restore, so that the
+    // container never has two first processes.
+    kill(Pid::from_raw(init_pid), Signal::SIGKILL)?;
+    wait_for(Pid::from_raw(init_pid))?;
     criu.run()?;
     let pid = fs::read_to_string(pid_file)?.trim().parse().context("CRIU wrote no pid")?;
     embedded::adopt_process(config, pid)?;
@@ -65,7 +76,7 @@ fn join_cgroups(criu: &mut Criu, checkpoint: &RestoreConfig) -> io::Result<()> {
     unsafe {
         criu.command.pre_exec(move || {
             reset_signals();
-            // The number 0 stands for the writer.
+            // Writing the pid 0 moves the writing process into the cgroup.
             lists.iter_mut().try_for_each(|list| list.write_all(b"0"))
         });
     }

@@ -46,7 +46,7 @@ pub(crate) struct Supervisor {
     signals: SignalFd,
     clients: Clients,
     attached: Vec<Attachment>,
-    sources: Vec<Source>,
+    sources: Vec<OutputSource>,
     input: ContainerInput,
     is_terminal: bool,
     log: Log,
@@ -57,7 +57,7 @@ pub(crate) struct Supervisor {
 }
 
 /// Output stream of the container, and its last line if that is incomplete.
-struct Source {
+struct OutputSource {
     stream: Stream,
     file: File,
     lines: LineSplitter,
@@ -76,7 +76,7 @@ impl Supervisor {
         for (stream, fd) in [(Stream::Stdout, Some(stdio.stdout)), (Stream::Stderr, stdio.stderr)] {
             if let Some(fd) = fd {
                 fcntl(&fd, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-                sources.push(Source { stream, file: File::from(fd), lines: LineSplitter::default() });
+                sources.push(OutputSource { stream, file: File::from(fd), lines: LineSplitter::default() });
             }
         }
         let pid = Pid::from_raw(started.pid);
@@ -298,7 +298,7 @@ fn wait<'a>(
 }
 
 /// Handles a request while the container runs. `terminal` is the container's output if that is a terminal.
-fn handle_request(request: Request, started: &StartedRecord, terminal: Option<&Source>) -> Response {
+fn handle_request(request: Request, started: &StartedRecord, terminal: Option<&OutputSource>) -> Response {
     let to_reply = |result: nix::Result<()>, what: &str| match result {
         Ok(()) | Err(nix::Error::ESRCH) => Reply::Done,
         Err(error) => Reply::Error { error: format!("{what}: {error}") },
@@ -325,7 +325,7 @@ fn handle_request(request: Request, started: &StartedRecord, terminal: Option<&S
     }
 }
 
-fn resize(terminal: &Source, rows: u16, columns: u16) -> nix::Result<()> {
+fn resize(terminal: &OutputSource, rows: u16, columns: u16) -> nix::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the descriptor is open as long as its source, and the size is only read.
     let result = unsafe { libc::ioctl(terminal.file.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
@@ -338,7 +338,7 @@ fn kill_with_real_time_signal(pid: i32, signal: i32) -> nix::Result<()> {
     nix::Error::result(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
-/// Result of [`Source::copy_once`].
+/// Result of [`OutputSource::copy_once`].
 #[derive(PartialEq, Eq)]
 enum CopyResult {
     Copied,
@@ -346,7 +346,7 @@ enum CopyResult {
     End,
 }
 
-impl Source {
+impl OutputSource {
     /// Copies available output to the log and to attached clients, at most one buffer full.
     fn copy_once(&mut self, log: &mut Log, attached: &mut [Attachment], phase: OutputPhase) -> CopyResult {
         let mut buffer = [0; CHUNK_SIZE];

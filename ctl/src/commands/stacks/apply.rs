@@ -39,7 +39,7 @@ pub(crate) async fn apply<'a>(
     if args.build {
         builds::build_images(client, &registries, &mut spec, &project).await?;
     }
-    let pin::Unpinned { missing, notes } =
+    let pin::UnpinnedImages { missing, notes } =
         pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
     pin::reject_missing(&missing, &project)?;
     let mut planned = plan::request_plan(client, &mut spec, &completing_services).await?;

@@ -19,7 +19,7 @@ const NODE_DELAY: Duration = Duration::from_secs(2);
 
 /// Images that have not got the digest of their tag.
 #[derive(Default)]
-pub struct Unpinned {
+pub struct UnpinnedImages {
     pub missing: Vec<MissingImage>,
     /// Notes for the plan, which shows no change for services that keep their image.
     pub notes: Vec<PlannedNote>,
@@ -63,9 +63,9 @@ pub(crate) async fn pin_images(
     registries: &Registries,
     spec: &mut StackSpec,
     resolve_image: ResolveImage,
-) -> Result<Unpinned> {
+) -> Result<UnpinnedImages> {
     if resolve_image == ResolveImage::Never {
-        return Ok(Unpinned::default());
+        return Ok(UnpinnedImages::default());
     }
     let current = CurrentImages::fetch(client, &spec.name).await?;
     let mut images = images::list_unpinned(spec);
@@ -105,7 +105,7 @@ pub(crate) async fn pin_images(
         }
     }
     missing.sort_by(|one, other| one.services.cmp(&other.services));
-    Ok(Unpinned { missing, notes })
+    Ok(UnpinnedImages { missing, notes })
 }
 
 /// Asks registries from this machine, and through a node if that does not suffice.

@@ -38,7 +38,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     let moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
     image_names::warn_about_moves(&moves);
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
-    let pin::Unpinned { missing, notes } =
+    let pin::UnpinnedImages { missing, notes } =
         pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
     if let Err(failure) = pin::reject_missing(&missing, &project) {
         eprintln!("warning: wharf apply would reject this stack:\n{}", failure.message);

@@ -118,7 +118,7 @@ fn describe_kept_volumes(stack: &str, volumes: &[String]) -> String {
 }
 
 /// Returns the stacks with more than one service among the targets.
-fn stacks_with_several_targets(targets: &[Target]) -> BTreeSet<String> {
+fn stacks_with_several_targets(targets: &[RemovalTarget]) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     let stacks = targets
         .iter()
@@ -129,8 +129,8 @@ fn stacks_with_several_targets(targets: &[Target]) -> BTreeSet<String> {
 
 /// Sorts the targets so that each service is removed before the services that it depends on. The cluster stops a
 /// service only after the services that depend on it.
-fn sort_dependents_first(mut targets: Vec<Target>, services: &[Service]) -> Vec<Target> {
-    let depends_on = |dependent: &Target, dependency: &Target| {
+fn sort_dependents_first(mut targets: Vec<RemovalTarget>, services: &[Service]) -> Vec<RemovalTarget> {
+    let depends_on = |dependent: &RemovalTarget, dependency: &RemovalTarget| {
         let (Some(dependent), Some(dependency)) =
             (dependent.name_of(Kind::Service), dependency.name_of(Kind::Service))
         else {
@@ -157,20 +157,20 @@ fn sort_dependents_first(mut targets: Vec<Target>, services: &[Service]) -> Vec<
 
 /// Object to remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Target {
+struct RemovalTarget {
     description: &'static Description,
     name: String,
 }
 
-impl std::fmt::Display for Target {
+impl std::fmt::Display for RemovalTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.description.name, self.name)
     }
 }
 
-impl Target {
+impl RemovalTarget {
     fn new(description: &'static Description, name: &str) -> Self {
-        Target { description, name: name.to_owned() }
+        RemovalTarget { description, name: name.to_owned() }
     }
 
     /// Returns the name if the object has this kind.
@@ -214,14 +214,14 @@ async fn request_removal(client: &Client, kind: &Description, name: &str) -> Res
 }
 
 /// Parses `[KIND] NAME...`. Without a kind, a name with a slash is a service, and any other name is a stack.
-fn parse_targets(words: &[String]) -> Result<Vec<Target>> {
+fn parse_targets(words: &[String]) -> Result<Vec<RemovalTarget>> {
     let kind = words.first().filter(|_| words.len() > 1).and_then(|first| Description::parse(first));
     if let Some(refusal) = kind.and_then(|kind| kind.rm_refusal) {
         return Err(Failure::usage(refusal));
     }
     let names = words.iter().skip(usize::from(kind.is_some()));
     let guess_kind = |name: &str| if name.contains('/') { &SERVICES } else { &STACKS };
-    Ok(names.map(|name| Target::new(kind.unwrap_or_else(|| guess_kind(name)), name)).collect())
+    Ok(names.map(|name| RemovalTarget::new(kind.unwrap_or_else(|| guess_kind(name)), name)).collect())
 }
 
 #[cfg(test)]
@@ -245,16 +245,16 @@ mod tests {
     fn the_kind_is_given_or_derived_from_the_name() {
         let parse =
             |words: &[&str]| parse_targets(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
-        assert_eq!(parse(&["stack", "shop"]).unwrap(), [Target::new(&STACKS, "shop")]);
+        assert_eq!(parse(&["stack", "shop"]).unwrap(), [RemovalTarget::new(&STACKS, "shop")]);
         assert_eq!(
             parse(&["shop", "blog"]).unwrap(),
-            [Target::new(&STACKS, "shop"), Target::new(&STACKS, "blog")]
+            [RemovalTarget::new(&STACKS, "shop"), RemovalTarget::new(&STACKS, "blog")]
         );
-        assert_eq!(parse(&["shop/web"]).unwrap(), [Target::new(&SERVICES, "shop/web")]);
-        assert_eq!(parse(&["svc", "web"]).unwrap(), [Target::new(&SERVICES, "web")]);
+        assert_eq!(parse(&["shop/web"]).unwrap(), [RemovalTarget::new(&SERVICES, "shop/web")]);
+        assert_eq!(parse(&["svc", "web"]).unwrap(), [RemovalTarget::new(&SERVICES, "web")]);
         assert_eq!(parse(&["node", "a1"]).unwrap()[0].to_string(), "node a1");
         // A stack may have the name of a kind.
-        assert_eq!(parse(&["node"]).unwrap(), [Target::new(&STACKS, "node")]);
+        assert_eq!(parse(&["node"]).unwrap(), [RemovalTarget::new(&STACKS, "node")]);
         assert!(parse(&["task", "shop/web.1"]).is_err());
     }
 
@@ -267,7 +267,7 @@ mod tests {
         };
         let services = [service("a/db", &[]), service("a/api", &["db"]), service("a/web", &["api", "cache"])];
         let targets =
-            || ["a/db", "b/api", "a/api", "a/web"].map(|name| Target::new(&SERVICES, name)).to_vec();
+            || ["a/db", "b/api", "a/api", "a/web"].map(|name| RemovalTarget::new(&SERVICES, name)).to_vec();
         assert_eq!(stacks_with_several_targets(&targets()), BTreeSet::from(["a".to_owned()]));
         let sorted: Vec<String> =
             sort_dependents_first(targets(), &services).iter().map(ToString::to_string).collect();

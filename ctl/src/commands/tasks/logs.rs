@@ -10,7 +10,7 @@ use crate::{
     output::{sanitize, time, use_colours},
 };
 use futures::{StreamExt, future::try_join_all, stream::select_all};
-use source::Source;
+use source::LogSource;
 use std::{
     collections::BTreeMap,
     io::{Write, stderr, stdout},
@@ -66,9 +66,9 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
             all,
             ..LogsRequest::default()
         };
-        Source::new(client, request)
+        LogSource::new(client, request)
     };
-    let mut sources: Vec<Source<'_>> = targets.into_iter().map(source).collect();
+    let mut sources: Vec<LogSource<'_>> = targets.into_iter().map(source).collect();
     let printer = Printer { timestamps: args.timestamps, coloured: use_colours() };
     match args.tail {
         // Each attempt of a slot has its own log, so its last lines are known only when all logs are read.
@@ -86,12 +86,12 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     }
     if !args.follow {
         // A service may keep tasks on lost nodes for a long time, so only a task that the user has named counts.
-        if is_single_task && sources.iter().any(Source::is_incomplete) {
+        if is_single_task && sources.iter().any(LogSource::is_incomplete) {
             return Err(Failure::failed("the log is incomplete"));
         }
         return Ok(());
     }
-    sources.iter_mut().for_each(Source::follow);
+    sources.iter_mut().for_each(LogSource::follow);
     let mut entries = select_all(sources.into_iter().map(|source| Box::pin(source.entries())));
     while let Some(entry) = entries.next().await {
         printer.print(&entry?)?;
@@ -170,9 +170,9 @@ fn is_message(entry: &LogEntry) -> bool {
 }
 
 /// Passes the entries of complete logs to `handle`, in the order of their timestamps.
-async fn merge(sources: &mut [Source<'_>], mut handle: impl FnMut(LogEntry) -> Result<()>) -> Result<()> {
+async fn merge(sources: &mut [LogSource<'_>], mut handle: impl FnMut(LogEntry) -> Result<()>) -> Result<()> {
     // Next entry of each source, or `None` at its end.
-    let mut next_entries = try_join_all(sources.iter_mut().map(Source::next)).await?;
+    let mut next_entries = try_join_all(sources.iter_mut().map(LogSource::next)).await?;
     let time = |entry: &Option<LogEntry>| entry.as_ref().map(|entry| entry.at);
     while let Some((earliest, _)) = next_entries
         .iter()

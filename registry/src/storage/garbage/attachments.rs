@@ -12,9 +12,14 @@ const ENDINGS: [&str; 3] = ["sig", "att", "sbom"];
 /// Maximum number of hexadecimal digits in the name of such a tag, from the distribution specification.
 const MAX_DIGITS: usize = 64;
 
-/// Tags of attachments, by name. The value is the digest of their image. It is `None` if the repository has never had this
-/// image: signatures can be in a repository of their own.
-pub(super) type Attachments<'a> = BTreeMap<&'a str, Option<&'a Digest>>;
+/// Tag that belongs to an image.
+pub(super) struct Attachment<'a> {
+    /// `None` if the repository has never had the image: signatures can be in a repository of their own.
+    pub(super) image: Option<&'a Digest>,
+}
+
+/// Attachments by the name of their tag.
+pub(super) type Attachments<'a> = BTreeMap<&'a str, Attachment<'a>>;
 
 impl Contents {
     /// Returns the tags of attachments.
@@ -23,8 +28,8 @@ impl Contents {
         tags.filter_map(|(name, tag)| Some((name.as_str(), self.find_subject(name, tag)?))).collect()
     }
 
-    /// Returns the image to which a tag belongs, or `None` if it is no attachment.
-    fn find_subject(&self, name: &str, tag: &TagEntry) -> Option<Option<&Digest>> {
+    /// Returns the image to which a tag belongs, or `None` if it is not an attachment.
+    fn find_subject(&self, name: &str, tag: &TagEntry) -> Option<Attachment<'_>> {
         // The tag can refer to a manifest that names its image. An index that contains the image keeps it, so the index
         // is an image itself.
         let manifest = self.manifests.get(&tag.digest);
@@ -33,7 +38,7 @@ impl Contents {
             self.find_image(subject).filter(|_| !manifest.dependencies.contains(subject))
         });
         if subject.is_some() {
-            return Some(subject);
+            return Some(Attachment { image: subject });
         }
         let (digest, ending) = name.split_once('.').unwrap_or((name, ""));
         let (algorithm, digits) = digest.split_once('-')?;
@@ -51,7 +56,7 @@ impl Contents {
                 _ => return None,
             };
         if ENDINGS.contains(&ending) {
-            return Some(image);
+            return Some(Attachment { image });
         }
         // Without an ending, the tag can be a list of manifests that name the image, which clients keep for registries
         // that do not support this themselves. It can also be an ordinary image.
@@ -60,7 +65,7 @@ impl Contents {
                 let subject = self.manifests.get(dependency).and_then(|listed| listed.subject.as_ref());
                 subject.is_some_and(|subject| subject.hex().starts_with(digits))
             });
-        is_list.then_some(image)
+        is_list.then_some(Attachment { image })
     }
 
     /// Returns the digest if the repository has this image, or had it until recently.

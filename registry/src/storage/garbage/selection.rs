@@ -56,8 +56,8 @@ impl Contents {
                 referrers.entry(subject).or_default().push(digest);
             }
         }
-        for (name, image) in self.find_attachments() {
-            if let (Some(image), Some(tag)) = (image, self.tags.get(name)) {
+        for (name, attachment) in self.find_attachments() {
+            if let (Some(image), Some(tag)) = (attachment.image, self.tags.get(name)) {
                 referrers.entry(image).or_default().push(&tag.digest);
             }
         }
@@ -104,7 +104,7 @@ impl Contents {
         // An attachment does not keep its image, and is deleted with it.
         let images = find_kept(&|name| !tags.contains(name) && !attachments.contains_key(name));
         let is_lost = |name: &str, tag: &TagEntry| {
-            attachments.get(name).copied().flatten().is_some_and(|image| {
+            attachments.get(name).and_then(|attachment| attachment.image).is_some_and(|image| {
                 !images.contains(image)
                     && is_expired(image, SystemTime::UNIX_EPOCH)
                     && is_expired(&tag.digest, tag.pushed)

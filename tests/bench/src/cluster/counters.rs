@@ -10,7 +10,7 @@ use std::{
 
 use prost::Message as _;
 use serde::Serialize;
-use wharf_agent::controllers::session::exchange::Due;
+use wharf_agent::controllers::session::exchange::SessionEvent;
 use wharf_proto::v1::controller_message::Message;
 
 /// Numbers of all nodes together.
@@ -70,14 +70,14 @@ impl Drop for CountedSession {
 
 impl Counters {
     /// Counts a message of a session.
-    pub fn count(&self, due: &Due) {
+    pub fn count(&self, due: &SessionEvent) {
         let received = match due {
-            Due::Received(received) => received,
-            Due::Reports(reports) => {
+            SessionEvent::Received(received) => received,
+            SessionEvent::Reports(reports) => {
                 lock(&self.traffic).reports += reports.len() as u64;
                 return;
             }
-            Due::Heartbeat => return,
+            SessionEvent::Heartbeat => return,
         };
         let is_full = match &received.message {
             Some(Message::Full(_)) => true,

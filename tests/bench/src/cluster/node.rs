@@ -18,7 +18,7 @@ use wharf_agent::{
     controllers::session::{
         SessionError,
         backoff::Backoff,
-        exchange::{Due, Exchange, create_client, send},
+        exchange::{Exchange, SessionEvent, create_client, send},
     },
     tasks::{reports::Reports, task::Status},
 };
@@ -133,7 +133,7 @@ impl Node {
                 due = exchange.wait() => {
                     let due = due?;
                     self.counters.count(&due);
-                    let is_heartbeat = matches!(due, Due::Heartbeat);
+                    let is_heartbeat = matches!(due, SessionEvent::Heartbeat);
                     match exchange.handle(due).await? {
                         Some(message) => {
                             if assigned.is_none() && matches!(message, Message::Full(_)) {

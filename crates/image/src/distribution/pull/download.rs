@@ -14,7 +14,7 @@ use crate::formats::manifest::Descriptor;
 use crate::formats::reference::ImageName;
 use crate::images::{Images, Inner};
 use crate::registry::{Credentials, FetchError, RegistryError};
-use crate::storage::content::{ContentError, GrowingBlob, Ingest};
+use crate::storage::content::{ContentError, Ingest, PartialBlobReader};
 
 /// Download of one layer's blob.
 pub(super) struct Download {
@@ -41,7 +41,7 @@ pub(super) struct LayerSharing {
 impl Download {
     /// Makes sure that the blob exists locally. Sends `None` to `started` if it already exists, or else a reader of the
     /// running download, with which the caller can unpack the layer while it arrives.
-    pub(super) async fn run(&self, started: oneshot::Sender<Option<GrowingBlob>>) -> PullResult<()> {
+    pub(super) async fn run(&self, started: oneshot::Sender<Option<PartialBlobReader>>) -> PullResult<()> {
         let inner: &Inner = &self.images.inner;
         let Descriptor { digest, size, .. } = self.layer;
         let _lock = inner.blob_locks.lock(digest).await;

@@ -19,7 +19,7 @@ use crate::formats::manifest::Descriptor;
 use crate::images::{Images, Inner};
 #[cfg(target_os = "linux")]
 use crate::rootfs::unpack::{LowerLayers, UnpackError, unpack_over};
-use crate::storage::content::GrowingBlob;
+use crate::storage::content::PartialBlobReader;
 use crate::storage::pins::PinGuard;
 use crate::storage::snapshot::{SnapshotError, Snapshots};
 
@@ -127,7 +127,7 @@ enum LayerSource {
     /// Complete blob in the content store.
     Stored,
     /// Blob that is still being downloaded.
-    Downloading(GrowingBlob),
+    Downloading(PartialBlobReader),
 }
 
 /// Layer to unpack.

@@ -42,7 +42,7 @@ const MAX_DELETE_ATTEMPTS: usize = 20;
 /// # Errors
 /// If a file cannot be copied. The next call tries again.
 pub fn fill_if_empty(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Result<()> {
-    let _turn = Turn::wait(target)?;
+    let _turn = FillLock::wait(target)?;
     fill(source, target, ids)
 }
 
@@ -205,20 +205,20 @@ static FILLED: Condvar = Condvar::new();
 
 /// Permission of one thread to fill a directory. Without it, replicas that start together would each need time and space
 /// for a copy.
-struct Turn((u64, u64));
+struct FillLock((u64, u64));
 
-impl Turn {
+impl FillLock {
     fn wait(directory: &File) -> io::Result<Self> {
         let metadata = directory.metadata()?;
         let inode = (metadata.dev(), metadata.ino());
         let mut filling = FILLING.lock();
         FILLED.wait_while(&mut filling, |filling| filling.contains(&inode));
         filling.push(inode);
-        Ok(Turn(inode))
+        Ok(FillLock(inode))
     }
 }
 
-impl Drop for Turn {
+impl Drop for FillLock {
     fn drop(&mut self) {
         FILLING.lock().retain(|inode| *inode != self.0);
         FILLED.notify_all();

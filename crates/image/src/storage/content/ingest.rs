@@ -32,7 +32,7 @@ struct SharedProgress {
     state: Mutex<WriterProgress>,
     changed: Condvar,
     /// Like `changed`, for async readers.
-    news: Notify,
+    changed_async: Notify,
 }
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl SharedProgress {
     fn change(&self, change: impl FnOnce(&mut WriterProgress)) {
         change(&mut self.state.lock());
         self.changed.notify_all();
-        self.news.notify_waiters();
+        self.changed_async.notify_waiters();
     }
 }
 
@@ -140,10 +140,10 @@ impl Ingest {
     }
 
     /// Returns a reader that starts at the beginning of the blob and waits for data that is not yet received.
-    pub(crate) fn reader(&self) -> Option<GrowingBlob> {
+    pub(crate) fn reader(&self) -> Option<PartialBlobReader> {
         let file = self.file.clone()?;
         let restarts = self.progress.state.lock().restarts;
-        Some(GrowingBlob { progress: self.progress.clone(), file, offset: 0, restarts })
+        Some(PartialBlobReader { progress: self.progress.clone(), file, offset: 0, restarts })
     }
 
     /// Writes more bytes. Fails immediately if the blob becomes larger than expected.
@@ -221,7 +221,7 @@ impl Ingest {
 /// Reader of a blob that is still being written. The end of the data is reported as an error if the blob is not
 /// committed.
 #[derive(Clone)]
-pub(crate) struct GrowingBlob {
+pub(crate) struct PartialBlobReader {
     progress: Arc<SharedProgress>,
     file: Arc<File>,
     offset: u64,
@@ -229,26 +229,26 @@ pub(crate) struct GrowingBlob {
     restarts: u32,
 }
 
-impl GrowingBlob {
+impl PartialBlobReader {
     /// Returns a reader of the data since the last restart that begins at `offset`.
     pub(crate) fn open_at(self, offset: u64) -> Self {
         let restarts = self.progress.state.lock().restarts;
-        GrowingBlob { offset, restarts, ..self }
+        PartialBlobReader { offset, restarts, ..self }
     }
 
     /// Waits until a read would not block. This occupies no thread.
     pub(crate) async fn wait_for_news(&self) {
         loop {
             // Created before the check, so that no change in between is missed.
-            let notified = self.progress.news.notified();
-            if self.has_news() {
+            let notified = self.progress.changed_async.notified();
+            if self.has_progress() {
                 return;
             }
             notified.await;
         }
     }
 
-    fn has_news(&self) -> bool {
+    fn has_progress(&self) -> bool {
         let state = self.progress.state.lock();
         state.restarts != self.restarts || state.written > self.offset || state.committed.is_some()
     }
@@ -263,7 +263,7 @@ impl GrowingBlob {
     }
 }
 
-impl Read for GrowingBlob {
+impl Read for PartialBlobReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let available = {
             let mut state = self.progress.state.lock();

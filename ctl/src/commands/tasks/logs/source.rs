@@ -16,7 +16,7 @@ use wharf_proto::v1::{LogEntry, LogsContinuation, LogsRequest};
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Log of a service or task.
-pub(super) struct Source<'a> {
+pub(super) struct LogSource<'a> {
     client: &'a Client,
     request: LogsRequest,
     stream: Option<Streaming<LogEntry>>,
@@ -30,10 +30,10 @@ pub(super) struct Source<'a> {
     is_incomplete: bool,
 }
 
-impl<'a> Source<'a> {
+impl<'a> LogSource<'a> {
     pub(super) fn new(client: &'a Client, request: LogsRequest) -> Self {
         let (last_returned, resumes_after) = (BTreeMap::new(), BTreeMap::new());
-        Source {
+        LogSource {
             client,
             request,
             stream: None,

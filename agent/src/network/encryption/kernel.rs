@@ -19,10 +19,10 @@ use ring::rand::{SecureRandom, SystemRandom};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use wharf_files::{Durability, if_exists, write_atomically};
 
-use super::encryption::failed;
+use super::failed;
 use super::peers::{Change, KernelPeer, KernelPeers, list_changes};
-use super::{Key, Keys, Peer, WIREGUARD_DEVICE, WIREGUARD_PORT};
 use crate::network::NetworkError;
+use crate::network::wireguard::{Key, Keys, Peer, WIREGUARD_DEVICE, WIREGUARD_PORT};
 
 /// File with the next key. The modification time of the file determines the age of the key.
 const NEXT_KEY_FILE: &str = "next";

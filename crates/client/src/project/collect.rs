@@ -3,9 +3,9 @@
 
 use super::{
     data::list_data,
-    meaning::{guess_meaning, has_database},
-    scan::{self, Chunks, Obstacle},
-    tree::{self, FileTree, GIT_DIRECTORY, Resolved, TreeEntry},
+    scan::{self, Chunks, UploadBlocker},
+    tree::{self, FileTree, GIT_DIRECTORY, ResolvedEntry, TreeEntry},
+    write_heuristics::{guess_meaning, has_database},
 };
 use crate::{Error, ErrorKind, Result};
 use std::{
@@ -44,7 +44,7 @@ pub(super) struct Origin<'a> {
 }
 
 impl Origin<'_> {
-    fn resolve(&self, path: &Path) -> io::Result<Resolved> {
+    fn resolve(&self, path: &Path) -> io::Result<ResolvedEntry> {
         tree::resolve(self.tree, self.root, path)
     }
 
@@ -87,7 +87,7 @@ struct Candidate<'a> {
     mount: &'a Mount,
     /// Absolute path.
     source: &'a str,
-    found: io::Result<Resolved>,
+    found: io::Result<ResolvedEntry>,
 }
 
 /// Returns the project for a stack's spec. `variables` are the environment variables that have to be kept.
@@ -165,7 +165,7 @@ impl Collection<'_> {
         self.bounds.iter().any(|bound| path.starts_with(bound))
     }
 
-    fn add_links(&mut self, found: &Resolved) {
+    fn add_links(&mut self, found: &ResolvedEntry) {
         for (path, target) in &found.links {
             if let Some(link) = scan::create_link(String::new(), target).filter(|_| self.is_inside(path)) {
                 self.entries.insert(path.clone(), link);
@@ -301,7 +301,7 @@ impl Collection<'_> {
     }
 
     /// Classifies the content of a mount's source whose files cannot be uploaded.
-    fn classify_remaining(&self, candidate: &Candidate<'_>, obstacle: &Obstacle) -> Content {
+    fn classify_remaining(&self, candidate: &Candidate<'_>, obstacle: &UploadBlocker) -> Content {
         let tree = self.origin.tree;
         match &candidate.found {
             // Nothing outside of a repository belongs to it.
@@ -311,7 +311,7 @@ impl Collection<'_> {
             // A service that reads sockets, or files outside the project, wants the node's files.
             _ if self.origin.is_local
                 && candidate.mount.read_only
-                && !matches!(obstacle, Obstacle::Size { .. }) =>
+                && !matches!(obstacle, UploadBlocker::Size { .. }) =>
             {
                 Content::Unknown
             }
@@ -328,17 +328,20 @@ impl Collection<'_> {
         }
     }
 
-    fn try_add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String, Content), Obstacle> {
+    fn try_add_mount(
+        &mut self,
+        candidate: &Candidate<'_>,
+    ) -> Result<(Meaning, String, Content), UploadBlocker> {
         let Candidate { mount, source, .. } = *candidate;
         if mount.from == Some(MountFrom::Node) {
             return Ok((Meaning::Node, String::new(), Content::Unknown));
         }
         let found = candidate.found.as_ref().map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Obstacle::new("it does not exist in the project"),
-            _ => Obstacle::new(format!("it cannot be read: {error}")),
+            io::ErrorKind::NotFound => UploadBlocker::new("it does not exist in the project"),
+            _ => UploadBlocker::new(format!("it cannot be read: {error}")),
         })?;
         if mount.from.is_none() && !self.is_inside(&found.path) {
-            return Err(Obstacle::new("it is outside of the project"));
+            return Err(UploadBlocker::new("it is outside of the project"));
         }
         let mut scanned = None;
         let listing = match self.trees.get(&found.path) {
@@ -385,16 +388,16 @@ impl Collection<'_> {
         }
     }
 
-    fn check_room(&self, added: &ProjectListing) -> Result<(), Obstacle> {
+    fn check_room(&self, added: &ProjectListing) -> Result<(), UploadBlocker> {
         let subject = "with it, the project would have";
         let partial = self.partial_trees.values().filter_map(|tree| tree.listing.as_ref());
         let trees = self.trees.values().chain(partial).chain([added]).flat_map(|tree| &tree.entries);
         let sizes: Vec<u64> = self.entries.values().chain(trees).map(|entry| entry.size).collect();
         if sizes.len() > MAX_PROJECT_ENTRIES {
-            return Err(Obstacle::Size { subject, limit: format!("{MAX_PROJECT_ENTRIES} entries") });
+            return Err(UploadBlocker::Size { subject, limit: format!("{MAX_PROJECT_ENTRIES} entries") });
         }
         if sizes.iter().sum::<u64>() > MAX_PROJECT_BYTES {
-            return Err(Obstacle::Size { subject, limit: format!("{} MiB", MAX_PROJECT_BYTES >> 20) });
+            return Err(UploadBlocker::Size { subject, limit: format!("{} MiB", MAX_PROJECT_BYTES >> 20) });
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use wharf_routes::table::Table;
 
 /// Routes, certificates and ports. A part that changes is replaced, so its address tells whether a process has it.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Orders {
+pub(super) struct ProxyConfig {
     /// Number of the last message in the current session.
     #[serde(skip)]
     pub(super) sequence: u64,
@@ -27,8 +27,8 @@ pub(super) struct Orders {
     pub(super) problem: String,
 }
 
-impl Orders {
-    /// Returns `None` if there are no orders that this version can read.
+impl ProxyConfig {
+    /// Returns `None` if there is no configuration that this version can read.
     pub(super) fn load(file: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(file).ok()?).ok()
     }
@@ -39,9 +39,9 @@ impl Orders {
             .inspect_err(|_| _ = fs::remove_file(file))
     }
 
-    pub(super) fn apply(&mut self, news: ProxyNews) {
-        self.sequence = news.sequence;
-        let ports = [(Entrance::Http, news.http_port), (Entrance::Https, news.https_port)].into_iter();
+    pub(super) fn apply(&mut self, update: ProxyNews) {
+        self.sequence = update.sequence;
+        let ports = [(Entrance::Http, update.http_port), (Entrance::Https, update.https_port)].into_iter();
         self.ports = ports
             .filter_map(|(entrance, port)| {
                 Some((entrance, u16::try_from(port).ok().filter(|port| *port != 0)?))
@@ -49,23 +49,23 @@ impl Orders {
             .collect();
         if self.ports.is_empty() {
             self.table = Arc::default();
-        } else if !news.table.is_empty() {
-            let json = if news.full_table.is_empty() { &news.table } else { &news.full_table };
+        } else if !update.table.is_empty() {
+            let json = if update.full_table.is_empty() { &update.table } else { &update.full_table };
             // The old routes may lack a protection that the new ones have, so they do not stay.
             (self.problem, self.table) = match serde_json::from_slice(json) {
-                Ok(mut table) => (add_users(&mut table, &news.files), Arc::new(table)),
+                Ok(mut table) => (add_users(&mut table, &update.files), Arc::new(table)),
                 Err(error) => (
                     format!("the agent cannot read the routes, so it needs an upgrade: {error}"),
                     Arc::default(),
                 ),
             };
         }
-        if self.table.is_draining != news.is_draining {
-            self.table = Arc::new(Table { is_draining: news.is_draining, ..Table::clone(&self.table) });
+        if self.table.is_draining != update.is_draining {
+            self.table = Arc::new(Table { is_draining: update.is_draining, ..Table::clone(&self.table) });
         }
         let mut known: BTreeMap<String, Certificate> =
             self.certificates.0.iter().map(|known| (known.id.clone(), known.clone())).collect();
-        for new in news.certificates {
+        for new in update.certificates {
             let key = String::from_utf8_lossy(&new.key).into_owned();
             known.insert(
                 new.id.clone(),
@@ -79,8 +79,8 @@ impl Orders {
                 },
             );
         }
-        let certificates = news.certificate_ids.iter().filter_map(|id| known.remove(id)).collect();
-        let certificates = (certificates, serde_json::from_slice(&news.challenges).unwrap_or_default());
+        let certificates = update.certificate_ids.iter().filter_map(|id| known.remove(id)).collect();
+        let certificates = (certificates, serde_json::from_slice(&update.challenges).unwrap_or_default());
         if *self.certificates != certificates {
             self.certificates = Arc::new(certificates);
         }

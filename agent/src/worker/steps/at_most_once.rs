@@ -4,8 +4,8 @@
 use anyhow::Context;
 use wharf_cluster::model::TaskState;
 
-use super::prepare::PreparationFailure;
 use crate::tasks::task::{Status, TaskAssignment};
+use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
 
 impl Runner {

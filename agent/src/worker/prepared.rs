@@ -14,7 +14,7 @@ use wharf_runtime::api::{CreateRequest, LogOptions};
 use wharf_runtime::spec::ContainerSpec;
 
 use crate::worker::FailureCause;
-use crate::worker::ordering::slot::SlotWriter;
+use crate::worker::slot_writer::SlotWriter;
 
 /// Everything that is needed to start and monitor a task's container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -63,20 +63,20 @@ pub struct PreparedContainer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StopHooks {
     /// Start of the first hook, in milliseconds since 1970.
-    pub(in crate::worker) started: u64,
+    pub(super) started: u64,
     /// Number of hooks that have run.
-    pub(in crate::worker) finished: usize,
+    pub(super) finished: usize,
 }
 
 impl StopHooks {
     const FILE_NAME: &str = "pre_stop.json";
 
     /// Reads the progress that an earlier agent process has recorded in a task's directory.
-    pub(in crate::worker) fn load(directory: &Path) -> Option<Self> {
+    pub(super) fn load(directory: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(directory.join(Self::FILE_NAME)).ok()?).ok()
     }
 
-    pub(in crate::worker) fn save(&self, directory: &Path) -> io::Result<()> {
+    pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
         write_atomically(
             &directory.join(Self::FILE_NAME),
             &serde_json::to_vec(self)?,
@@ -94,11 +94,11 @@ const POST_START_COUNT: &str = "post_start.count";
 
 impl PreparedContainer {
     /// Reads the record in a task's directory. Returns `None` if there is none that this version can read.
-    pub(in crate::worker) fn load(directory: &Path) -> Option<Self> {
+    pub(super) fn load(directory: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(directory.join(FILE_NAME)).ok()?).ok()
     }
 
-    pub(in crate::worker) fn save(&self, directory: &Path) -> io::Result<()> {
+    pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
         write_atomically(&directory.join(FILE_NAME), &serde_json::to_vec(self)?, 0o600, Durability::None)
     }
 
@@ -113,7 +113,7 @@ impl PreparedContainer {
     }
 
     /// Records how many of the first `post_start` hooks have run.
-    pub(in crate::worker) fn record_post_start_hooks(directory: &Path, count: usize) -> io::Result<()> {
+    pub(super) fn record_post_start_hooks(directory: &Path, count: usize) -> io::Result<()> {
         write_atomically(
             &directory.join(POST_START_COUNT),
             count.to_string().as_bytes(),
@@ -122,7 +122,7 @@ impl PreparedContainer {
         )
     }
 
-    pub(in crate::worker) fn create_request(&self) -> CreateRequest {
+    pub(super) fn create_request(&self) -> CreateRequest {
         CreateRequest { spec: self.container.clone(), runtime: self.runtime.clone(), log: self.log.clone() }
     }
 }

@@ -1,6 +1,10 @@
 //! Sets up the encryption of traffic to other nodes: by the kernel's WireGuard, or by a separate process if the kernel has
 //! none.
 
+mod kernel;
+mod peers;
+mod process_client;
+
 use std::error::Error;
 use std::fs;
 use std::io;
@@ -12,44 +16,35 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::kernel::KernelDevice;
-use super::process_client::ProcessClient;
-use super::{Key, Keys, Peers, Request, SOCKET, WIREGUARD_DEVICE, derive_key_address};
 use crate::host::subprocess::send_request;
 use crate::network::NetworkError;
 use crate::network::mtu::calculate_wireguard_mtu;
-use crate::network::netlink::Netlink;
+use crate::network::netlink::{KernelWireguard, Netlink};
+use crate::network::wireguard::{
+    Key, Keys, Peers, Request, SOCKET, WIREGUARD_DEVICE, WireguardDevice, derive_key_address,
+};
+use kernel::KernelDevice;
+use process_client::ProcessClient;
 
 /// Duration of a connection to the controllers after which other nodes are sure to know this node's next key.
 const PROPAGATION_TIME: Duration = Duration::from_secs(60);
 
 /// Options for encryption.
 #[derive(Debug)]
-pub(in crate::network) struct EncryptionOptions {
+pub(super) struct EncryptionOptions {
     /// Program `wharf-agent`, which also runs as the encryption process. By default it is the program of this process.
-    pub(in crate::network) program: Option<PathBuf>,
+    pub(super) program: Option<PathBuf>,
     /// Directory for keys, which is accessible to this user only.
-    pub(in crate::network) directory: PathBuf,
+    pub(super) directory: PathBuf,
     /// This node's address on the WireGuard device.
-    pub(in crate::network) tunnel_address: Ipv6Addr,
+    pub(super) tunnel_address: Ipv6Addr,
     /// Age at which a new key replaces this node's key.
-    pub(in crate::network) key_lifetime: Duration,
-}
-
-/// Settings of the WireGuard device as a link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::network) struct WireguardDevice {
-    /// This node's address on the device.
-    pub(in crate::network) address: Ipv6Addr,
-    /// Source address of its packets. If the kernel encrypts, it belongs to the node's current key; otherwise it is the same
-    /// as `address`.
-    pub(in crate::network) source: Ipv6Addr,
-    pub(in crate::network) mtu: u32,
+    pub(super) key_lifetime: Duration,
 }
 
 /// Encrypts traffic to other nodes.
 #[derive(Debug)]
-pub(in crate::network) struct Encryption {
+pub(super) struct Encryption {
     options: EncryptionOptions,
     /// Peers that were configured last by this agent process.
     configured_peers: Mutex<Option<Peers>>,
@@ -61,23 +56,23 @@ pub(in crate::network) struct Encryption {
 }
 
 impl Encryption {
-    pub(in crate::network) fn new(options: EncryptionOptions) -> Self {
+    pub(super) fn new(options: EncryptionOptions) -> Self {
         let (configured_peers, device, keys, connected_since) = Default::default();
         Encryption { options, configured_peers, device, keys, connected_since }
     }
 
     /// Returns the settings of the device, if it was set up.
-    pub(in crate::network) fn device(&self) -> Option<WireguardDevice> {
+    pub(super) fn device(&self) -> Option<WireguardDevice> {
         *self.device.lock()
     }
 
     /// Returns this node's public keys. There are none until a peer needs encryption.
-    pub(in crate::network) fn keys(&self) -> watch::Receiver<Option<Keys>> {
+    pub(super) fn keys(&self) -> watch::Receiver<Option<Keys>> {
         self.keys.subscribe()
     }
 
     /// Records whether the agent is connected to a controller.
-    pub(in crate::network) fn set_connected(&self, is_connected: bool) {
+    pub(super) fn set_connected(&self, is_connected: bool) {
         let mut connected_since = self.connected_since.lock();
         *connected_since = is_connected.then(|| connected_since.unwrap_or_else(Instant::now));
     }
@@ -87,7 +82,7 @@ impl Encryption {
     ///
     /// # Errors
     /// If neither the kernel nor a process can encrypt.
-    pub(in crate::network) async fn set_peers(
+    pub(super) async fn set_peers(
         &self,
         netlink: &Netlink,
         peers: Peers,
@@ -117,16 +112,15 @@ impl Encryption {
                 tracing::warn!("the WireGuard device is missing: repairing it");
             }
             create_directory(&self.options.directory).map_err(failed)?;
-            // The result is `None` if the kernel's WireGuard is missing, or cannot do the work.
             let kernel_device = match peers.needs_process {
-                true => netlink.delete_link(WIREGUARD_DEVICE).await.map(|_| None)?,
+                true => netlink.delete_link(WIREGUARD_DEVICE).await.map(|_| KernelWireguard::Unavailable)?,
                 false => netlink.create_wireguard(WIREGUARD_DEVICE).await?,
             };
-            if let Some(is_created) = kernel_device {
+            if kernel_device != KernelWireguard::Unavailable {
                 let mut kernel = KernelDevice::open(&self.options.directory).map_err(failed)?;
                 let (keys, previous) = kernel.set_peers(&peers.nodes, self.max_key_age()).await?;
                 previous_key = previous;
-                (keys, derive_key_address(keys.key), is_created)
+                (keys, derive_key_address(keys.key), kernel_device == KernelWireguard::Created)
             } else {
                 (client.start_and_send(node_address, &request).await?.into(), tunnel_address, true)
             }
@@ -159,7 +153,7 @@ impl Encryption {
 
     /// Makes the next call of [`Encryption::set_peers`] check whether the device still exists and whether a key must be
     /// replaced.
-    pub(in crate::network) async fn schedule_check(&self) {
+    pub(super) async fn schedule_check(&self) {
         *self.configured_peers.lock().await = None;
     }
 
@@ -167,7 +161,7 @@ impl Encryption {
     ///
     /// # Errors
     /// If the kernel refuses an operation.
-    pub(in crate::network) async fn stop(&self, netlink: &Netlink) -> Result<(), NetworkError> {
+    pub(super) async fn stop(&self, netlink: &Netlink) -> Result<(), NetworkError> {
         let mut configured_peers = self.configured_peers.lock().await;
         *self.device.lock() = None;
         stop(netlink, &self.options.directory).await?;
@@ -178,11 +172,11 @@ impl Encryption {
 }
 
 /// Creates the directory unless it exists.
-pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
+fn create_directory(directory: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-pub(super) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> NetworkError {
+fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> NetworkError {
     let effect =
         "cannot encrypt traffic to other nodes, so encrypted networks and other sites are out of reach";
     NetworkError::Other(format!("{effect}: {}", error.into()))
@@ -192,7 +186,7 @@ pub(super) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> NetworkE
 ///
 /// # Errors
 /// If the kernel refuses an operation.
-pub(in crate::network) async fn stop(netlink: &Netlink, directory: &Path) -> Result<(), NetworkError> {
+pub(super) async fn stop(netlink: &Netlink, directory: &Path) -> Result<(), NetworkError> {
     if directory.exists() {
         // The process exits without a response.
         let _ = send_request::<Key>(&directory.join(SOCKET), &Request::Stop).await;

@@ -10,7 +10,7 @@ use wharf_units::signal_name;
 const KILLED_CODE: i32 = 128 + libc::SIGKILL;
 
 /// Converts the runtime's exit status to a task's exit status.
-pub(in crate::worker) fn convert_exit(exit: &Exit) -> TaskExit {
+pub(super) fn convert_exit(exit: &Exit) -> TaskExit {
     TaskExit {
         code: exit.code,
         oom_killed: exit.oom_killed,
@@ -19,7 +19,7 @@ pub(in crate::worker) fn convert_exit(exit: &Exit) -> TaskExit {
 }
 
 /// Describes for users why a container has ended. `stop` is the request to stop it, if there was one.
-pub(in crate::worker) fn describe_exit(exit: &Exit, stop: Option<&StopRequest>) -> String {
+pub(super) fn describe_exit(exit: &Exit, stop: Option<&StopRequest>) -> String {
     let code = exit.code;
     if exit.lost {
         return "the process that supervised the container was killed, and the container with it".to_owned();
@@ -52,7 +52,7 @@ fn format_seconds(time: Duration) -> String {
 }
 
 /// Joins the messages that are not empty.
-pub(in crate::worker) fn join_messages(first: &str, second: &str) -> String {
+pub(super) fn join_messages(first: &str, second: &str) -> String {
     [first, second].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ")
 }
 

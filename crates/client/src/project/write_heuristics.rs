@@ -1,5 +1,6 @@
-//! Finds signs that a service will write to a mount. They only decide whether its directory gets a node before the first write.
-//! Clusters below feature level 7 cannot observe writes, and take them as the meaning of the mount.
+//! Guesses whether a service will write to a mount. The guess only decides whether the mount's directory is
+//! bound to a node before the first write. Clusters below feature level 7 cannot observe writes, so there the
+//! guess decides whether the mount holds files of the project or data of a node.
 
 use std::path::Path;
 use wharf_proto::{

@@ -13,7 +13,7 @@ use wharf_image::formats::digest::{Algorithm, Hasher};
 use super::UploadId;
 
 /// Content that contains all chunks of an upload.
-pub(super) struct Growing {
+pub(super) struct PartialUpload {
     pub(super) content: Path,
     /// Size of the upload.
     pub(super) size: u64,
@@ -21,28 +21,42 @@ pub(super) struct Growing {
     pub(super) hasher: Hasher,
 }
 
-/// Growing content by upload. The value is `None` if a request has taken the content, and may still write to it.
-#[derive(Default)]
-pub(super) struct GrowingContents(Mutex<HashMap<UploadId, Option<Growing>>>);
+enum AppendState {
+    /// The next request may append to the content.
+    Idle(Box<PartialUpload>),
+    /// A request has taken the content, and may still write to it.
+    Taken,
+}
 
-impl GrowingContents {
+/// Uploads to whose content further chunks can be appended.
+#[derive(Default)]
+pub(super) struct PartialUploads(Mutex<HashMap<UploadId, AppendState>>);
+
+impl PartialUploads {
     /// Takes the content of an upload with this size, so that only the caller writes to it.
-    pub(super) fn take(&self, id: UploadId, size: u64, algorithm: Algorithm) -> Option<Growing> {
+    pub(super) fn take(&self, id: UploadId, size: u64, algorithm: Algorithm) -> Option<PartialUpload> {
         let mut contents = self.0.lock();
-        let is_usable =
-            |growing: &mut Growing| growing.size == size && growing.hasher.algorithm() == algorithm;
-        contents.get_mut(&id)?.take_if(is_usable)
+        let state = contents.get_mut(&id)?;
+        match std::mem::replace(state, AppendState::Taken) {
+            AppendState::Idle(partial) if partial.size == size && partial.hasher.algorithm() == algorithm => {
+                Some(*partial)
+            }
+            unusable => {
+                *state = unusable;
+                None
+            }
+        }
     }
 
     /// Allows further requests to append to the content of an upload.
-    pub(super) fn insert(&self, id: UploadId, growing: Growing) {
-        self.0.lock().insert(id, Some(growing));
+    pub(super) fn insert(&self, id: UploadId, partial: PartialUpload) {
+        self.0.lock().insert(id, AppendState::Idle(Box::new(partial)));
     }
 
-    /// Ends the growth of an upload's content. Returns false if a request may still write to it.
+    /// Prevents further appends to an upload's content. Returns false if a request may still write to it.
     pub(super) fn end(&self, id: UploadId) -> bool {
         let mut contents = self.0.lock();
-        let is_taken = matches!(contents.get(&id), Some(None));
+        let is_taken = matches!(contents.get(&id), Some(AppendState::Taken));
         if !is_taken {
             contents.remove(&id);
         }

@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::endpoints::KEEPALIVE_SECONDS;
-use super::{Key, Peer, derive_key_address};
+use crate::network::wireguard::{KEEPALIVE_SECONDS, Key, Peer, derive_key_address};
 
 /// State of one key in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use wharf_files::if_exists;
 
-use super::encryption::{create_directory, failed};
-use super::{EncryptionOptions, Key, Request, SOCKET};
+use super::{EncryptionOptions, create_directory, failed};
 use crate::error::format_error;
 use crate::host::subprocess::{send_request, start};
 use crate::network::NetworkError;
+use crate::network::wireguard::{Key, Request, SOCKET};
 
 /// Client for the encryption process, which is used if the kernel has no WireGuard.
 #[derive(Debug)]

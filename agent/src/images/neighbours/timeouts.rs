@@ -1,4 +1,5 @@
-//! Decides when a node gives up a neighbour, or all of them. Pure.
+//! Timeouts for pulls from neighbours: decides when a node abandons a slow neighbour, and which unreachable
+//! nodes it skips. This module does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ const MAX_SILENT_PORTS: usize = 2;
 /// Enforces the minimum throughput of a transfer. Only the time spent waiting for the neighbour counts, not
 /// the time spent writing to the local disk.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct MinThroughput {
     /// The neighbour has to send this number of bytes within `window`, again and again.
     minimum: usize,
     window: Duration,
@@ -19,17 +20,17 @@ pub(super) struct Pace {
     waited: Duration,
 }
 
-impl Pace {
-    /// Returns the pace for a neighbour that has the whole blob, or that is still getting it.
+impl MinThroughput {
+    /// Returns the limit for a neighbour that has the whole blob, or that is still getting it.
     pub(super) fn new(is_complete: bool, lacks_registry: bool) -> Self {
         let (minimum, seconds) = match (lacks_registry, is_complete) {
             // A slow neighbour is better than none.
             (true, _) => (64_000, 60),
             (false, true) => (1_000_000, 10),
-            // Longer than its source gets, so that the node next to the trouble reacts first.
+            // Longer than the neighbour's own timeout, so that the node nearest to the fault reacts first.
             (false, false) => (1_000_000, 40),
         };
-        Pace { minimum, window: Duration::from_secs(seconds), received: 0, waited: Duration::ZERO }
+        MinThroughput { minimum, window: Duration::from_secs(seconds), received: 0, waited: Duration::ZERO }
     }
 
     /// Returns how much longer the node waits for the missing bytes.
@@ -49,9 +50,9 @@ impl Pace {
 
 /// Nodes whose port has not answered since the last connection to any node. Each attempt would delay a pull.
 #[derive(Debug, Default)]
-pub(super) struct SilentPorts(BTreeMap<String, Instant>);
+pub(super) struct UnreachableNodes(BTreeMap<String, Instant>);
 
-impl SilentPorts {
+impl UnreachableNodes {
     pub(super) fn add(&mut self, node: String, now: Instant) {
         self.0.insert(node, now);
     }
@@ -72,26 +73,26 @@ mod tests {
     use super::*;
 
     /// Returns the second in which a neighbour with this speed is given up, if that happens within ten minutes.
-    fn find_end(mut pace: Pace, bytes_per_second: usize) -> Option<u32> {
-        (1..600).find(|_| !pace.count(bytes_per_second, Duration::from_secs(1)))
+    fn find_end(mut min_throughput: MinThroughput, bytes_per_second: usize) -> Option<u32> {
+        (1..600).find(|_| !min_throughput.count(bytes_per_second, Duration::from_secs(1)))
     }
 
     #[test]
     fn slow_neighbours_are_given_up() {
-        assert_eq!(find_end(Pace::new(true, false), 100_000), None);
-        assert_eq!(find_end(Pace::new(true, false), 90_000), Some(10));
-        assert_eq!(find_end(Pace::new(false, false), 25_000), None);
-        assert_eq!(find_end(Pace::new(false, false), 0), Some(40));
-        assert_eq!(find_end(Pace::new(true, true), 2000), None);
-        assert_eq!(find_end(Pace::new(true, true), 1), Some(60));
-        let mut pace = Pace::new(true, false);
-        assert!(pace.count(100_000_000, Duration::from_secs(1)));
-        assert_eq!(find_end(pace, 1), Some(10), "a fast start buys no time");
+        assert_eq!(find_end(MinThroughput::new(true, false), 100_000), None);
+        assert_eq!(find_end(MinThroughput::new(true, false), 90_000), Some(10));
+        assert_eq!(find_end(MinThroughput::new(false, false), 25_000), None);
+        assert_eq!(find_end(MinThroughput::new(false, false), 0), Some(40));
+        assert_eq!(find_end(MinThroughput::new(true, true), 2000), None);
+        assert_eq!(find_end(MinThroughput::new(true, true), 1), Some(60));
+        let mut min_throughput = MinThroughput::new(true, false);
+        assert!(min_throughput.count(100_000_000, Duration::from_secs(1)));
+        assert_eq!(find_end(min_throughput, 1), Some(10), "a fast start buys no time");
     }
 
     #[test]
     fn two_silent_ports_end_all_attempts_for_ten_minutes() {
-        let (mut ports, now) = (SilentPorts::default(), Instant::now());
+        let (mut ports, now) = (UnreachableNodes::default(), Instant::now());
         ports.add("a".to_owned(), now);
         ports.add("a".to_owned(), now);
         assert_eq!(ports.list(now), Some(vec!["a".to_owned()]));

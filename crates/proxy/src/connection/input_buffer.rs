@@ -18,7 +18,7 @@ const PREFACE_LENGTH: u64 = 24;
 
 /// Bytes that have arrived, and how many of them hyper may read.
 #[derive(Default)]
-pub(super) struct Intake {
+pub(super) struct InputBuffer {
     unread: BytesMut,
     /// Number of bytes that pass unchanged. They may not have arrived yet.
     released: u64,
@@ -39,7 +39,7 @@ impl Default for Part {
     }
 }
 
-impl Intake {
+impl InputBuffer {
     pub(super) fn unread(&self) -> &[u8] {
         &self.unread
     }
@@ -52,7 +52,7 @@ impl Intake {
     pub(super) fn restart(&mut self, bytes: &[u8]) {
         let mut unread = BytesMut::from(bytes);
         unread.extend_from_slice(&self.unread);
-        *self = Intake { unread, ..Intake::default() };
+        *self = InputBuffer { unread, ..InputBuffer::default() };
     }
 
     pub(super) fn begin_http2(&mut self) {

@@ -10,11 +10,11 @@ use super::requests::StartFailure;
 use crate::worker::Worker;
 
 /// Result of a start for a client that waited for it.
-type Attached = Result<Streams, StartFailure>;
+type AttachResult = Result<Streams, StartFailure>;
 
 /// Clients of a container.
 #[derive(Default)]
-pub(in crate::worker) struct Clients {
+pub(super) struct Clients {
     /// Set while the program runs, so that clients can attach at once.
     is_running: bool,
     /// Clients that wait for the next start.
@@ -23,11 +23,11 @@ pub(in crate::worker) struct Clients {
 
 struct WaitingClient {
     options: AttachOptions,
-    streams: oneshot::Sender<Attached>,
+    streams: oneshot::Sender<AttachResult>,
 }
 
 impl Clients {
-    pub(in crate::worker) fn new(is_running: bool) -> Self {
+    pub(super) fn new(is_running: bool) -> Self {
         Clients { is_running, waiting: Vec::new() }
     }
 }
@@ -38,7 +38,7 @@ pub(crate) enum Registration {
     Running,
     /// The program does not run. The receiver gets the streams of the next start, or an error if the container is
     /// removed.
-    Waiting(oneshot::Receiver<Attached>),
+    Waiting(oneshot::Receiver<AttachResult>),
 }
 
 impl Worker {
@@ -72,7 +72,7 @@ impl Worker {
 
     /// Attaches the waiting clients to a program that has just started. Its output waits for them if
     /// [`Self::has_waiting_clients`] was true before the start.
-    pub(in crate::worker) async fn connect_clients(&self, task: TaskId) {
+    pub(super) async fn connect_clients(&self, task: TaskId) {
         // Clients that register while others are being attached follow in the next round.
         loop {
             let waiting = self.take_waiting_clients(task);
@@ -91,7 +91,7 @@ impl Worker {
     }
 
     /// Reports a failed start to the waiting clients.
-    pub(in crate::worker) fn refuse_clients(&self, task: TaskId, failure: &StartFailure) {
+    pub(super) fn refuse_clients(&self, task: TaskId, failure: &StartFailure) {
         let mut tasks = self.tasks.lock();
         let Some(entry) = tasks.get_mut(&task) else { return };
         for client in entry.clients.waiting.drain(..) {

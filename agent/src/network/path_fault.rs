@@ -1,0 +1,20 @@
+//! Paths to other nodes and their faults, as the view stores them. `paths.rs` detects the faults.
+
+use serde::{Deserialize, Serialize};
+use wharf_cluster::ids::NodeId;
+
+/// Path to a node. Plain and encrypted packets use different ports, so each kind has its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Path {
+    pub(super) node: NodeId,
+    pub(super) encrypted: bool,
+}
+
+/// Fault of a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PathFault {
+    /// No packet arrives, or the other node forwards none.
+    Broken,
+    /// Packets of containers arrive up to this size, which is less than the node's own link allows.
+    Narrow(u32),
+}
