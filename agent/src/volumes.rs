@@ -1,4 +1,5 @@
-//! Work on the data of volumes that needs no knowledge of tasks. `worker::storage` connects it with them.
+//! Operations on the data of volumes that need no knowledge of tasks. `worker::storage` applies them to the
+//! volumes of tasks.
 //!
 //! * `mirror`: keeps a copy of a directory up to date, while programs write to it
 //! * `directory`: volumes that are paths of projects, and get the project's changes

@@ -36,7 +36,7 @@ use crate::{
 };
 use revocation::{CheckedBody, Direction};
 use wharf_cluster::access::Action;
-use wharf_identity::{Peer, Role, Throttle, Turn};
+use wharf_identity::{AttemptPermit, Peer, Role, Throttle};
 
 /// Longest part of a refused call's path in the log, in characters.
 const MAX_LOGGED_PATH: usize = 80;
@@ -112,7 +112,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
             // The controller that a stranger calls limits it, before it reads the request.
             let login = match caller.peer() {
                 Some(peer) if rule.callers == Callers::Everybody && !caller.is_forwarded() => {
-                    Some((peer.clone(), throttles.logins.wait_for_turn(peer.remote_addr().ip()).await))
+                    Some((peer.clone(), throttles.logins.acquire(peer.remote_addr().ip()).await))
                 }
                 _ => None,
             };
@@ -161,7 +161,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
 }
 
 /// Frees a caller from the limits for strangers if its token or code was accepted.
-fn finish_login(peer: &Peer, turn: Turn, path: &str, response: &http::HeaderMap) {
+fn finish_login(peer: &Peer, turn: AttemptPermit, path: &str, response: &http::HeaderMap) {
     // Only a response without a message has its status in the headers.
     if !path.ends_with("/ListProviders") && Status::from_header_map(response).is_none() {
         peer.mark_authenticated();

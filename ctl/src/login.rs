@@ -1,4 +1,4 @@
-//! Ways in which `wharf` gets a certificate without having one.
+//! Login methods, with which `wharf` gets a certificate without an existing certificate.
 //!
 //! * `environment`: logins of programs, which need no file; `jobs`: identity tokens of CI systems
 //! * `provider`: what the logins of people share; `browser` and `device`: their two flows

@@ -1,4 +1,5 @@
-//! The span of this command. Its writes name it, so that the controllers continue its trace.
+//! Tracing span of this command. Each write carries the span's context, so that the controllers continue the
+//! trace.
 
 use std::{sync::OnceLock, time::SystemTime};
 

@@ -133,8 +133,8 @@ impl Api {
         if basic_credentials(&parts.headers).is_none() {
             return identified.await;
         }
-        let turn = self.logins.wait_for_turn(client.addr.ip()).await;
-        identified.await.inspect(|_| turn.mark_successful())
+        let permit = self.logins.acquire(client.addr.ip()).await;
+        identified.await.inspect(|_| permit.mark_successful())
     }
 
     /// Checks whether the sender has the permission for a request, and executes it.

@@ -1,5 +1,5 @@
-//! Keeps the CSI plugins in the description of the node up to date. Each plugin is asked by a task of its own, because one may
-//! hang.
+//! Keeps the CSI plugins in the description of the node up to date. Each plugin is polled in its own Tokio
+//! task, because a plugin may hang.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

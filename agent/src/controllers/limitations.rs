@@ -1,4 +1,5 @@
-//! Reports what does not work on this node, although it runs tasks. The controllers list it as a problem.
+//! Reports the limitations of this node: features that do not work, although the node runs tasks. The
+//! controllers list each limitation as a problem.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Keeps one session with the leading controller, and starts a new one whenever it ends. Running tasks do not depend on
-//! it.
+//! Maintains the session with the leading controller, and reconnects whenever the session ends. Running tasks
+//! do not depend on the session.
 //!
 //! ```text
 //! +--> dial --> send Hello --> receive Welcome --> connected: assignments, reports, heartbeats

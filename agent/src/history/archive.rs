@@ -1,5 +1,5 @@
-//! Stores samples in three resolutions. A coarser one is computed from the files of the finer one, so a crash between the two loses
-//! nothing.
+//! Stores samples in three resolutions. Each coarser resolution is downsampled from the files of the finer
+//! resolution, so a crash between the two writes loses nothing.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,5 @@
-//! Files with the samples of one resolution. Each has those of one period, and its name is the start of this period.
+//! Files with the samples of one resolution. Each file covers one period, and is named after the start of
+//! this period.
 //!
 //! A file begins with [`HEADER`]. Each sample follows as a frame: its length, a CRC-32 of the rest, its start, and the message.
 //! Numbers are little-endian. Frames are only appended, so a power loss can damage only the last one.

@@ -1,4 +1,4 @@
-//! Counters of the node and its tasks at one moment, and the sample between two such readings.
+//! Snapshots of the counters of the node and its tasks. A sample is the difference between two snapshots.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,4 +1,5 @@
-//! Gets the images of tasks from other nodes, and passes them on (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
+//! Peer-to-peer distribution of images: pulls the images of tasks from other nodes (neighbours), and serves
+//! them to further nodes (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
 //!
 //! * `pull`: asks the leader for a neighbour; `transfer`: reads a blob from it; `timeouts`: decides when to give it up
 //! * `server`: answers other nodes; `links`: lets the standbys of volumes use its port

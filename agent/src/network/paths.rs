@@ -1,5 +1,6 @@
-//! Paths to other nodes: which ones there are, when each is checked, and what follows from a broken one. `paths/ping.rs` and
-//! `paths/forwarding.rs` do the checks. This module does no I/O.
+//! Health of the network paths to other nodes: lists the paths, schedules their probes, and steers
+//! connections away from broken paths. `paths/ping.rs` and `paths/forwarding.rs` send the probes. This module
+//! does no I/O.
 
 mod forwarding;
 pub(super) mod ping;

@@ -1,4 +1,5 @@
-//! Settings of the proxy from the controllers. They are stored in memory, so that a restarted agent needs no controller to start one.
+//! Configuration of the proxy, as the controllers send it. It is stored in a file in memory, so that a
+//! restarted agent can start the proxy without a controller.
 
 use std::collections::BTreeMap;
 use std::path::Path;

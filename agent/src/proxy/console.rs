@@ -1,5 +1,5 @@
-//! Carries the proxy's connections for the console's host name to the controllers. The proxy has no certificate of the cluster, and
-//! may not reach them.
+//! Tunnels the proxy's connections for the console's host name to the controllers. The proxy cannot connect
+//! itself: it has no certificate of the cluster, and may not reach the controllers.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Listening sockets of the proxy. The agent opens them, so that the proxy needs no rights. It also keeps them, so that clients wait
-//! while one process replaces another.
+//! Listening sockets of the proxy. The agent opens them, so that the proxy needs no privileges. The agent
+//! also keeps them, so that clients wait while one process replaces another.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,5 @@
-//! Socket at which the proxy says that a request waits for a sleeping service. Its counters tell for which one.
+//! Socket on which the proxy signals that a request waits for a sleeping service (scaled to zero). The
+//! proxy's counters tell which service to wake.
 
 use std::io;
 use std::path::Path;

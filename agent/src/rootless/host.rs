@@ -1,5 +1,5 @@
-//! Detects what a machine offers an ordinary user who wants to run containers. [`setup`](super::setup) decides what
-//! follows from it.
+//! Detects what a machine offers an ordinary user who wants to run containers. [`setup`](super::setup)
+//! decides from these facts how the agent runs.
 
 use std::env;
 use std::fs::{self, File};

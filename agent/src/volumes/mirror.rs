@@ -1,5 +1,6 @@
-//! Copies a directory in rounds, while programs write to it. Each round sends only the changes since the previous one, so the
-//! programs have to stand still only for the last round. Both sides then compute a digest of what they have.
+//! Copies a directory incrementally, while containers write to it. Each round sends only the changes since
+//! the previous round, so the writers are paused only for the last round. Both sides then compute a digest of
+//! their files.
 //!
 //! * `scanner`: finds the changes of the original; `replica`: applies them to the copy
 //! * `blocks`: finds the changed parts of a file; `description`: everything else about a file, and the digest

@@ -1,5 +1,6 @@
-//! Makes, lists and restores backups with the program restic. Each backup contains the directory `_data`, and has the name of its
-//! volume as a tag. Further tags name its stack, and mark a backup by hand and one with holes.
+//! Makes, lists and restores backups with the program restic. Each backup contains the directory `_data`, and
+//! has the name of its volume as a tag. Further tags name its stack, and mark manual backups and backups with
+//! sparse files.
 
 mod confinement;
 mod process;

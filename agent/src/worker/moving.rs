@@ -1,5 +1,6 @@
-//! Moves running containers between nodes with their memory, and keeps checkpoints of standalone containers. `TaskMove` in
-//! `agent.proto` has the rule by which only one node lets a moved container run.
+//! Live migration: moves running containers between nodes with their memory, and keeps checkpoints of
+//! standalone containers. `TaskMove` in `agent.proto` has the rule by which only one node lets a moved
+//! container run.
 //!
 //! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`, `page_stream`: omit unchanged
 //!   memory; `warm_memory`: shortens the pauses

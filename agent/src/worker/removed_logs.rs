@@ -1,5 +1,5 @@
-//! Keeps the logs of tasks that are no longer assigned, for a limited time and size. Such a log stays in its directory, with a
-//! record that says whose it was.
+//! Keeps the logs of tasks that are no longer assigned, for a limited time and size. Such a log stays in its
+//! directory, with a record that names its task.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -180,7 +180,7 @@ impl PublicConsole {
         request: Request<Incoming>,
     ) -> Response<Body> {
         let explain = |answer: Answer| answer.unwrap_or_else(|status| self.show_login(Some(&status), "/"));
-        let Some(_turn) = self.attempts.try_take_turn(address.ip()) else {
+        let Some(_turn) = self.attempts.try_acquire(address.ip()) else {
             return explain(Err(Status::resource_exhausted(
                 "too many logins come from your address; try again",
             )));

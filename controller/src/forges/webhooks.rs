@@ -54,7 +54,7 @@ pub(crate) async fn answer(core: &Arc<Core>, sender: IpAddr, request: Request<In
 
 async fn handle(core: &Arc<Core>, sender: IpAddr, request: Request<Incoming>) -> Answer {
     // A call that waited for its turn would keep a connection that other addresses need.
-    let Some(turn) = core.forges.senders.try_take_turn(sender) else {
+    let Some(turn) = core.forges.senders.try_acquire(sender) else {
         return (StatusCode::TOO_MANY_REQUESTS, "too many calls come from your address; try again\n");
     };
     let (request, body) = request.into_parts();

@@ -103,7 +103,7 @@ async fn answer(
     // A token that this controller does not know may be a new one. Asking the leader about it needs a turn.
     let turn = match find_rights(&core.published.state(), caller, &request.headers) {
         Ok(_) => None,
-        Err(_) => Some(logins.wait_for_turn(caller.remote_address().ip()).await),
+        Err(_) => Some(logins.acquire(caller.remote_address().ip()).await),
     };
     let latest =
         timeout(READ_TIMEOUT, core.read_latest()).await.ok().and_then(Result::ok).map(|view| view.state);

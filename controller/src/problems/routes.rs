@@ -19,7 +19,7 @@ use wharf_problems::{
 use wharf_proto::v1;
 use wharf_routes::{
     control::Entrance,
-    table::{Route, Target},
+    table::{Route, RouteTarget},
 };
 
 /// Routes by their names and services.
@@ -148,7 +148,7 @@ fn find_replacement_time(state: &State, service: &Service) -> Timestamp {
 }
 
 fn list_backends(route: &Route) -> impl Iterator<Item = ServiceId> {
-    let backend = if let Target::Tasks(backend) = &route.target { Some(backend) } else { None };
+    let backend = if let RouteTarget::Tasks(backend) = &route.target { Some(backend) } else { None };
     backend.into_iter().flat_map(|backend| &backend.pool.services).map(|id| ServiceId(*id))
 }
 

@@ -22,7 +22,7 @@ use wharf_proto::v1::{self, ProxyNode, ProxyStatus, RouteHelper, RouteProblem, R
 use wharf_routes::{
     control::Entrance,
     labels::split_reference,
-    table::{Route, Target},
+    table::{Route, RouteTarget},
 };
 
 /// Returns the routes of one stack, or with an empty name of all that the caller may see.
@@ -82,7 +82,7 @@ pub(crate) fn describe_routes(
     })
     // A barrier can stand before several routes.
     .filter(|((route, source), _)| {
-        !matches!(route.target, Target::Broken(_))
+        !matches!(route.target, RouteTarget::Broken(_))
             || broken.insert((&route.stack, &route.name, &source.router.rule_text))
     })
     .map(|((route, source), shadow)| {
@@ -123,7 +123,7 @@ pub(crate) fn describe_route(
             .map(move |host| format!("{scheme}://{host}{port}"))
     });
     let (mut ports, mut asleep) = (Vec::new(), false);
-    if let Target::Tasks(backend) = &route.target {
+    if let RouteTarget::Tasks(backend) = &route.target {
         let is_up = |task: &Task| {
             task.node
                 .and_then(|node| state.node(node))
@@ -137,12 +137,12 @@ pub(crate) fn describe_route(
         let mut services = backend.pool.services.iter().filter_map(|id| state.service(ServiceId(*id)));
         asleep = ports.is_empty() && services.any(|service| state.activity(service) == Activity::Asleep);
     }
-    let unusable = !served.is_empty() && (shadow.is_some() || matches!(route.target, Target::Broken(_)));
+    let unusable = !served.is_empty() && (shadow.is_some() || matches!(route.target, RouteTarget::Broken(_)));
     let problem = match &route.target {
-        Target::Broken(reason) => reason.clone(),
+        RouteTarget::Broken(reason) => reason.clone(),
         _ if served.is_empty() => "no proxy has its port; see: wharf proxy show".to_owned(),
         _ if unusable => shadow.unwrap_or_default(),
-        Target::Tasks(_)
+        RouteTarget::Tasks(_)
             if ports.is_empty() && !asleep && route.stack != wharf_routes::table::CONSOLE_STACK =>
         {
             "no task is healthy".to_owned()

@@ -38,7 +38,7 @@ pub struct Upload<F> {
     pub create_frame: fn(Bytes) -> F,
     /// Largest number of bytes in a frame.
     pub frame_size: usize,
-    /// Contexts.
+    /// Files of each build context.
     pub files: Vec<ContextFiles>,
     /// Messages of SSH agents, which are sent after the files.
     pub ssh_agent_messages: mpsc::Receiver<Message>,

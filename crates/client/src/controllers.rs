@@ -1,5 +1,5 @@
-//! Connection to the controllers of a cluster. Calls go to any controller, which passes them on to the leader, and to the
-//! next one if a controller fails.
+//! Connection to the controllers of a cluster, with failover. Any controller forwards a call to the leader.
+//! If a controller fails, the call is retried at the next controller.
 
 use crate::{Error, ErrorKind, Result, Transport, is_transient};
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};

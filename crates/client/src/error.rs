@@ -31,7 +31,7 @@ pub enum ErrorKind {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// Cause.
+    /// Class of the error, on which a caller can act.
     pub kind: ErrorKind,
     /// Text for people.
     pub message: String,

@@ -44,7 +44,7 @@ pub enum Reason {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Unresolved {
-    /// Cause.
+    /// Reason why the digest was not found.
     pub reason: Reason,
     /// Text for people.
     pub message: String,

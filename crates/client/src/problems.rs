@@ -1,4 +1,5 @@
-//! Reads the list of problems. If no leader provides it, this client finds the most important ones in the objects.
+//! Reads the list of problems. If no leader provides it, this client derives the most important problems from
+//! the objects that it can read.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,5 +1,6 @@
-//! Decides what stopping and starting a stack does to its services. The cluster has no such state: a stopped service has no
-//! replicas or a suspended schedule, and a label says what it had before. The next apply of its file removes the label.
+//! Decides what stopping and starting a stack does to its services. The cluster has no such state: a stopped
+//! service has no replicas or a suspended schedule, and a label stores its previous setting. The next apply
+//! of its file removes the label.
 
 use wharf_cluster::model::RUN_STACK;
 use wharf_proto::v1::{Service, ServiceSpec, service_spec::Mode};

@@ -64,7 +64,7 @@ pub use serve::{TlsIncoming, anonymous_grpc_server, grpc_server, tls_incoming, t
 pub use server_stream::ServerStream;
 pub use store::{IdentityDirectory, StoreError};
 pub use tcp::{TcpMonitor, TcpState};
-pub use throttle::{Throttle, Turn};
+pub use throttle::{AttemptPermit, Throttle};
 pub use tls::{Protocols, TlsError, client_config, server_config};
 pub use token::{CaHash, JoinToken, TokenError, TokenSecret};
 pub use trust::client_verifier;

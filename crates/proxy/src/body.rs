@@ -1,4 +1,5 @@
-//! Bodies of requests and responses. Each part is passed on when it arrives, and the next is read when the receiver has taken it.
+//! Streaming bodies of requests and responses, with backpressure: the next chunk is read only when the
+//! receiver has taken the previous chunk.
 
 mod request;
 mod response;

@@ -1,4 +1,4 @@
-//! Separates the process from its agent, and gives up all rights.
+//! Detaches the process from its agent, and drops all privileges.
 
 use std::{
     fs::File,

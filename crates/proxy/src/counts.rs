@@ -1,4 +1,5 @@
-//! Counts of requests. They outlive their routes, because Prometheus takes a sum that falls for a restart.
+//! Request counters. They outlive their routes, because Prometheus would interpret a falling sum as a counter
+//! reset.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! Makes the handshake of TLS with the options of the host that the client names, and keeps the requests of a connection to the hosts
-//! with these options.
+//! Performs the TLS handshake with the options of the host that the client names (SNI), and restricts the
+//! connection's requests to hosts with the same options.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 

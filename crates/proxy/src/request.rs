@@ -1,4 +1,5 @@
-//! The way of one request: checks, route, middlewares, task, and back.
+//! Handles one request: checks it, selects its route, applies the middlewares, forwards it to a task, and
+//! returns the response.
 
 mod headers;
 mod pages;

@@ -12,7 +12,7 @@ use regex::{Regex, RegexBuilder};
 use wharf_routes::{
     labels::Unusable,
     rule::Rule,
-    table::{self, Options, Table, Target},
+    table::{self, Options, RouteTarget, Table},
 };
 
 use crate::{
@@ -71,11 +71,11 @@ impl Route {
         problems: &mut Vec<String>,
     ) -> Route {
         let mut pool = match &declared.target {
-            Target::Tasks(backend) => Ok(pools.open(&backend.pool)),
-            Target::Nobody => {
+            RouteTarget::Tasks(backend) => Ok(pools.open(&backend.pool)),
+            RouteTarget::Nobody => {
                 Err(Unusable("the route has no service, and no middleware has answered".to_owned()))
             }
-            Target::Broken(reason) => Err(Unusable(reason.clone())),
+            RouteTarget::Broken(reason) => Err(Unusable(reason.clone())),
         };
         let mut report = |error: anyhow::Error| {
             let cause = format!("{error:#}");
@@ -90,7 +90,7 @@ impl Route {
             .map_err(&mut report)
             .unwrap_or_default();
         let monitor =
-            if let Target::Tasks(backend) = &declared.target { backend.monitor.as_ref() } else { None };
+            if let RouteTarget::Tasks(backend) = &declared.target { backend.monitor.as_ref() } else { None };
         let monitor = monitor.map(|rule| rule.convert_regexes(&|text: &String| compile_regex(text)));
         let monitor = monitor.transpose().map_err(&mut report).unwrap_or_default();
         let rule = declared
@@ -104,7 +104,8 @@ impl Route {
                 };
                 declared.rule.find_host_limit().map_or(Rule::All(Vec::new()), limit_to)
             });
-        let backend = if let Target::Tasks(backend) = &declared.target { backend.name.as_str() } else { "" };
+        let backend =
+            if let RouteTarget::Tasks(backend) = &declared.target { backend.name.as_str() } else { "" };
         let counts = ledger.open([&declared.stack, &declared.name, backend].map(str::to_owned));
         Route { declared, rule, monitor, actions, pool, counts }
     }
@@ -117,7 +118,7 @@ impl Route {
     }
 
     pub(crate) fn backend(&self) -> Option<&table::Backend> {
-        if let Target::Tasks(backend) = &self.target { Some(backend) } else { None }
+        if let RouteTarget::Tasks(backend) = &self.target { Some(backend) } else { None }
     }
 }
 

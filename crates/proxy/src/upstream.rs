@@ -1,4 +1,5 @@
-//! Sends a request to a task. It tries other tasks as long as none can have acted on the request.
+//! Sends a request to a task. After a failure, retries with other tasks, but only if no task can have acted
+//! on the request.
 
 mod canary;
 mod connect;

@@ -167,7 +167,7 @@ pub enum Receiver {
 /// Middleware as labels declare it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Middleware {
-    /// Actions.
+    /// Steps that the proxy applies to a request, in order.
     Steps(Vec<Step>),
     /// Names of other middlewares.
     Chain(Vec<String>),

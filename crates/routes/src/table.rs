@@ -70,7 +70,7 @@ impl Table {
         for route in table.routes.iter_mut().filter(|route| needs_upgrade(route)) {
             route.steps.clear();
             route.target =
-                Target::Broken("the agent of this node needs an upgrade for this route".to_owned());
+                RouteTarget::Broken("the agent of this node needs an upgrade for this route".to_owned());
         }
         Some(table)
     }
@@ -110,11 +110,11 @@ impl Default for Options {
 /// Requests that a proxy logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessLog {
-    /// All.
+    /// Every request is logged.
     All,
     /// Requests that the proxy could not pass on, or refused.
     Problems,
-    /// None.
+    /// No request is logged.
     Off,
 }
 
@@ -144,13 +144,13 @@ pub struct Route {
     /// Actions of its middlewares, in their order.
     pub steps: Vec<Step>,
     /// Receiver of the requests.
-    pub target: Target,
+    pub target: RouteTarget,
 }
 
 /// Receiver of a route's requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Target {
-    /// Tasks.
+pub enum RouteTarget {
+    /// The tasks of this backend.
     Tasks(Box<Backend>),
     /// None, because the middlewares answer.
     Nobody,

@@ -290,7 +290,7 @@ pub struct ProcessInfo {
     pub state: char,
     /// Process group.
     pub group: i32,
-    /// Session.
+    /// Id of the process's session.
     pub session: i32,
     /// Controlling terminal, such as `pts/0`; empty if there is none.
     pub terminal: String,

@@ -1,4 +1,4 @@
-//! Colours and line breaks of texts for people. Programs get neither.
+//! Colours and line wrapping for human-readable output. Output for scripts has neither.
 
 use super::{fit::find_terminal_width, use_colours};
 use std::borrow::Cow;

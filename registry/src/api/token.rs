@@ -53,7 +53,7 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
     // A request with several scopes repeats the field, or separates them by spaces.
     let scopes: Vec<&str> =
         fields.iter().filter(|(name, _)| name == "scope").map(|(_, value)| value.as_str()).collect();
-    let turn = api.logins.wait_for_turn(client.addr.ip()).await;
+    let permit = api.logins.acquire(client.addr.ip()).await;
     let issued =
         api.access.issue_token(client.certificate.as_ref(), credentials.as_ref(), &scopes.join(" ")).await;
     let token = issued.map_err(|error| {
@@ -63,7 +63,7 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
         }
         convert_login_error(error)
     })?;
-    turn.mark_successful();
+    permit.mark_successful();
     client.admission.mark_authenticated();
     // Clients expect the token under one of these names.
     let mut response = json_response(&json!({

@@ -1,4 +1,5 @@
-//! Combines updates of networks that have arrived while the node was busy, so that it changes its rules once for all of them.
+//! Coalesces the network updates that have arrived while the node was busy, so that the node changes its
+//! rules once for the whole batch.
 
 use std::collections::HashSet;
 

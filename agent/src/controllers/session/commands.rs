@@ -1,5 +1,5 @@
-//! Ends the commands in containers whose owners have lost access. The agent asks, so that it also learns of removals from the time
-//! without a session.
+//! Ends the `exec` commands of users who have lost access. The agent asks the leader, so that it also learns
+//! of access that was revoked while it had no session.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Reports the load of the services that scale by themselves. The leader names them; without any, nothing is measured.
+//! Reports the load of services with autoscaling. The leader names these services; if it names none, nothing
+//! is measured.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Asks the leader from where the blobs of one pull are to come.
+//! Asks the leader which neighbour supplies each blob of a pull.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -79,7 +79,13 @@ impl PullNeighbours {
         if found.node.is_empty() {
             return None;
         }
-        let min_throughput = MinThroughput::new(found.is_complete, request.lacks_registry);
+        let min_throughput = if request.lacks_registry {
+            MinThroughput::LAST_RESORT
+        } else if found.is_complete {
+            MinThroughput::COMPLETE_BLOB
+        } else {
+            MinThroughput::PARTIAL_BLOB
+        };
         let neighbour = Neighbour {
             id: found.node.clone(),
             name: found.name.clone(),
@@ -116,7 +122,7 @@ impl PullNeighbours {
         let Some(source) = self.sources.lock().remove(&digest) else { return };
         let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
         // The pull continues whatever the answer is. An older agent sends the blob again.
-        let _ = self.request_blob(&source, &complaint, MinThroughput::new(true, false)).next().await;
+        let _ = self.request_blob(&source, &complaint, MinThroughput::COMPLETE_BLOB).next().await;
     }
 
     /// Returns `None` if all attempts are used up.

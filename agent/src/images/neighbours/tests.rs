@@ -72,7 +72,7 @@ async fn only_the_node_in_a_ticket_gets_the_blob_and_only_from_the_expected_node
             ticket: ticket.to_vec().into(),
             ..BlobRequest::default()
         };
-        let min_throughput = MinThroughput::new(true, true);
+        let min_throughput = MinThroughput::LAST_RESORT;
         let chunks = transfer::read_directly(
             from.clone(),
             expected.to_owned(),

@@ -21,16 +21,16 @@ pub(super) struct MinThroughput {
 }
 
 impl MinThroughput {
-    /// Returns the limit for a neighbour that has the whole blob, or that is still getting it.
-    pub(super) fn new(is_complete: bool, lacks_registry: bool) -> Self {
-        let (minimum, seconds) = match (lacks_registry, is_complete) {
-            // A slow neighbour is better than none.
-            (true, _) => (64_000, 60),
-            (false, true) => (1_000_000, 10),
-            // Longer than the neighbour's own timeout, so that the node nearest to the fault reacts first.
-            (false, false) => (1_000_000, 40),
-        };
-        MinThroughput { minimum, window: Duration::from_secs(seconds), received: 0, waited: Duration::ZERO }
+    /// Limit for a neighbour that has the whole blob.
+    pub(super) const COMPLETE_BLOB: Self = Self::new(1_000_000, Duration::from_secs(10));
+    /// Limit for a neighbour that is still downloading. The window is longer than the neighbour's own, so that
+    /// the node nearest to a fault reacts first.
+    pub(super) const PARTIAL_BLOB: Self = Self::new(1_000_000, Duration::from_secs(40));
+    /// Limit while no registry can supply the blob. A slow neighbour is then better than none.
+    pub(super) const LAST_RESORT: Self = Self::new(64_000, Duration::from_secs(60));
+
+    const fn new(minimum: usize, window: Duration) -> Self {
+        MinThroughput { minimum, window, received: 0, waited: Duration::ZERO }
     }
 
     /// Returns how much longer the node waits for the missing bytes.
@@ -79,13 +79,13 @@ mod tests {
 
     #[test]
     fn slow_neighbours_are_given_up() {
-        assert_eq!(find_end(MinThroughput::new(true, false), 100_000), None);
-        assert_eq!(find_end(MinThroughput::new(true, false), 90_000), Some(10));
-        assert_eq!(find_end(MinThroughput::new(false, false), 25_000), None);
-        assert_eq!(find_end(MinThroughput::new(false, false), 0), Some(40));
-        assert_eq!(find_end(MinThroughput::new(true, true), 2000), None);
-        assert_eq!(find_end(MinThroughput::new(true, true), 1), Some(60));
-        let mut min_throughput = MinThroughput::new(true, false);
+        assert_eq!(find_end(MinThroughput::COMPLETE_BLOB, 100_000), None);
+        assert_eq!(find_end(MinThroughput::COMPLETE_BLOB, 90_000), Some(10));
+        assert_eq!(find_end(MinThroughput::PARTIAL_BLOB, 25_000), None);
+        assert_eq!(find_end(MinThroughput::PARTIAL_BLOB, 0), Some(40));
+        assert_eq!(find_end(MinThroughput::LAST_RESORT, 2000), None);
+        assert_eq!(find_end(MinThroughput::LAST_RESORT, 1), Some(60));
+        let mut min_throughput = MinThroughput::COMPLETE_BLOB;
         assert!(min_throughput.count(100_000_000, Duration::from_secs(1)));
         assert_eq!(find_end(min_throughput, 1), Some(10), "a fast start buys no time");
     }

@@ -53,7 +53,7 @@ pub(super) fn read_directly(
         let chunks: BlobChunks = frames.map_ok(Bytes::from).boxed();
         Ok(chunks)
     };
-    require_pace(stream::once(open).try_flatten().boxed(), min_throughput, MAX_SILENCE)
+    require_throughput(stream::once(open).try_flatten().boxed(), min_throughput, MAX_SILENCE)
 }
 
 /// Has the leader read from the node with this id.
@@ -71,11 +71,15 @@ pub(super) fn read_through_leader(
     let chunks =
         stream::once(open).try_flatten().map_err(|status| io::Error::other(status.message().to_owned()));
     // The leader is silent while other transfers have their turn.
-    require_pace(chunks.boxed(), min_throughput, Duration::MAX)
+    require_throughput(chunks.boxed(), min_throughput, Duration::MAX)
 }
 
 /// Lets a stream fail when it is too slow.
-fn require_pace(chunks: BlobChunks, min_throughput: MinThroughput, max_silence: Duration) -> BlobChunks {
+fn require_throughput(
+    chunks: BlobChunks,
+    min_throughput: MinThroughput,
+    max_silence: Duration,
+) -> BlobChunks {
     let next = move |(mut chunks, mut min_throughput): (BlobChunks, MinThroughput)| async move {
         let start = Instant::now();
         match timeout(min_throughput.get_remaining_time().min(max_silence), chunks.next()).await {
@@ -97,9 +101,9 @@ mod tests {
     #[tokio::test]
     async fn a_silent_neighbour_is_given_up() {
         let first = stream::iter([Ok(Bytes::from_static(b"first"))]);
-        let mut chunks = require_pace(
+        let mut chunks = require_throughput(
             first.chain(stream::pending()).boxed(),
-            MinThroughput::new(true, false),
+            MinThroughput::COMPLETE_BLOB,
             Duration::from_millis(10),
         );
         assert_eq!(chunks.next().await.unwrap().unwrap(), "first");

@@ -1,4 +1,4 @@
-//! Starts the encryption process (`process.rs`) and sends requests to it.
+//! Starts the encryption process (`wireguard/process.rs`) and sends requests to it.
 
 use std::ffi::OsStr;
 use std::fs;

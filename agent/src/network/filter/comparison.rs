@@ -1,4 +1,5 @@
-//! Compares the agent's table with the one that `nft` makes of the whole script.
+//! Detects drift of the agent's nftables table, by comparing it with the table that `nft` creates from the
+//! whole script.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,5 +1,6 @@
-//! Finds the ports at which programs of the node wait for connections, in the kernel's tables of sockets. A failed `bind`
-//! does not tell that: it also fails for sockets that a published port leaves alone, and programs may share a port.
+//! Finds the ports on which processes of the node listen, in the kernel's socket tables. A failed `bind` is
+//! not a reliable sign: it also fails for sockets that do not conflict with a published port, and processes
+//! may share a port.
 
 use std::collections::BTreeSet;
 use std::fs::File;

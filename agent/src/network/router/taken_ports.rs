@@ -1,4 +1,5 @@
-//! Leaves ports that every node publishes to the programs of this node that have them, and remembers these ports.
+//! Does not publish an ingress port on this node while another process listens on it, and stores these ports
+//! for the next agent process.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Common beat of the router's periodic checks, so that an idle agent wakes up once for all of them.
+//! Shared timer of the router's periodic checks, so that an idle agent wakes up once for all of them.
 
 use std::sync::LazyLock;
 use std::time::Duration;

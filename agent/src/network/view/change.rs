@@ -1,5 +1,6 @@
-//! Differences between two views. Copies of a view share their unchanged entries, so finding the differences costs only
-//! as much as there are. Whatever follows the view keeps the last copy that it has seen, and asks for the change since.
+//! Differences between two views. Copies of a view share their unchanged entries, so the cost of a comparison
+//! is proportional to the number of differences. Each consumer keeps the last view that it has seen, and asks
+//! for the changes since then.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Decides where the encryption process sends the datagrams for a node: to its known address, to the one from which its datagrams
-//! come, or to a relay. This module performs no I/O.
+//! Decides where the encryption process sends the datagrams for a node: to its known address, to the source
+//! address of its datagrams, or to a relay. This module performs no I/O.
 //!
 //! A datagram for a relay has the [`Tag`] of its receiver in the three bytes that WireGuard reserves after the message type. The
 //! relay passes it on as it is, and cannot decrypt it. So a relay needs no other port, and takes nothing from the MTU.

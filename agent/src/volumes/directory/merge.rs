@@ -1,5 +1,6 @@
-//! Brings a version of the project's files into a copy, much as `git pull` does. It compares three states of each path: what the
-//! project has brought the last time, what it has now, and what the disk has. Nothing that a container has written is replaced.
+//! Three-way merge of a project's files into a directory, much as `git pull` does. For each path, it compares
+//! the project's previous version, its new version, and the disk. Nothing that a container has written is
+//! replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};

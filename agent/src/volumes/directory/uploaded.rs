@@ -1,4 +1,5 @@
-//! Records the files of an upload. If the project brings them later, a merge has to know which of them no container has changed.
+//! Records the files of an upload. If the project later contains the same paths, a merge has to know which
+//! files no container has changed.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, Metadata};

@@ -1,4 +1,5 @@
-//! Waits for a process of restic, and ends it if it stands still. restic itself waits for ever for a server that does not answer.
+//! Watchdog for restic: ends its process if it makes no progress. restic itself waits for ever for a server
+//! that does not answer.
 
 use std::io;
 use std::process::{Output, Stdio};

@@ -1,5 +1,5 @@
-//! Holds a container still while it is saved, and lets it continue if it stays on this node. A file records
-//! the hold, so that the next agent ends it if this agent is killed.
+//! Pauses a container while it is saved (a "hold"), and resumes the container if it stays on this node. A
+//! file records the hold, so that the next agent ends the hold if this agent is killed.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Omits the memory from a checkpoint that an earlier one has too, so that little is copied while the container is paused.
+//! Makes a checkpoint incremental: omits the memory pages that an earlier checkpoint has too, so that little
+//! is copied while the container is paused.
 //!
 //! CRIU can do that itself only if the kernel tracks changed pages, which many kernels do not. So the pages are compared, and the
 //! result is written in CRIU's format for such checkpoints. Each address space has a file `pagemap-*.img`: two magic numbers, and

@@ -1,5 +1,5 @@
-//! Images of standalone containers. A container keeps its image, also if the image's name refers to another one
-//! later.
+//! Images of standalone containers. A container keeps its image, also if the image's name refers to another
+//! image later.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Keeps a program that is never restarted from starting twice. The status of a task reaches the disk a moment after its start.
-//! After a power failure in this moment, the next agent would take the task for one that has not started yet.
+//! Starts a task that must never be restarted at most once. A task's status normally reaches the disk a
+//! moment after its start. After a power failure in this moment, the next agent would start the task again.
 
 use anyhow::Context;
 use wharf_cluster::model::TaskState;

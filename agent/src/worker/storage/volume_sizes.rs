@@ -1,4 +1,5 @@
-//! Measures the volumes of this node for `wharf volume ls`. Large ones take long, so users get the last known sizes.
+//! Measures the volumes of this node for `wharf volume ls`. Measuring a large volume is slow, so users get
+//! the last known sizes.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Keeps the downloads of `ADD URL` away from the node's local services. The node makes them in its own network, so they would
-//! otherwise give users what `RUN --network=host` needs a permit for.
+//! Keeps the downloads of `ADD URL` away from the node's local services (SSRF). The node downloads in its own
+//! network namespace, so users would otherwise get the access for which `RUN --network=host` needs a permit.
 
 use std::net::{IpAddr, SocketAddr};
 

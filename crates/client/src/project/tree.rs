@@ -46,14 +46,14 @@ pub trait FileTree {
 pub enum TreeEntry {
     /// Regular file.
     File {
-        /// Permissions.
+        /// Unix permission bits.
         mode: u32,
         /// Size in bytes.
         size: u64,
     },
     /// Directory.
     Directory {
-        /// Permissions.
+        /// Unix permission bits.
         mode: u32,
     },
     /// Symbolic link, with its target.

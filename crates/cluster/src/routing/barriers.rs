@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use wharf_routes::{
     labels::{Receiver, Router, Tls},
     rule::Rule,
-    table::{Route, Target},
+    table::{Route, RouteTarget},
 };
 
 /// Largest number of barriers before one route. If it needs more, the last one takes all its requests.
@@ -33,7 +33,7 @@ impl Barrier<'_> {
             && self.router.priority > source.router.priority
             && (self.router.serves_http && route.serves_http
                 || self.router.tls != Tls::Off && route.serves_https)
-            && matches!(route.target, Target::Tasks(_))
+            && matches!(route.target, RouteTarget::Tasks(_))
             && self.router.rule.shares_host(&route.rule)
     }
 
@@ -47,7 +47,7 @@ impl Barrier<'_> {
             serves_http: route.serves_http && (is_whole || router.serves_http),
             serves_https: route.serves_https && (is_whole || router.tls != Tls::Off),
             steps: Vec::new(),
-            target: Target::Broken((*reason).to_owned()),
+            target: RouteTarget::Broken((*reason).to_owned()),
         };
         // Without names, it gets no certificates.
         let router = Router { rule: Rule::Any(Vec::new()), domains: Vec::new(), ..Router::clone(router) };

@@ -19,7 +19,7 @@ use std::{
 use wharf_routes::{
     labels::{Declarations, FileDeclarations, Receiver, Router, Tls, Unusable},
     step::Step,
-    table::{Backend, Pool, Port, Route, Target},
+    table::{Backend, Pool, Port, Route, RouteTarget},
 };
 
 /// Service with what its labels declare.
@@ -38,7 +38,7 @@ pub(super) type Backends<'a> = BTreeMap<(&'a str, &'a str), Vec<&'a Labelled<'a>
 type SharedRouter<'a> = (&'a Router, Vec<&'a Labelled<'a>>);
 
 pub(super) fn is_broken(route: &Route) -> bool {
-    matches!(route.target, Target::Broken(_))
+    matches!(route.target, RouteTarget::Broken(_))
 }
 
 /// Returns the routes of a state, without the owners of ports.
@@ -108,7 +108,7 @@ pub(super) fn build(state: &State) -> Routing {
         // An admin's route needs no permits, so users must not get its requests or choose its middlewares without them.
         let trusts_users = may_have_router(state, first.stack, router);
         let target = match &router.receiver {
-            Receiver::Nobody => Ok(Target::Nobody),
+            Receiver::Nobody => Ok(RouteTarget::Nobody),
             Receiver::Broken(reason) => Err(Unusable(reason.clone())),
             Receiver::Own(port) => {
                 let pool = Pool { port: port.map_or(Port::Lowest(None), Port::Fixed), ..Pool::default() };
@@ -155,7 +155,7 @@ pub(super) fn build(state: &State) -> Routing {
             }
             Ok((steps, target))
         });
-        let (steps, target) = parts.unwrap_or_else(|reason| (Vec::new(), Target::Broken(reason.0)));
+        let (steps, target) = parts.unwrap_or_else(|reason| (Vec::new(), RouteTarget::Broken(reason.0)));
         routing.table.routes.push(Route {
             stack: first.stack.to_owned(),
             name: router.name.clone(),
@@ -182,7 +182,7 @@ impl Routing {
         state: &State,
         mut backend: Backend,
         owners: &[&Labelled<'_>],
-    ) -> Result<Target, Unusable> {
+    ) -> Result<RouteTarget, Unusable> {
         for owner in owners {
             let id = self.add_reach(state, owner.service, owner.found.network.as_deref())?;
             backend.pool.services.push(id);
@@ -204,6 +204,6 @@ impl Routing {
                 *lowest = ports.map(|port| port.target).chain(owner.found.exposed_port).chain(*lowest).min();
             }
         }
-        Ok(Target::Tasks(Box::new(backend)))
+        Ok(RouteTarget::Tasks(Box::new(backend)))
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use wharf_routes::{
     labels::create_console_router,
     step::{RequestGroup, Step},
-    table::{Backend, CONSOLE_SERVICE, CONSOLE_STACK, Pool, Route, Target},
+    table::{Backend, CONSOLE_SERVICE, CONSOLE_STACK, Pool, Route, RouteTarget},
     tls::DEFAULT_OPTIONS,
 };
 
@@ -33,7 +33,7 @@ impl Routing {
                 Step::RedirectScheme { scheme: "https".to_owned(), port: None, is_permanent: true },
                 Step::LimitInFlight { amount: MAX_REQUESTS, group: RequestGroup::Client },
             ],
-            target: Target::Tasks(Box::new(Backend {
+            target: RouteTarget::Tasks(Box::new(Backend {
                 name: router.name.clone(),
                 pool,
                 ..Backend::default()

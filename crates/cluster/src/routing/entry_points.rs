@@ -10,7 +10,7 @@ use crate::{
 use std::collections::BTreeMap;
 use wharf_routes::{
     labels::{EntryPoints, FileDeclarations, Router, Tls, has_enabling_label},
-    table::Target,
+    table::RouteTarget,
 };
 
 /// Entry points of a cluster.
@@ -84,7 +84,7 @@ pub(super) fn write_inheritance_notes(
     let (settings, mut notes) = (state.proxy_settings(), Vec::new());
     let routes = routing.table.routes.iter().zip(&routing.sources);
     for (route, source) in routes.filter(|(route, _)| route.stack == stack) {
-        let (router, is_broken) = (&source.router, matches!(route.target, Target::Broken(_)));
+        let (router, is_broken) = (&source.router, matches!(route.target, RouteTarget::Broken(_)));
         let Some(choices) = router.choices.filter(|_| !is_broken) else { continue };
         let is_plain_by_labels = choices.on_http && !choices.on_https && choices.tls != Some(true);
         if choices.has_resolver || is_plain_by_labels && !router.redirects {

@@ -19,7 +19,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use wharf_routes::{
     labels::{FileDeclarations, Middleware, Unusable},
     step::{ErrorPages, ForwardAuth, Step, UsersFile},
-    table::Target,
+    table::RouteTarget,
 };
 
 /// Services that a route needs, each with its stack.
@@ -139,7 +139,7 @@ impl Search<'_> {
         let declared = owners.first().and_then(|owner| owner.found.backends.get(name)).cloned();
         let target =
             declared.map(|backend| self.routing.add_tasks(self.state, backend?, &owners)).transpose();
-        if let Some(Target::Tasks(backend)) =
+        if let Some(RouteTarget::Tasks(backend)) =
             target.map_err(|reason| Unusable(format!("has no pages: {reason}")))?
         {
             pages.backend = *backend;

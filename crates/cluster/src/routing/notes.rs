@@ -11,7 +11,7 @@ use crate::{
 };
 use wharf_routes::{
     labels::{Declarations, read_labels},
-    table::Target,
+    table::RouteTarget,
 };
 
 /// Returns the notes for the services of a stack. `after` is the state that the plan predicts.
@@ -76,7 +76,9 @@ fn describe_routes(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)>
         routes().zip(routing.find_shadows()).filter(|((route, _), _)| route.stack == stack)
     {
         let note = match (&route.target, shadow) {
-            (Target::Broken(reason), _) => format!("route {} will answer with 503: {reason}", route.name),
+            (RouteTarget::Broken(reason), _) => {
+                format!("route {} will answer with 503: {reason}", route.name)
+            }
             (_, Some(shadow)) => {
                 format!(
                     "route {} gets no requests: {}",

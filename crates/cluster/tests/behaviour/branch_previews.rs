@@ -21,7 +21,7 @@ use wharf_cluster::{
         separate_networks,
     },
 };
-use wharf_routes::table::Target;
+use wharf_routes::table::RouteTarget;
 
 const PREVIEW: &str = "shop-preview-f-x";
 const VOLUME: &str = "shop-preview-f-x_data";
@@ -213,7 +213,7 @@ fn a_preview_gets_names_below_the_main_stacks_and_changes_no_other_route() {
     deploy(&mut world, routed("shop.test:80")).unwrap();
     assert_eq!(list_routes(&world, false), before);
     let own = list_routes(&world, true);
-    assert!(own.iter().any(|route| matches!(route.target, Target::Tasks(_))), "{own:?}");
+    assert!(own.iter().any(|route| matches!(route.target, RouteTarget::Tasks(_))), "{own:?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use wharf_cluster::{
         certificates::{is_due, list_wanted},
     },
 };
-use wharf_routes::{rule::Rule, table::Target};
+use wharf_routes::{rule::Rule, table::RouteTarget};
 
 fn is_match(rule: &Rule, host: &str, path: &str) -> bool {
     match rule {
@@ -33,7 +33,7 @@ fn list_closed(routing: &Routing) -> String {
     let is_closed = |address: &&str| {
         let (host, path) = address.split_at(1);
         let route = routing.table.routes.iter().find(|route| is_match(&route.rule, host, path));
-        route.is_some_and(|route| matches!(route.target, Target::Broken(_)))
+        route.is_some_and(|route| matches!(route.target, RouteTarget::Broken(_)))
     };
     ["a/", "a/admin", "b/", "b/admin", "c/", "c/admin"]
         .into_iter()

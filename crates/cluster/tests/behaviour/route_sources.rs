@@ -23,7 +23,7 @@ use wharf_cluster::{
 use wharf_routes::{
     labels::{Labels, Tls},
     step::Step,
-    table::{Port, Reach, Target},
+    table::{Port, Reach, RouteTarget},
 };
 
 const BARE: &str = "~routers.a.rule=Host(`shop.org`)";
@@ -131,7 +131,7 @@ fn running_containers_of_the_clusters_users_have_routes() {
         spec.run = Some(Run { created_by_node_user: true, ..Run::default() });
     });
     let [route] = &routing.table.routes[..] else { panic!("{routing:?}") };
-    let Target::Tasks(backend) = &route.target else { panic!("{route:?}") };
+    let RouteTarget::Tasks(backend) = &route.target else { panic!("{route:?}") };
     assert_eq!((&*route.stack, &*route.name, backend.pool.services.len()), ("shop", "web", 2));
     assert_eq!((backend.pool.port, backend.pool.port.choose(None)), (Port::Lowest(None), 80));
     ["shop-web-1", "shop-web-2"]
@@ -221,7 +221,7 @@ fn a_user_changes_an_admins_route_only_with_the_permit_for_its_host() {
         assert_eq!(describe(derive_after(&mut world, with_user)), before, "{of_user}");
         permit(&mut world, "shop", &["host:shop.org"]);
         let permitted = describe(Routing::derive(&world.state));
-        assert!(permitted != before && matches!(permitted.target, Target::Tasks(_)), "{permitted:?}");
+        assert!(permitted != before && matches!(permitted.target, RouteTarget::Tasks(_)), "{permitted:?}");
     }
 }
 
@@ -443,7 +443,7 @@ fn a_route_never_lacks_its_options_of_tls() {
     );
     let table = Routing::derive(&world.state).table;
     assert_eq!(table.handshakes.find_name("eu.shop.org"), "staff");
-    assert!(matches!(table.lower_for_old_agents().unwrap().routes[0].target, Target::Broken(_)));
+    assert!(matches!(table.lower_for_old_agents().unwrap().routes[0].target, RouteTarget::Broken(_)));
     for (rule, name, reason) in [
         ("Host(`a.shop.org`)", "modern", "only one"),
         ("Path(`/`)", "modern", "limited by Host"),
@@ -451,7 +451,7 @@ fn a_route_never_lacks_its_options_of_tls() {
     ] {
         let routing = apply(&mut world, "other", &route(rule, name));
         assert!(
-            matches!(&routing.table.routes[1].target, Target::Broken(found) if found.contains(reason)),
+            matches!(&routing.table.routes[1].target, RouteTarget::Broken(found) if found.contains(reason)),
             "{routing:?}"
         );
     }
@@ -490,7 +490,7 @@ fn old_agents_lose_only_the_routes_with_new_middlewares() {
         let lowered = table.lower_for_old_agents().unwrap();
         assert!(matches!(
             (&table.routes[0].target, &lowered.routes[0].target),
-            (Target::Tasks(_), Target::Broken(_))
+            (RouteTarget::Tasks(_), RouteTarget::Broken(_))
         ));
         assert_eq!((lowered.routes[0].steps.len(), &lowered.routes[1]), (0, &table.routes[1]));
     }

@@ -27,7 +27,7 @@ use wharf_cluster::{
     },
     state::State,
 };
-use wharf_routes::{step::Step, table::Target};
+use wharf_routes::{step::Step, table::RouteTarget};
 
 /// Returns a stack with one service and its network. `labels` has one in each line, and `~` stands for `traefik.http.`.
 pub fn create_stack(name: &str, labels: &str) -> Command {
@@ -66,7 +66,7 @@ pub fn apply(world: &mut World, name: &str, labels: &str) -> Routing {
 }
 
 pub fn describe_broken(routing: &Routing) -> &str {
-    if let Target::Broken(reason) = &routing.table.routes[0].target { reason } else { "" }
+    if let RouteTarget::Broken(reason) = &routing.table.routes[0].target { reason } else { "" }
 }
 
 #[test]

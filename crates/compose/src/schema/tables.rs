@@ -220,7 +220,7 @@ static HOOK: Shape = Shape {
     unsupported: &[],
 };
 
-/// Service.
+/// Keys of a service.
 pub(crate) static SERVICE: Shape = Shape { keys: &ALL_SERVICE_KEYS, unsupported: SERVICE_UNSUPPORTED };
 
 const ALL_SERVICE_KEYS: [Key; SERVICE_KEYS.len() + kernel_settings::KEYS.len()] =

@@ -1,4 +1,5 @@
-//! Projects that are being edited. Each read of a project is an entry of the audit log, so the checks while a user types share one.
+//! Cache of the projects that are being edited. Each read of a project adds an entry to the audit log, so the
+//! checks that run while a user types share one read.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Buttons that change the cluster. Each asks first, and names what will happen.
+//! Buttons that change the cluster. Each button asks for confirmation, and names what will happen.
 
 use maud::{Markup, html};
 

@@ -1,4 +1,5 @@
-//! Lists that follow from the description of their kind, such as the lists of networks and secrets.
+//! Generic list pages, which are rendered from the description of a kind of object, such as networks or
+//! secrets.
 
 use futures::future::try_join_all;
 use maud::{Markup, html};

@@ -1,4 +1,4 @@
-//! Stacks that follow a Git repository: their list, and the page with the commits of one.
+//! Stacks that follow a Git repository: their list, and the page with the commits of a single stack.
 
 use maud::{Markup, html};
 use tonic::{Code, Status};

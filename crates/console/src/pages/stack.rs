@@ -1,4 +1,4 @@
-//! The list of stacks, and the page of one.
+//! The list of stacks, and the page of a single stack.
 
 use std::collections::BTreeMap;
 

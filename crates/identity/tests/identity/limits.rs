@@ -36,11 +36,11 @@ async fn failures_slow_down_only_their_own_address() {
         ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|text| text.parse().unwrap());
     let throttle = Throttle::default();
     for _ in 0..1000 {
-        throttle.wait_for_turn(stranger).await.mark_successful();
+        throttle.acquire(stranger).await.mark_successful();
     }
     let started = Instant::now();
     assert_eq!((0..100).filter(|_| throttle.count_failure(stranger)).count(), 16);
     assert!(throttle.count_failure(other));
-    throttle.wait_for_turn(neighbour).await.mark_successful();
+    throttle.acquire(neighbour).await.mark_successful();
     assert!(started.elapsed() >= Duration::from_secs(1));
 }

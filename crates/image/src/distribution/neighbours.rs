@@ -1,5 +1,5 @@
-//! Images that machines get from each other. The caller finds the neighbours and carries the bytes. This crate trusts none of
-//! them, and decides what this machine passes on.
+//! Peer-to-peer distribution of images. The caller finds the neighbours and transfers the bytes. This crate
+//! trusts no neighbour, and decides which blobs this machine serves.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;

@@ -1,4 +1,5 @@
-//! Copies a pulled image to a registry that replaces the one from which it came. Its digest stays the same.
+//! Pushes a pulled image to a registry that replaces the image's original registry. The digest stays the
+//! same.
 
 use bytes::Bytes;
 

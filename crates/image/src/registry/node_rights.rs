@@ -1,4 +1,4 @@
-//! Headers with which a node tells the cluster's registry what it may get for a request.
+//! Headers with which a node tells the cluster's registry which permissions apply for a request.
 //!
 //! The registry's cache pulls private images with the cluster's logins. A node gets these images only if it proves that it has the
 //! same login. Controllers give it to a node only for the cluster's tasks and requests, and not for users of its socket.

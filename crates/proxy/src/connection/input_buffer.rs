@@ -1,5 +1,6 @@
-//! Gives hyper the bytes of a client one header or frame at a time, so that each can be repaired first. In HTTP/1, hyper itself says how
-//! long each body is. So no second opinion about the end of a request exists, and no body is changed.
+//! Buffers a client's bytes, and passes them to hyper one header or frame at a time, so that each can be
+//! repaired first. In HTTP/1, only hyper determines the length of each body. So two parsers cannot disagree
+//! about the end of a request (request smuggling), and no body is changed.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,5 +1,6 @@
-//! Repairs requests that nginx or Traefik pass on, but hyper refuses. It has no setting for them, so their bytes are changed before it
-//! reads them. hyper then checks the result like any other request, and only its view of a request reaches a task.
+//! Repairs requests that nginx or Traefik pass on, but hyper refuses. hyper has no setting to accept such
+//! requests, so their bytes are changed before it reads them. hyper then checks the result like any other
+//! request, and only its view of a request reaches a task.
 //!
 //! * `text`: headers of HTTP/1; `frames`: frames of HTTP/2
 

@@ -11,7 +11,7 @@ pub(crate) struct MatchInput<'a> {
     pub(crate) head: &'a Parts,
     /// In lower case, without the port.
     pub(crate) host: &'a str,
-    /// Decoded.
+    /// Path after percent-decoding.
     pub(crate) path: &'a str,
     pub(crate) address: IpAddr,
 }

@@ -1,4 +1,4 @@
-//! Counts the requests for the tasks of a pool, so that their number can follow. Requests for a sleeping service wait here.
+//! Counts the requests for the tasks of a pool, for autoscaling. Requests for a sleeping service wait here.
 
 use std::{
     os::unix::net::UnixDatagram,

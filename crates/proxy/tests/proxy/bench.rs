@@ -17,7 +17,7 @@ use wharf_routes::{
     control::{Entrance, Reply, Request, Server},
     labels::{Labels, Middleware, read_labels},
     step::Step,
-    table::{Backend, Options, Pool, Port, Route, Scheme, Table, Target},
+    table::{Backend, Options, Pool, Port, Route, RouteTarget, Scheme, Table},
 };
 
 /// Longest wait of a test. It is above the limits of the proxy that tests wait for.
@@ -121,7 +121,7 @@ impl Bench {
                 }
             }
             let backend = Backend { name: "web".to_owned(), pool: self.pool.clone(), ..Backend::default() };
-            let target = Target::Tasks(Box::new(backend));
+            let target = RouteTarget::Tasks(Box::new(backend));
             Route {
                 stack: "shop".to_owned(),
                 name: router.name,

@@ -9,7 +9,7 @@ use std::{
 use wharf_routes::{
     control::{ANSWER_TIMES, CanaryShare, Request, Server},
     rule::Rule,
-    table::{Backend, Pool, Route, Scheme, StickyCookie, Table, Target},
+    table::{Backend, Pool, Route, RouteTarget, Scheme, StickyCookie, Table},
 };
 
 use crate::bench::{Bench, echo, read_head};
@@ -49,7 +49,7 @@ fn a_canary_gets_its_share_of_requests_or_of_new_sessions() {
         serves_http: true,
         serves_https: true,
         steps: Vec::new(),
-        target: Target::Tasks(Box::new(backend)),
+        target: RouteTarget::Tasks(Box::new(backend)),
     };
     bench.call(&Request::SetTable(Table { routes: vec![route], ..Table::default() }), &[]);
     let is_error = |answer: &String| answer.starts_with("HTTP/1.1 500");

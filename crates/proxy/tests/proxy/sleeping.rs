@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use wharf_routes::{
     control::{Demand, Request, WAKE_SOCKET},
     rule::Rule,
-    table::{Backend, Pool, Port, Route, Scheme, Table, Target},
+    table::{Backend, Pool, Port, Route, RouteTarget, Scheme, Table},
 };
 
 use crate::bench::{Bench, echo, read_head, wait_until};
@@ -34,7 +34,7 @@ fn create_table(bench: &Bench, sleepers: Vec<u64>) -> Table {
         serves_http: true,
         serves_https: false,
         steps: Vec::new(),
-        target: Target::Tasks(Box::new(Backend { pool, monitor, ..Backend::default() })),
+        target: RouteTarget::Tasks(Box::new(Backend { pool, monitor, ..Backend::default() })),
     };
     Table { routes: vec![route], sleepers, ..Table::default() }
 }

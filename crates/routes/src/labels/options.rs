@@ -1,4 +1,5 @@
-//! Labels of one router, backend or middleware. Readers take what they know, and the rest is reported.
+//! Labels of one router, backend or middleware. Parsers remove the labels that they know, and the remaining
+//! labels are reported.
 
 use std::collections::BTreeMap;
 

@@ -50,12 +50,13 @@ pub(super) fn read_barrier(name: String, mut options: Options<'_>, reason: Strin
     let rule = estimate_rule(&rule_text, syntax);
     let has_middlewares =
         options.find_label("middlewares").or(options.find_label("middlewares[0]")).is_some();
-    // An unknown entry point is mostly another port. But it may be another name for a usual one.
+    // An unknown entry point is mostly another port. But it may be another name for port 80 or 443.
     let may_protect = has_middlewares && rule.find_host_limit().is_some();
-    let entry_points =
-        read_entry_points(&mut options, &mut Vec::new()).ok().or(may_protect.then_some((false, false)))?;
+    let entry_points = read_entry_points(&mut options, &mut Vec::new())
+        .ok()
+        .or(may_protect.then(NamedEntryPoints::default))?;
     let mut router = create_router(name, rule, rule_text, Receiver::Broken(reason));
-    // One problem of a router is reported. The options after an invalid one keep their defaults, which close both ports.
+    // One problem of a router is reported. The options after an invalid option keep their defaults, which close both ports.
     let _ = read_options(&mut router, &mut options, entry_points);
     Some(router)
 }
@@ -80,11 +81,11 @@ pub(super) fn create_router(name: String, rule: Rule, rule_text: String, receive
 fn read_options(
     router: &mut Router,
     options: &mut Options<'_>,
-    (on_http, on_https): (bool, bool),
+    NamedEntryPoints { on_http, on_https }: NamedEntryPoints,
 ) -> Result<(), LabelProblem> {
     // As in Traefik, 0 stands for the default.
     let priority = options.parse("priority", parse_number).inspect_err(|_| {
-        // Any route for its hosts may be a broader one.
+        // Any route for its hosts may be broader.
         router.priority = router.rule.find_host_limit().map_or(router.priority, |_| i64::MAX);
     });
     router.priority = priority?.filter(|priority| *priority != 0).unwrap_or(router.priority);
@@ -128,11 +129,17 @@ fn parse_syntax(text: &str) -> Result<Syntax> {
     }
 }
 
-/// Returns whether the router names the entry point for HTTP, and that for HTTPS.
+/// Entry points of the proxy that a router names.
+#[derive(Clone, Copy, Default)]
+struct NamedEntryPoints {
+    on_http: bool,
+    on_https: bool,
+}
+
 fn read_entry_points(
     options: &mut Options<'_>,
     problems: &mut Vec<LabelProblem>,
-) -> Result<(bool, bool), LabelProblem> {
+) -> Result<NamedEntryPoints, LabelProblem> {
     let label = options.find_label("entrypoints").unwrap_or(options.any_label);
     let (mut on_http, mut on_https, mut unknown) = (false, false, None);
     for name in options.parse_list("entrypoints", parse_text)? {
@@ -151,7 +158,7 @@ fn read_entry_points(
         }
         problems.push(problem);
     }
-    Ok((on_http, on_https))
+    Ok(NamedEntryPoints { on_http, on_https })
 }
 
 pub(super) fn read_domains(

@@ -50,9 +50,9 @@ pub struct Device {
 pub struct DeviceRights {
     /// Permission bits.
     pub mode: Option<u32>,
-    /// Owner.
+    /// User id that owns the device file.
     pub uid: Option<u32>,
-    /// Group.
+    /// Group id of the device file.
     pub gid: Option<u32>,
 }
 

@@ -1,4 +1,4 @@
-//! Adds what the list of problems says to the tables of other objects.
+//! Adds states from the list of problems to the tables of other objects.
 
 use crate::{
     client::{Client, into_services, list_request},

@@ -1,4 +1,5 @@
-//! `wharf registry replace`: fills another registry from the nodes, and gives it the place of a lost one.
+//! `wharf registry replace`: replaces a lost registry by another registry, to which the nodes push their
+//! images.
 
 use crate::{
     cli::ReplaceRegistry,

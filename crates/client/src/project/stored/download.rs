@@ -1,4 +1,5 @@
-//! Prepares a stored project for the disk of a user. Whoever has applied it has chosen all its names and contents.
+//! Sanitises a stored project before it is written to a user's disk. Its names and contents are untrusted,
+//! because whoever applied the project has chosen them.
 
 use super::{StoredProject, scan, tree};
 use std::{

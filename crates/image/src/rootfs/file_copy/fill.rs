@@ -1,5 +1,6 @@
-//! Fills an empty directory, such as a volume, with a copy of another one. The directory may be in use, and other machines
-//! may fill it at the same time through a file server. Not every server has locks, so only renames decide:
+//! Fills an empty directory, such as a volume, with a copy of another directory. The directory may be in use,
+//! and other machines may fill it at the same time through a file server. Not every server has locks, so only
+//! renames decide:
 //!
 //! 1. Each process copies the files to a hidden directory of its own in the target.
 //! 2. If the target is still empty, the process renames its copy to [`COMPLETE`]. This fails if another one was faster.

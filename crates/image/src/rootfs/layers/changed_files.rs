@@ -1,5 +1,5 @@
-//! Carries the changes of one root filesystem over to another one of the same image. Either can be an overlay or a plain copy,
-//! so this works on the files as containers see them.
+//! Carries the changes of one root filesystem over to another root filesystem of the same image. Either can
+//! be an overlay or a plain copy, so this works on the files as containers see them.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
