@@ -233,7 +233,7 @@ fn choose_proxy_paths(settings: &Settings, local: &LocalState) -> ProxyPaths {
         program: settings.shim.with_file_name("wharf-proxy"),
         sockets: local.run_dir.join(proxy::DIRECTORY),
         log: local.data_dir.join(proxy::DIRECTORY),
-        orders: directories::secrets(&local.run_dir).join(proxy::DIRECTORY),
+        config: directories::secrets(&local.run_dir).join(proxy::DIRECTORY),
     }
 }
 

@@ -78,8 +78,11 @@ impl Visitor {
 
     /// Returns the object with this name or id.
     pub(crate) async fn find<T: FromObject>(&self, kind: Kind, name: &str) -> Result<T> {
-        let found =
-            self.get(GetRequest { names: vec![name.to_owned()], ..select(kind) }).await?.into_iter().next();
+        let found = self
+            .get(GetRequest { names: vec![name.to_owned()], ..list_request(kind) })
+            .await?
+            .into_iter()
+            .next();
         found.ok_or_else(|| Status::new(Code::NotFound, format!("there is no {name}")))
     }
 }

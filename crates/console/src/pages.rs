@@ -43,7 +43,7 @@ pub(crate) struct View {
     pub(crate) watches: Vec<GetRequest>,
     /// Ids of the tasks whose CPU and memory it shows.
     pub(crate) measured: Vec<String>,
-    pub(crate) outlook: RetryHint,
+    pub(crate) retry_hint: RetryHint,
 }
 
 /// Expected result of loading a page again.
@@ -63,14 +63,14 @@ impl View {
     }
 
     pub(crate) fn from_error(status: &Status) -> Self {
-        let (title, outlook) = match status.code() {
+        let (title, retry_hint) = match status.code() {
             Code::NotFound => ("Not found", RetryHint::Changes),
             Code::PermissionDenied | Code::Unauthenticated => ("No access", RetryHint::Nothing),
             Code::Unavailable => ("The cluster does not answer", RetryHint::OtherController),
             _ => ("This page cannot be shown", RetryHint::Changes),
         };
         let content = html! { div .card .empty { h1 { (title) } p .reason { (status.message()) } a .button href="./" { "Go to the overview" } } };
-        View { outlook, ..View::new(title, "", content) }
+        View { retry_hint, ..View::new(title, "", content) }
     }
 }
 

@@ -78,11 +78,11 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
     requests.extend(visitor.rights.is_admin().then(|| list_request(Kind::Account)));
     // There can be a million tasks, so only a whole name or id finds one.
     if text.parse::<TaskId>().is_ok() || text.split_once('/').is_some_and(|(_, rest)| rest.contains('.')) {
-        requests.push(GetRequest { names: vec![text.to_owned()], ..select(Kind::Task) });
+        requests.push(GetRequest { names: vec![text.to_owned()], ..list_request(Kind::Task) });
     }
     let others: Vec<_> = requests.into_iter().map(|request| visitor.get::<Object>(request)).collect();
     let (services, others) = tokio::join!(
-        visitor.get::<Object>(GetRequest { brief: true, ..select(Kind::Service) }),
+        visitor.get::<Object>(GetRequest { brief: true, ..list_request(Kind::Service) }),
         join_all(others)
     );
     // The services show whether the cluster answers. Other requests also fail for an unknown task, or for a kind that the leader

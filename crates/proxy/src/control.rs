@@ -78,15 +78,19 @@ impl Control {
                 let sleepers = std::mem::take(&mut table.sleepers);
                 let asleep = std::mem::take(&mut table.asleep);
                 let stopped = std::mem::take(&mut table.stopped);
-                let (mut routes, mut problems) =
-                    Routes::compile(table, &current, &mut proxy.pools.lock(), &mut proxy.ledger.lock());
+                let (mut routes, mut problems) = Routes::compile(
+                    table,
+                    &current,
+                    &mut proxy.pools.lock(),
+                    &mut proxy.counts_by_route.lock(),
+                );
                 routes.handshakes =
                     Handshakes::compile(handshakes, &current.handshakes, &proxy.certificates, &mut problems);
                 proxy.pools.lock().set_sleepers(&sleepers);
                 proxy.pools.lock().set_absent(&asleep, &stopped);
                 *proxy.routes.write() = Arc::new(routes);
                 drop(current);
-                proxy.ledger.lock().drop_unused_names();
+                proxy.counts_by_route.lock().drop_unused_names();
                 (self.reloads, self.reloaded) =
                     (self.reloads + 1, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
                 reply.problem = problems.join("; ");
@@ -133,7 +137,7 @@ impl Control {
             reloads: self.reloads,
             reloaded: self.reloaded,
             demand: Some(demand),
-            routes: self.proxy.ledger.lock().read(),
+            routes: self.proxy.counts_by_route.lock().read(),
             canaries,
         }
     }

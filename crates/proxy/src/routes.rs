@@ -67,7 +67,7 @@ impl Route {
     fn compile(
         declared: table::Route,
         pools: &mut Pools,
-        ledger: &mut CountsByRoute,
+        counts_by_route: &mut CountsByRoute,
         problems: &mut Vec<String>,
     ) -> Route {
         let mut pool = match &declared.target {
@@ -106,7 +106,7 @@ impl Route {
             });
         let backend =
             if let RouteTarget::Tasks(backend) = &declared.target { backend.name.as_str() } else { "" };
-        let counts = ledger.open([&declared.stack, &declared.name, backend].map(str::to_owned));
+        let counts = counts_by_route.open([&declared.stack, &declared.name, backend].map(str::to_owned));
         Route { declared, rule, monitor, actions, pool, counts }
     }
 
@@ -128,7 +128,7 @@ impl Routes {
         table: Table,
         previous: &Routes,
         pools: &mut Pools,
-        ledger: &mut CountsByRoute,
+        counts_by_route: &mut CountsByRoute,
     ) -> (Routes, Vec<String>) {
         let mut known: HashMap<(&str, &str), &Arc<Route>> =
             previous.all.iter().map(|route| ((&*route.stack, &*route.name), route)).collect();
@@ -151,9 +151,9 @@ impl Routes {
                     .for_each(|host| routes.by_host.entry(host.to_owned()).or_default().push(position)),
                 None => routes.for_any_host.push(position),
             }
-            routes.all.push(
-                unchanged.unwrap_or_else(|| Arc::new(Route::compile(declared, pools, ledger, &mut problems))),
-            );
+            routes.all.push(unchanged.unwrap_or_else(|| {
+                Arc::new(Route::compile(declared, pools, counts_by_route, &mut problems))
+            }));
         }
         (routes, problems)
     }

@@ -28,7 +28,7 @@ pub(crate) struct Proxy {
     pub(crate) limits: Mutex<Limits>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) acceptor: TlsAcceptor,
-    pub(crate) ledger: Mutex<CountsByRoute>,
+    pub(crate) counts_by_route: Mutex<CountsByRoute>,
     /// Counts for the requests without a route.
     pub(crate) unrouted: Arc<RouteCounts>,
     pub(crate) workers: Vec<Worker>,
@@ -62,15 +62,15 @@ impl Proxy {
             anyhow::Ok(worker)
         };
         let certificates = Arc::new(Certificates::default());
-        let mut ledger = CountsByRoute::new(threads);
+        let mut counts_by_route = CountsByRoute::new(threads);
         Ok(Box::leak(Box::new(Proxy {
             routes: RwLock::default(),
             pools: Mutex::new(Pools::new(threads)),
             limits: Mutex::new(Limits::detect()?),
             acceptor: create_acceptor(certificates.clone())?,
             certificates,
-            unrouted: ledger.open(Default::default()),
-            ledger: Mutex::new(ledger),
+            unrouted: counts_by_route.open(Default::default()),
+            counts_by_route: Mutex::new(counts_by_route),
             workers: (0..threads).map(start_worker).collect::<Result<_, _>>()?,
             is_retiring: AtomicBool::new(false),
         })))

@@ -24,7 +24,7 @@ use crate::{
 pub(super) async fn switch(visitor: &Visitor, name: &str, switch: Switch) -> Result<Reply> {
     // The version is read before the services, so that a change in between is detected.
     let stack: Stack = visitor.find(Kind::Stack, name).await?;
-    let scope = GetRequest { stack: stack.name.clone(), by_owner: true, ..select(Kind::Service) };
+    let scope = GetRequest { stack: stack.name.clone(), by_owner: true, ..list_request(Kind::Service) };
     let services: Vec<Service> = visitor.get(scope.clone()).await?;
     if stack.undeclared {
         let tasks: Vec<Task> =

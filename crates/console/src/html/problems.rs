@@ -9,7 +9,7 @@ use wharf_proto::v1::Problem;
 
 use super::{
     buttons,
-    remedies::{RemedyControl, choose_offer},
+    remedies::{RemedyControl, choose_control},
     render_age, render_command, render_time,
 };
 use crate::route::link;
@@ -53,7 +53,7 @@ fn render_single((problem, consequences): &Root, rights: &Rights) -> Markup {
             p .reason { (problem.reason) }
             (render_details(problem))
             (render_consequences(consequences))
-            div .actions { @for remedy in &problem.remedies { (choose_offer(problem, remedy, rights).render()) } }
+            div .actions { @for remedy in &problem.remedies { (choose_control(problem, remedy, rights).render()) } }
             (render_circumstances(problem, rights))
         }
     }
@@ -78,7 +78,7 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                     }
                     div .actions {
                         @for remedy in &problem.remedies {
-                            @match choose_offer(problem, remedy, rights) {
+                            @match choose_control(problem, remedy, rights) {
                                 RemedyControl::Explained(text, button) => div title=(text.trim_end_matches(':')) { (button) },
                                 RemedyControl::Advice(_) if is_common(remedy) => {},
                                 offer => (offer.render()),
@@ -88,7 +88,7 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                 }
             }
             @for remedy in first.remedies.iter().filter(|remedy| is_common(remedy)) {
-                @if let RemedyControl::Advice(advice) = choose_offer(first, remedy, rights) { p .muted .more { (advice) } }
+                @if let RemedyControl::Advice(advice) = choose_control(first, remedy, rights) { p .muted .more { (advice) } }
             }
         }
     }

@@ -31,7 +31,7 @@ impl RemedyControl {
     }
 }
 
-pub(super) fn choose_offer(problem: &Problem, remedy: &Remedy, rights: &Rights) -> RemedyControl {
+pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights) -> RemedyControl {
     let Problem { service, stack, .. } = problem;
     let restrict = |action, purpose: &str, role: &str, button| match rights.allows(action, stack) {
         true => RemedyControl::Button(button),

@@ -90,7 +90,7 @@ impl LogQuery {
                 stack: self.stack.clone(),
                 by_owner: true,
                 brief: true,
-                ..select(Kind::Service)
+                ..list_request(Kind::Service)
             })
             .await?;
         let mut names: Vec<String> = services.into_iter().map(|service| service.name).collect();

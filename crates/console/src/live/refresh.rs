@@ -41,7 +41,7 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
             output.send(PreEscaped(page.clone())).await;
             sent = page;
         }
-        match view.outlook {
+        match view.retry_hint {
             RetryHint::Changes => {}
             // The page connects again.
             RetryHint::OtherController => return sleep(RETRY_DELAY).await,

@@ -122,7 +122,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
 /// Returns the services whose last change was undone. A rollback does not change the stored file.
 async fn list_rolled_back(visitor: &Visitor, stack: &str) -> Result<Vec<String>> {
     let services: Vec<Service> =
-        visitor.get(GetRequest { stack: stack.to_owned(), ..select(Kind::Service) }).await?;
+        visitor.get(GetRequest { stack: stack.to_owned(), ..list_request(Kind::Service) }).await?;
     let is_rolled_back = |service: &Service| {
         let state = service.rollout.as_ref().and_then(wharf_proto::v1::Rollout::state);
         matches!(

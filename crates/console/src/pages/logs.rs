@@ -17,7 +17,8 @@ const MAX_REMOVED: usize = 100;
 
 pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
     let query = LogQuery::parse(fields)?;
-    let services: Vec<Service> = visitor.get(GetRequest { brief: true, ..select(Kind::Service) }).await?;
+    let services: Vec<Service> =
+        visitor.get(GetRequest { brief: true, ..list_request(Kind::Service) }).await?;
     let selected = query.list_sources(visitor).await?;
     // Value and label of each check box.
     let mut choices: Vec<(String, String)> = Vec::new();

@@ -135,7 +135,7 @@ fn render_controllers(controllers: &[Controller], filter: &str) -> Markup {
 
 pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let node: Node = visitor.find(Kind::Node, query.get("name")).await?;
-    let own_tasks = GetRequest { node: node.id.clone(), ..select(Kind::Task) };
+    let own_tasks = GetRequest { node: node.id.clone(), ..list_request(Kind::Task) };
     let used = graphs::load_node_use(visitor).await;
     let machine = node.description.clone().unwrap_or_default();
     // The last disk has the volumes.
@@ -181,6 +181,6 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
         (render_events("Events", events.iter().filter(|event| event.kind() == Some(Kind::Node) && event.name == node.name)))
     };
-    let watches = vec![GetRequest { node: node.id.clone(), ..select(Kind::Node) }, own_tasks];
+    let watches = vec![GetRequest { node: node.id.clone(), ..list_request(Kind::Node) }, own_tasks];
     Ok(View { watches, measured: select_measured(&tasks), ..View::new(&node.name, "nodes", content) })
 }

@@ -189,7 +189,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             section #certificates { h2 { "Certificates" } (render_certificates(&certificates, &visitor.rights, "")) }
         }
     };
-    let watch = GetRequest { stack: stack.to_owned(), by_owner: true, ..select(Kind::Service) };
+    let watch = GetRequest { stack: stack.to_owned(), by_owner: true, ..list_request(Kind::Service) };
     let watches = Vec::from_iter((!route.service.is_empty()).then_some(watch));
     Ok(View { watches, ..View::new(&format!("Route {name}"), "routes", content) })
 }

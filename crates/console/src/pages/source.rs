@@ -29,7 +29,7 @@ const SHOWN_ELSEWHERE: [&str; 4] = ["Name", "State", "By hand", "Error"];
 
 /// Returns the source of a stack, or with an empty name all that the visitor may see.
 pub(super) async fn list_sources(visitor: &Visitor, stack: &str) -> Result<Vec<Source>> {
-    match visitor.get(GetRequest { stack: stack.to_owned(), ..select(Kind::Source) }).await {
+    match visitor.get(GetRequest { stack: stack.to_owned(), ..list_request(Kind::Source) }).await {
         // During an upgrade, the request may reach a controller without this kind.
         Err(status) if matches!(status.code(), Code::InvalidArgument | Code::NotFound) => Ok(Vec::new()),
         result => result,

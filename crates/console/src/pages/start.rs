@@ -36,7 +36,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     // Without a leader, an admin can still read what this controller knows.
     let (nodes, stale) = match visitor.get::<Node>(list_request(Kind::Node)).await {
         Err(status) if status.code() == Code::Unavailable => {
-            (visitor.get(GetRequest { stale: true, ..select(Kind::Node) }).await?, true)
+            (visitor.get(GetRequest { stale: true, ..list_request(Kind::Node) }).await?, true)
         }
         nodes => (nodes?, false),
     };
@@ -66,8 +66,8 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         (render_events("Recent changes", events.iter().filter(|event| event.kind() != Some(Kind::Task))))
     };
     let watches = select_kinds(&GetRequest::default(), &[Kind::Event, Kind::Service, Kind::Node]);
-    let outlook = if stale { RetryHint::OtherController } else { RetryHint::Changes };
-    Ok(View { watches, outlook, ..View::new(&title, "./", content) })
+    let retry_hint = if stale { RetryHint::OtherController } else { RetryHint::Changes };
+    Ok(View { watches, retry_hint, ..View::new(&title, "./", content) })
 }
 
 /// `roots` is the number of problems without their consequences. `incomplete` says why problems may be missing.

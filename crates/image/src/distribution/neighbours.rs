@@ -142,7 +142,7 @@ impl SharingPulls {
 /// Blob that is being passed on. It stays readable if garbage collection deletes its file.
 enum OfferedBlob {
     Stored(File),
-    Growing(PartialBlobReader),
+    Partial(PartialBlobReader),
 }
 
 impl OfferedBlob {
@@ -151,7 +151,7 @@ impl OfferedBlob {
         let mut chunk = vec![0; MAX_CHUNK_SIZE];
         let length = match self {
             OfferedBlob::Stored(file) => file.read(&mut chunk)?,
-            OfferedBlob::Growing(download) => download.read(&mut chunk)?,
+            OfferedBlob::Partial(download) => download.read(&mut chunk)?,
         };
         chunk.truncate(length);
         Ok((length > 0).then(|| chunk.into()))
@@ -191,7 +191,7 @@ impl Images {
                 file.seek(SeekFrom::Start(offset)).ok()?;
                 OfferedBlob::Stored(file)
             }
-            Err(_) => OfferedBlob::Growing(download?.open_at(offset)),
+            Err(_) => OfferedBlob::Partial(download?.open_at(offset)),
         };
         Some(futures::stream::try_unfold(blob, read_next).boxed())
     }
@@ -222,7 +222,7 @@ impl Images {
 }
 
 async fn read_next(mut blob: OfferedBlob) -> io::Result<Option<(Bytes, OfferedBlob)>> {
-    if let OfferedBlob::Growing(download) = &blob
+    if let OfferedBlob::Partial(download) = &blob
         && timeout(WAITING_INTERVAL, download.wait_for_news()).await.is_err()
     {
         return Ok(Some((Bytes::new(), blob)));

@@ -117,8 +117,8 @@ async fn serve_until_quiet(
     let pause = pause.await;
     let parts = connection.into_parts()?;
     let mut stream = parts.io.into_inner();
-    stream.intake.restart(&parts.read_buf);
-    let start = stream.intake.unread();
+    stream.input.restart(&parts.read_buf);
+    let start = stream.input.unread();
     match pause {
         PauseReason::Quiet => return Some(stream),
         PauseReason::Late if !start.is_empty() => {

@@ -19,7 +19,7 @@ const STREAM_WINDOW: u32 = 512 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
 pub(super) async fn serve(mut stream: ClientStream) {
-    stream.intake.begin_http2();
+    stream.input.begin_http2();
     let client = stream.client.clone();
     let mut builder = Builder::new(TokioExecutor::new());
     builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES);

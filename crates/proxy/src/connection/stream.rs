@@ -80,7 +80,7 @@ impl AsyncWrite for Transport {
 /// Connection of a client. It can wait for a request without a buffer, and tells its [`Client`] whether all is sent.
 pub(super) struct ClientStream {
     transport: Transport,
-    pub(super) intake: InputBuffer,
+    pub(super) input: InputBuffer,
     /// End of the time in which the rest of a refused body is read.
     lingering: Option<Pin<Box<Sleep>>>,
     pub(super) client: Arc<Client>,
@@ -88,11 +88,11 @@ pub(super) struct ClientStream {
 
 impl ClientStream {
     pub(super) fn new(transport: Transport, client: Arc<Client>) -> Self {
-        ClientStream { transport, intake: InputBuffer::default(), lingering: None, client }
+        ClientStream { transport, input: InputBuffer::default(), lingering: None, client }
     }
 
     pub(super) fn has_unread_bytes(&self) -> bool {
-        !self.intake.unread().is_empty()
+        !self.input.unread().is_empty()
     }
 
     /// Waits for more bytes. Returns `None` at the end of the connection.
@@ -104,16 +104,16 @@ impl ClientStream {
         let mut space = [MaybeUninit::uninit(); 16384];
         let mut buffer = ReadBuf::uninit(&mut space);
         ready!(Pin::new(&mut self.transport).poll_read(cx, &mut buffer))?;
-        self.intake.add(buffer.filled());
+        self.input.add(buffer.filled());
         Poll::Ready(Ok(buffer.filled().len()))
     }
 
     /// Waits until it is known whether the connection begins with these bytes.
     pub(super) async fn begins_with(&mut self, start: &[u8]) -> Option<bool> {
-        while self.intake.unread().len() < start.len() && start.starts_with(self.intake.unread()) {
+        while self.input.unread().len() < start.len() && start.starts_with(self.input.unread()) {
             self.receive().await?;
         }
-        Some(self.intake.unread().starts_with(start))
+        Some(self.input.unread().starts_with(start))
     }
 }
 
@@ -124,17 +124,17 @@ impl AsyncRead for ClientStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let stream = self.get_mut();
-        while !stream.intake.release(&stream.client) {
+        while !stream.input.release(&stream.client) {
             if ready!(stream.poll_receive(cx))? == 0 {
-                stream.intake.release_all();
+                stream.input.release_all();
             }
         }
         if stream.has_unread_bytes() {
-            stream.intake.move_to(buffer);
+            stream.input.move_to(buffer);
         } else {
             let start = buffer.filled().len();
             ready!(Pin::new(&mut stream.transport).poll_read(cx, buffer))?;
-            stream.intake.keep_excess(buffer, start);
+            stream.input.keep_excess(buffer, start);
         }
         Poll::Ready(Ok(()))
     }

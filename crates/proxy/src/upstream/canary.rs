@@ -20,7 +20,7 @@ const MAX_CREDIT: u64 = 3 * PRICE;
 
 /// Canaries of one service in a pool.
 pub(super) struct Canaries {
-    ledger: Arc<CanaryStats>,
+    stats: Arc<CanaryStats>,
     percent: u32,
     pub(super) servers: Vec<Arc<Server>>,
 }
@@ -67,20 +67,20 @@ impl CanaryStatsByUpdate {
         server: Arc<Server>,
     ) {
         let update = share.update;
-        self.0.retain(|_, ledger| ledger.strong_count() > 0);
-        let ledger = self.0.get(&(service, update)).and_then(Weak::upgrade).unwrap_or_else(|| {
+        self.0.retain(|_, stats| stats.strong_count() > 0);
+        let stats = self.0.get(&(service, update)).and_then(Weak::upgrade).unwrap_or_else(|| {
             let counters = Mutex::new(CanaryCounters { service, update, ..CanaryCounters::default() });
             Arc::new(CanaryStats { opened: Instant::now(), counters, turns: Mutex::default() })
         });
-        self.0.insert((service, update), Arc::downgrade(&ledger));
-        match all.iter_mut().find(|known| Arc::ptr_eq(&known.ledger, &ledger)) {
+        self.0.insert((service, update), Arc::downgrade(&stats));
+        match all.iter_mut().find(|known| Arc::ptr_eq(&known.stats, &stats)) {
             Some(known) => known.servers.push(server),
-            None => all.push(Canaries { ledger, percent: share.percent, servers: vec![server] }),
+            None => all.push(Canaries { stats, percent: share.percent, servers: vec![server] }),
         }
     }
 
     pub(super) fn read(&self) -> Vec<CanaryCounters> {
-        self.0.values().filter_map(Weak::upgrade).map(|ledger| *ledger.counters.lock()).collect()
+        self.0.values().filter_map(Weak::upgrade).map(|stats| *stats.counters.lock()).collect()
     }
 }
 
@@ -88,7 +88,7 @@ impl CanaryStatsByUpdate {
 pub(super) struct Sample {
     started: Instant,
     /// Numbers of all updates in the pool.
-    ledgers: Vec<Arc<CanaryStats>>,
+    canary_stats: Vec<Arc<CanaryStats>>,
     /// Canary that gets the request, with the numbers of its update.
     chosen: Option<(Arc<Server>, Arc<CanaryStats>)>,
     pub(super) is_error: bool,
@@ -105,14 +105,14 @@ impl Sample {
             let server = match preferred {
                 Some(id) => usable.find(|server| server.id == id),
                 None => {
-                    let turn = canaries.ledger.turns.lock().take(canaries.percent)?;
+                    let turn = canaries.stats.turns.lock().take(canaries.percent)?;
                     usable.cycle().nth(turn % canaries.servers.len())
                 }
             };
-            Some((server?.clone(), canaries.ledger.clone()))
+            Some((server?.clone(), canaries.stats.clone()))
         });
-        let ledgers = all.iter().map(|canaries| canaries.ledger.clone()).collect();
-        Some(Box::new(Sample { started: Instant::now(), ledgers, chosen, is_error: false }))
+        let canary_stats = all.iter().map(|canaries| canaries.stats.clone()).collect();
+        Some(Box::new(Sample { started: Instant::now(), canary_stats, chosen, is_error: false }))
     }
 
     /// Returns the canary for the next attempt. After a failed one, the old version gets the request, and `failures` counts anew.
@@ -125,12 +125,12 @@ impl Sample {
 
     /// Counts a failed connection against a canary that should listen by now. Other causes say nothing about its version.
     pub(super) fn count_refusal(&self, error: &io::Error) {
-        if let Some((server, ledger)) = &self.chosen
+        if let Some((server, stats)) = &self.chosen
             && error.kind() == io::ErrorKind::ConnectionRefused
-            && ledger.opened.elapsed() > START_TIME
+            && stats.opened.elapsed() > START_TIME
             && !server.is_removed()
         {
-            ledger.counters.lock().new.add(&Answers { refused: 1, ..Answers::of_request(true, 0) });
+            stats.counters.lock().new.add(&Answers { refused: 1, ..Answers::of_request(true, 0) });
         }
     }
 }
@@ -140,8 +140,8 @@ impl Drop for Sample {
         let millis = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let answer = Answers::of_request(self.is_error, millis);
         match &self.chosen {
-            Some((_, ledger)) => ledger.counters.lock().new.add(&answer),
-            None => self.ledgers.iter().for_each(|ledger| ledger.counters.lock().old.add(&answer)),
+            Some((_, stats)) => stats.counters.lock().new.add(&answer),
+            None => self.canary_stats.iter().for_each(|stats| stats.counters.lock().old.add(&answer)),
         }
     }
 }

@@ -136,7 +136,7 @@ impl Pool {
         key: &table::Pool,
         all: &Servers,
         threads: usize,
-        ledgers: &mut CanaryStatsByUpdate,
+        canary_stats: &mut CanaryStatsByUpdate,
     ) -> Vec<Weak<OpenSockets>> {
         let mut known: HashMap<_, _> =
             self.list_servers().into_iter().map(|server| ((server.address, server.source), server)).collect();
@@ -172,7 +172,7 @@ impl Pool {
                 })
             });
             match task.canary {
-                Some(share) => ledgers.add(&mut canaries, service, share, server),
+                Some(share) => canary_stats.add(&mut canaries, service, share, server),
                 None => servers.push(server),
             }
         }
@@ -194,7 +194,7 @@ pub(crate) struct Pools {
     pools: HashMap<table::Pool, Weak<Pool>>,
     /// Sockets of the tasks that have left their pools.
     departed: Vec<Weak<OpenSockets>>,
-    ledgers: CanaryStatsByUpdate,
+    canary_stats: CanaryStatsByUpdate,
 }
 
 impl Pools {
@@ -204,14 +204,14 @@ impl Pools {
             servers: Servers::new(),
             pools: HashMap::new(),
             departed: Vec::new(),
-            ledgers: CanaryStatsByUpdate::default(),
+            canary_stats: CanaryStatsByUpdate::default(),
         }
     }
 
     pub(crate) fn open(&mut self, key: &table::Pool) -> Arc<Pool> {
         self.pools.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let pool = Arc::new(Pool::default());
-            pool.update(key, &self.servers, self.threads, &mut self.ledgers);
+            pool.update(key, &self.servers, self.threads, &mut self.canary_stats);
             self.pools.insert(key.clone(), Arc::downgrade(&pool));
             pool
         })
@@ -223,13 +223,13 @@ impl Pools {
             .iter()
             .filter(|(key, _)| key.services.iter().any(|id| servers.get(id) != self.servers.get(id)));
         changed.filter_map(|(key, pool)| Some((key, pool.upgrade()?))).for_each(|(key, pool)| {
-            self.departed.extend(pool.update(key, &servers, self.threads, &mut self.ledgers));
+            self.departed.extend(pool.update(key, &servers, self.threads, &mut self.canary_stats));
         });
         self.servers = servers;
     }
 
     pub(crate) fn read_canaries(&self) -> Vec<CanaryCounters> {
-        self.ledgers.read()
+        self.canary_stats.read()
     }
 
     /// Marks the pools of the services that stop while they are idle.

@@ -43,7 +43,7 @@ const MAX_DELETE_ATTEMPTS: usize = 20;
 /// # Errors
 /// If a file cannot be copied. The next call tries again.
 pub fn fill_if_empty(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Result<()> {
-    let _turn = FillLock::wait(target)?;
+    let _lock = FillLock::wait(target)?;
     fill(source, target, ids)
 }
 
