@@ -17,7 +17,7 @@ use wharf_cluster::{
     },
     state::{Reply, State},
 };
-use wharf_controller::{leader::decide::dispatcher::DispatcherState, program::settings::Timings};
+use wharf_controller::{base::settings::Timings, leader::decide::dispatcher::DispatcherState};
 use wharf_proto::v1::{ControllerMessage, Hello};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -1,25 +1,33 @@
-//! State that is shared between the parts of a running controller.
+//! The handle of a running controller. Higher layers read the state and propose commands through it.
+//!
+//! * [`propose`]: writes; [`leader_clock`]: the time that their commands carry
+//! * [`vault`]: the key that encrypts secrets; `authority`: the CA; `credentials`: own certificates
+//! * `extensions`: the state that higher layers attach to [`Core`]
+
+pub(crate) mod authority;
+pub(crate) mod credentials;
+mod extensions;
+pub mod leader_clock;
+pub mod propose;
+pub mod vault;
+
+pub(crate) use extensions::{Extension, Extensions};
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Status, service::Routes};
 
 use crate::{
-    audit::AuditQueue,
-    disaster::replacement::ClusterReplacement,
-    keys::vault::Vault,
-    leader::dispatcher::Dispatcher,
-    leadership::{LeaderTimeout, Leadership},
-    peer_search::PeerSearch,
-    peer_status::PeerStatuses,
-    program::settings::Timings,
-    propose::{Proposer, Raft},
-    raft::ReadError,
-    replica::{PublishedState, View},
-    transport::Peers,
-    volume_jobs::Turns,
+    base::{data_dir::DataDir, settings::Timings},
+    core::{propose::Proposer, vault::Vault},
+    peers::{search::PeerSearch, status::PeerStatuses, transport::Peers},
+    raft::{
+        ReadError,
+        leadership::{LeaderTimeout, Leadership},
+    },
+    replica::{PublishedState, Raft, View},
 };
 use wharf_cluster::{ids::ControllerId, level::Level};
 
@@ -69,11 +77,7 @@ pub struct CoreFields {
     /// Status reports of the other controllers.
     pub peer_statuses: Arc<PeerStatuses>,
     /// Search for controllers whose address has changed.
-    pub(crate) peer_search: PeerSearch,
-    /// Pauses the loops of this controller while it leads.
-    pub(crate) leader_loops: crate::leader::LoopControl,
-    /// Sessions of agents while this controller leads.
-    pub dispatcher: Arc<Dispatcher>,
+    pub(crate) peer_search: Arc<PeerSearch>,
     /// Configurable intervals and timeouts.
     pub timings: Timings,
     /// Cancelled when this controller stops. Ends tasks that run for ever.
@@ -81,30 +85,23 @@ pub struct CoreFields {
     /// Key that encrypts secrets.
     pub vault: Vault,
     /// Certificate of this controller.
-    pub(crate) own_certificate: crate::keys::renew::OwnCertificate,
-    /// Replacement of this cluster with one from a backup.
-    pub replacement: ClusterReplacement,
+    pub(crate) own_certificate: credentials::OwnCertificate,
     /// Collector for the traces of deployments.
     pub(crate) traces: Option<Arc<wharf_traces::Exporter>>,
-    /// Webhooks and statuses of commits.
-    pub(crate) forges: crate::forges::Forges,
-    /// Downloads and polls of sources.
-    pub(crate) sources: crate::sources::SourceWork,
-    /// Entries of the audit log that are not committed yet.
-    pub(crate) audit: AuditQueue,
-    /// List of problems while this controller leads.
-    pub(crate) problems: crate::problems::PublishedProblems,
-    /// Volumes and repositories that jobs of this controller use.
-    pub(crate) volume_turns: Turns,
-    pub(crate) volume_jobs: crate::volume_jobs::RunningJobs,
     /// Held from the check of a client's command until it is applied, if the check depends on the state.
     pub(crate) checked_writes: Arc<tokio::sync::Mutex<()>>,
-    /// Held from reading a certificate of a site or the proxy's settings until the change is applied. Commands replace
-    /// whole records, so one change could undo another one.
-    pub(crate) proxy_writes: tokio::sync::Mutex<()>,
+    pub(crate) data_dir: DataDir,
+    /// Creates the gRPC services that parts of this controller call in the name of a client.
+    pub(crate) own_services: fn(&Arc<Core>) -> Routes,
+    pub(crate) extensions: Extensions,
 }
 
 impl Core {
+    /// Returns state of a higher layer that lasts as long as this controller runs.
+    pub(crate) fn extension<T: Extension<Core>>(&self) -> &T {
+        self.extensions.get(self)
+    }
+
     /// Returns whether this controller is the leader.
     #[must_use]
     pub fn is_leading(&self) -> bool {

@@ -5,26 +5,36 @@
 //! * [`dispatcher`]: sessions of the agents
 //! * `orchestrate`: creates, replaces and stops tasks
 //! * `schedule`: selects the nodes of new tasks
-//! * `backups`: starts the backups of volumes that are due; [`crate::csi`] has the loop for CSI volumes, and `crate::proxy`
-//!   those for routes
-//! * `canaries`: collects the figures of canaries, and promotes or rejects them
-//! * `rebalance`: moves tasks to better nodes
+//! * `feature`: the hooks through which features add their loops
+//! * `agent_queries`, `agent_errors`: a query to many agents; the errors of streams to agents
 //! * `members`: changes the Raft group when controllers are added or removed
 //! * `reachability`: gives leadership to a controller that more agents reach
 //! * `vault`: gives all controllers the key that encrypts secrets
 //! * `offload`: runs long decisions on other threads
+//!
+//! ```text
+//!             elected, and has applied the log of earlier leaders
+//!  waiting -------------------------------------------------------> leading: sessions and loops run
+//!     ^                                                                |
+//!     +----------------------------------------------------------------+
+//!             the term has ended, a loop has failed, or a pause was requested
+//! ```
+//!
+//! Each entry into `leading` starts with new sessions and loops, even within the same term.
 
-mod backups;
-mod canaries;
+pub(crate) mod agent_errors;
+pub(crate) mod agent_queries;
 pub mod decide;
 pub mod dispatcher;
+mod feature;
 mod members;
 pub(crate) mod offload;
 mod orchestrate;
 mod reachability;
-mod rebalance;
 mod schedule;
 mod vault;
+
+pub(crate) use feature::{Feature, Features};
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,7 +44,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{core::Core, propose::WriteError};
+use crate::{
+    core::{Core, Extension, propose::WriteError},
+    leader::dispatcher::Dispatcher,
+};
 
 /// Delay before restarting the leader's loops after one of them exited while this controller still leads.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -47,6 +60,12 @@ pub(crate) struct LoopControl {
     pause_requested: Notify,
 }
 
+impl Extension<Core> for LoopControl {
+    fn create(_: &Core) -> Self {
+        Self::default()
+    }
+}
+
 impl LoopControl {
     /// Waits until the loops have ended. When the result is dropped, they start as they do on a new leader.
     pub(crate) async fn pause(&self) -> MutexGuard<'_, ()> {
@@ -56,7 +75,7 @@ impl LoopControl {
 }
 
 /// Runs the leader's loops whenever this controller is the leader, until `stop` is cancelled.
-pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn run(core: Arc<Core>, features: Features, stop: CancellationToken) {
     let mut leadership = core.leadership.clone();
     loop {
         let current = tokio::select! {
@@ -67,36 +86,23 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
         // An error means that the replica has stopped.
         let Ok(current) = current else { return };
         tracing::info!(term = current.term, "this controller is now the leader");
-        let running = core.leader_loops.running.lock().await;
+        let running = core.extension::<LoopControl>().running.lock().await;
         // The timestamps of commands continue from those of the previous leader.
         core.proposer.start_clock(core.published.state().now());
         let mut loops = JoinSet::new();
-        let sessions = core.dispatcher.start_term(&core, current.term, &mut loops);
-        loops.spawn(crate::audit::delivery::run(core.clone()));
-        loops.spawn(backups::run(core.clone(), sessions.clone()));
-        loops.spawn(canaries::run(core.clone(), sessions.clone()));
-        loops.spawn(crate::csi::run(core.clone(), sessions.clone()));
-        loops.spawn(crate::image_updates::run(core.clone(), sessions.clone()));
-        loops.spawn(crate::login::cleanup::run(core.clone()));
+        let sessions = core.extension::<Dispatcher>().start_term(&core, current.term, features, &mut loops);
         loops.spawn(members::run(core.clone(), current.term));
-        loops.spawn(crate::notify::run(core.clone()));
         loops.spawn(orchestrate::run(core.clone()));
-        loops.spawn(crate::problems::run(core.clone(), sessions.clone()));
-        loops.spawn(crate::proxy::extend_networks(core.clone(), sessions.clone()));
-        loops.spawn(crate::proxy::keep_addresses(core.clone(), sessions.clone()));
-        loops.spawn(crate::proxy::keep_certificates(core.clone(), sessions.clone()));
         loops.spawn(reachability::run(core.clone(), sessions.clone()));
-        loops.spawn(crate::scaling::run(core.clone(), sessions.clone()));
-        loops.spawn(rebalance::run(core.clone(), sessions.clone()));
         loops.spawn(schedule::run(core.clone()));
-        loops.spawn(crate::forges::statuses::run(core.clone()));
-        loops.spawn(crate::sources::run(core.clone()));
-        loops.spawn(crate::standbys::run(core.clone(), sessions.clone()));
         loops.spawn(vault::run(core.clone(), current.term));
+        for feature in features {
+            feature.spawn_loops(&mut loops, &core, &sessions);
+        }
         let has_loop_ended = tokio::select! {
             _ = leadership.wait_for(|next| !next.leading || next.term != current.term) => false,
             () = stop.cancelled() => false,
-            () = core.leader_loops.pause_requested.notified() => false,
+            () = core.extension::<LoopControl>().pause_requested.notified() => false,
             ended_loop = loops.join_next() => {
                 if let Some(Ok(Err(error))) = ended_loop {
                     tracing::debug!(%error, "a leader loop ended");
@@ -104,8 +110,10 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
                 true
             }
         };
-        core.dispatcher.end_term(&sessions);
+        core.extension::<Dispatcher>().end_term(&sessions);
         loops.shutdown().await;
+        // The loops stamp their commands with this clock, and a pause may reset the time as soon as it has
+        // the lock. So the clock stops after the loops, and before the lock is released.
         core.proposer.stop_clock();
         drop(running);
         if has_loop_ended {
@@ -120,4 +128,7 @@ pub(crate) async fn run(core: Arc<Core>, stop: CancellationToken) {
 }
 
 /// Result of a leader loop, which ends only with an error: this controller lost leadership, or its replica stopped.
-type LoopResult = Result<(), WriteError>;
+pub(crate) type LoopResult = Result<(), WriteError>;
+
+/// Loops of the leader. If any loop ends, all are cancelled.
+pub(crate) type Loops = JoinSet<LoopResult>;

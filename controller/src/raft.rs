@@ -31,6 +31,7 @@ mod disk_speed;
 mod driver;
 mod handle;
 mod helper_threads;
+pub mod leadership;
 mod logger;
 pub mod message;
 mod offline_log;

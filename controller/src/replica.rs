@@ -9,7 +9,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use crate::raft::{
-    ApplyError, ConfState, MemberChange, RestoreError, SnapshotDecoder, SnapshotEncoder, StateMachine,
+    ApplyError, ConfState, MemberChange, RaftHandle, RestoreError, SnapshotDecoder, SnapshotEncoder,
+    StateMachine,
 };
 use wharf_cluster::{
     event::Event,
@@ -28,6 +29,9 @@ const RARE_SUBSCRIBER_QUEUE: usize = 64;
 const MAX_BATCH_EVENTS: usize = 1000;
 /// Size of the entries, in bytes, that cost as much time as one task in a snapshot.
 const LOG_BYTES_PER_TASK: u64 = 128;
+
+/// Handle of the controller's replica.
+pub type Raft = RaftHandle<Outcome>;
 
 /// State of the cluster at a log index.
 #[derive(Clone, Debug, Default)]

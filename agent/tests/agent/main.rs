@@ -11,7 +11,6 @@ mod directories;
 mod dns;
 mod end_to_end;
 mod firewalls;
-mod layers;
 mod lifecycle;
 mod log_options;
 mod logs;

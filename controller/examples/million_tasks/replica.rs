@@ -17,7 +17,7 @@ use wharf_cluster::{
 };
 use wharf_codec::encode_command;
 use wharf_controller::{
-    clock,
+    base::clock,
     raft::{self, LogStore, RaftConfig, RaftHandle, RaftStatus, RaftThread},
     replica::{PublishedState, Replica},
 };

@@ -5,22 +5,17 @@
 //! `resync` if events may have been missed. It proposes the returned commands, and calls the decider again once they
 //! are applied.
 //!
-//! * `clock`: the time that commands carry
 //! * [`dispatcher`]: messages to the agents, and the states of their nodes
 //! * `orchestrator`: which tasks are created, replaced and stopped; `scheduler`: on which nodes they run
-//! * [`image_spread`]: from which node or registry each node gets the layers of an image
 //! * [`membership`]: which controllers vote, and the feature level that all of them support
 //! * `reachability`: whether another controller should lead, because more agents reach it
 
-mod clock;
 pub mod dispatcher;
-pub mod image_spread;
 pub mod membership;
 mod orchestrator;
 mod reachability;
 mod scheduler;
 
-pub use clock::{LeaderClock, find_median_clock};
 pub use orchestrator::Orchestrator;
 pub use reachability::Reachability;
 pub use scheduler::Scheduler;

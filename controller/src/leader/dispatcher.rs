@@ -25,10 +25,11 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use tokio::{sync::watch, task::JoinSet};
+use tokio::sync::watch;
+use tonic::Status;
 
-use super::LoopResult;
-use crate::core::Core;
+use super::{Features, Loops, agent_errors::not_leader_error};
+use crate::core::{Core, Extension};
 
 /// Access to the agents' sessions while this controller leads.
 pub struct Dispatcher {
@@ -36,6 +37,12 @@ pub struct Dispatcher {
     /// Number of the latest session. Within a term, assignments are ordered by this number, so it never decreases, even if
     /// the loops of a term are restarted.
     last_session: AtomicU64,
+}
+
+impl Extension<Core> for Dispatcher {
+    fn create(_: &Core) -> Self {
+        Self::default()
+    }
 }
 
 impl Default for Dispatcher {
@@ -50,11 +57,12 @@ impl Dispatcher {
         &self,
         core: &Arc<Core>,
         term: u64,
-        loops: &mut JoinSet<LoopResult>,
+        features: Features,
+        loops: &mut Loops,
     ) -> Arc<Sessions> {
         // Subscribe before the state is read, so that no change in between is missed.
         let changes = core.published.subscribe();
-        let sessions = Sessions::new(core.clone(), term, self.last_session.load(Ordering::Relaxed));
+        let sessions = Sessions::new(core.clone(), features, term, self.last_session.load(Ordering::Relaxed));
         loops.spawn(changes::run(sessions.clone(), changes));
         loops.spawn(proposals::run(sessions.clone()));
         self.current.send_replace(Some(sessions.clone()));
@@ -86,4 +94,9 @@ impl Dispatcher {
             }
         }
     }
+}
+
+/// Returns the agents' sessions for a client's request. Fails unless this controller is the leader.
+pub(crate) fn require_sessions(core: &Core) -> Result<Arc<Sessions>, Status> {
+    core.extension::<Dispatcher>().current_sessions().ok_or_else(not_leader_error)
 }

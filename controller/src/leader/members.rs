@@ -1,5 +1,5 @@
 //! Keeps the members of the Raft group equal to the table of controllers, which is part of the replicated state:
-//! * a controller in the table that is no member becomes a learner;
+//! * a controller in the table that is not a member becomes a learner;
 //! * a learner that has caught up and is to vote gets the key for secrets, and becomes a voter;
 //! * a voter that is not to vote becomes a learner;
 //! * a member that is not in the table is removed.

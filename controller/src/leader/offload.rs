@@ -14,9 +14,9 @@ use wharf_cluster::state::State;
 /// Largest number of tasks with which a decision runs on the calling thread: the decision then takes a small part of a
 /// millisecond, less than passing it to another thread.
 const INLINE_TASK_LIMIT: usize = 200;
-/// Number of tasks from which a look at all of them takes several milliseconds.
+/// Number of tasks from which a scan of all tasks takes several milliseconds.
 const LARGE_STATE_TASKS: usize = 10_000;
-/// Number of tasks for each thread that shares a look at all of them.
+/// Number of tasks for each thread that shares a scan of all tasks.
 const TASKS_PER_THREAD: usize = 100_000;
 
 /// Runs `decision`, which works on `state` or a copy of it, on this thread or another one. Returns `None` if it
@@ -49,10 +49,10 @@ pub(crate) fn map_in_parallel<I: Sync, T: Send>(
     convert: impl Fn(&I) -> T + Sync,
 ) -> Vec<T> {
     /// Only one caller at a time gets further threads, so that readers cannot multiply them.
-    static TURN: Mutex<()> = Mutex::new(());
+    static PARALLEL_LOCK: Mutex<()> = Mutex::new(());
     let convert_all = &|part: &[I]| Vec::from_iter(part.iter().map(&convert));
     let wanted = (task_count / TASKS_PER_THREAD).min(items.len());
-    let Some(_turn) = TURN.try_lock().filter(|_| wanted > 1) else { return convert_all(items) };
+    let Some(_guard) = PARALLEL_LOCK.try_lock().filter(|_| wanted > 1) else { return convert_all(items) };
     let threads = wanted.min(thread::available_parallelism().map_or(1, NonZero::get));
     thread::scope(|scope| {
         let parts = items.chunks(items.len().div_ceil(threads));

@@ -1,5 +1,5 @@
 //! Transfers leadership to a controller that more agents can reach. An agent that cannot reach the leader tries the
-//! other controllers again and again. They redirect it to the leader, and report that (see `peer_status.rs`).
+//! other controllers again and again. They redirect it to the leader, and report that (see `peers/status.rs`).
 
 use std::{
     sync::Arc,

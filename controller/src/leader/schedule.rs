@@ -7,8 +7,8 @@ use std::{
 
 use super::{LoopResult, decide::Scheduler, offload};
 use crate::{
+    base::instruments::record_scheduling,
     core::Core,
-    metrics::instruments::record_scheduling,
     raft::ProposeError,
     replica::{Change, Changes},
 };

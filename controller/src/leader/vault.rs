@@ -7,7 +7,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tonic::Status;
 
 use super::LoopResult;
-use crate::{core::Core, leader::decide::membership::is_majority, raft::ProposeError};
+use crate::{
+    core::Core,
+    leader::{decide::membership::is_majority, dispatcher::Dispatcher},
+    raft::ProposeError,
+};
 use wharf_cluster::{command::Command, event::Event, ids::ControllerId, level::Level, state::State};
 use wharf_identity::{VaultError, VaultKey};
 use wharf_proto::v1::{VaultKey as Message, identity_api_client::IdentityApiClient};
@@ -58,7 +62,7 @@ pub(super) async fn prepare_voter(core: &Core, term: u64, learner: ControllerId)
 
 enum DistributionError {
     /// A command was not committed, so the loop ends.
-    Write(crate::propose::WriteError),
+    Write(crate::core::propose::WriteError),
     /// This controller cannot create or store the key. Worth another attempt.
     Vault(VaultError),
 }
@@ -123,7 +127,7 @@ async fn obtain_key(core: &Core, term: u64, state: &State, id: &str) -> Result<O
     let Some(key) = fetch_key(core, state, id).await else { return Ok(None) };
     core.vault.save_key(key.clone(), term)?;
     // Secrets that could not be decrypted were not sent to the agents.
-    if let Some(sessions) = core.dispatcher.current_sessions() {
+    if let Some(sessions) = core.extension::<Dispatcher>().current_sessions() {
         sessions.resend_all();
     }
     Ok(Some(key))

@@ -12,11 +12,13 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::{
-    clock,
-    core::Core,
-    keys::authority::generate_token_secrets,
-    program::{data_dir::DataDir, settings::Settings},
-    propose::WriteError,
+    base::{clock, data_dir::DataDir, settings::Settings},
+    core::{
+        Core,
+        authority::{CONTEXT_NAME, generate_token_secrets},
+        credentials::{issue_admin_credentials, issue_controller_credentials},
+        propose::WriteError,
+    },
     raft::{self, LogStore, ProposeError},
 };
 use wharf_cluster::{
@@ -26,21 +28,10 @@ use wharf_cluster::{
     state::Rejection,
 };
 use wharf_codec::{decode_command, encode_command};
-use wharf_identity::{
-    Authority, ClientContext, Credentials, Identity, KeyAndRequest, Role, SubjectName, TokenSecret,
-    VaultError, VaultKey,
-};
+use wharf_identity::{Authority, ClientContext, VaultError, VaultKey};
 
 /// Id of a cluster's first controller.
 pub const FIRST_CONTROLLER: ControllerId = ControllerId(1);
-/// Id of all admins whose contexts were written by versions below feature level 5.
-pub(crate) const SHARED_ADMIN_ID: &str = "admin";
-/// Name of the first admin's context. A context is a configuration of the `wharf` command: addresses,
-/// certificate and key.
-pub(crate) const CONTEXT_NAME: &str = "default";
-/// Lifetime of admins' certificates. It is long, because an admin's client only renews its certificate while it is
-/// used.
-pub(crate) const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Longest time until the only controller is elected.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -121,51 +112,6 @@ pub fn prepare_data_dir(
 /// Creates the key that encrypts secrets, unless an interrupted start has done that.
 fn create_vault_key(path: &Path) -> Result<(), VaultError> {
     if VaultKey::load(path)?.is_none() { VaultKey::generate()?.save(path) } else { Ok(()) }
-}
-
-/// Generates a key and signs a certificate for it, for the only controller of a new or restored cluster.
-pub(crate) fn issue_controller_credentials(
-    authority: &Authority,
-    id: ControllerId,
-    settings: &Settings,
-) -> Result<Credentials> {
-    // Clients such as `docker` check the address. Wharf's own programs check the fixed name of the controllers' role, so
-    // an address that cannot be in a certificate is left out.
-    let name = SubjectName::from_address(&settings.advertise).ok();
-    let identity = Identity::new(authority.cluster(), Role::Controller, &id.to_string())?;
-    issue_credentials(authority, &identity, name.as_slice(), settings.timings.certificate_lifetime)
-}
-
-/// Generates a key and signs a certificate for it.
-///
-/// # Errors
-/// When the key or the certificate cannot be created.
-fn issue_credentials(
-    authority: &Authority,
-    identity: &Identity,
-    names: &[SubjectName],
-    lifetime: Duration,
-) -> Result<Credentials> {
-    let key = KeyAndRequest::generate()?;
-    let certificate = authority.issue(&key.csr_pem, identity, names, SystemTime::now(), lifetime)?;
-    Ok(Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem)?)
-}
-
-/// Generates a key and signs a certificate for it, for a new admin who is named after a controller.
-///
-/// # Errors
-/// When the key or the certificate cannot be created.
-pub(crate) fn issue_admin_credentials(authority: &Authority, controller: &str) -> Result<Credentials> {
-    let name: String =
-        controller.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(32).collect();
-    let id = format!(
-        "{}-{}",
-        if name.is_empty() { "admin" } else { &name },
-        &TokenSecret::generate()?.reveal()[..8]
-    );
-    let identity = Identity::new(authority.cluster(), Role::Admin, &id)?;
-    // `&[]`: an admin's certificate contains no host names.
-    issue_credentials(authority, &identity, &[], ADMIN_LIFETIME)
 }
 
 /// Commits the first command, unless that happened before a crash, and deletes its file.

@@ -10,12 +10,11 @@ use anyhow::{Context, anyhow, bail};
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    disaster::inspect::InspectOptions,
-    identity_api::is_address,
-    program::{
+    base::{
         data_dir::{DEFAULT_DATA_DIR, LOG_FILE},
-        settings::{Settings, StartMode, Timings},
+        settings::{Settings, StartMode, Timings, is_address},
     },
+    features::disaster::inspect::InspectOptions,
 };
 use wharf_cluster::level::Level;
 use wharf_identity::JoinToken;
@@ -111,7 +110,7 @@ enum Command {
     #[command(name = wharf_console::PARSER_COMMAND, hide = true)]
     Parse,
     /// Parse the files of a commit for a source
-    #[command(name = crate::sources::PARSER_COMMAND, hide = true)]
+    #[command(name = crate::features::sources::PARSER_COMMAND, hide = true)]
     ParseCommit,
 }
 

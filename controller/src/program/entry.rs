@@ -11,10 +11,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use crate::{
-    disaster::{inspect, recover},
+    base::settings::Settings,
+    features::disaster::{inspect, recover},
     program::{
         cli::Cli,
-        settings::Settings,
         start::{Controller, StopReason, find_exit_code},
     },
 };
@@ -39,7 +39,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
         return Ok(wharf_console::run_parser()?);
     }
     if cli.is_source_parser() {
-        return Ok(crate::sources::run_source_parser()?);
+        return Ok(crate::features::sources::run_source_parser()?);
     }
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
     let colours = stderr().is_terminal();

@@ -1,12 +1,12 @@
 //! Joins a cluster: gets a certificate with a join token, then creates an empty log that the leader fills.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::{
-    program::{data_dir::DataDir, settings::Settings},
+    base::{data_dir::DataDir, settings::Settings},
+    core::credentials::get_controller_id,
     raft::{self, LogStore},
 };
-use wharf_cluster::ids::ControllerId;
 use wharf_identity::{Credentials, JoinDetails, JoinToken, Role, join_with_retries};
 
 /// Joins through one of `addresses`, and retries as long as a retry can succeed.
@@ -43,19 +43,4 @@ pub fn create_log(data_dir: &DataDir, store: &LogStore, credentials: &Credential
         raft::join(store, id.0)?;
     }
     Ok(data_dir.join_marker().remove()?)
-}
-
-/// Returns the controller id in a certificate.
-///
-/// # Errors
-/// When the certificate is not a controller's.
-pub fn get_controller_id(credentials: &Credentials) -> Result<ControllerId> {
-    let identity = credentials.identity();
-    let id = identity.id.parse().ok().filter(|_| identity.role == Role::Controller);
-    id.with_context(|| {
-        format!(
-            "the identity in the data directory is {identity}, not a controller; give the controller a directory of its \
-             own (--data-dir)"
-        )
-    })
 }

@@ -9,26 +9,31 @@ use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    audit,
-    core::{Core, CoreFields},
-    disaster::{replacement::ClusterReplacement, restore},
-    engine,
-    keys::{renew, vault::Vault},
-    leader::{self, dispatcher::Dispatcher},
-    leadership, metrics,
-    peer_search::{self, PeerSearch},
-    peer_status::{self, PeerStatuses},
-    program::{
-        bootstrap,
+    access::{audit, renew},
+    api::{engine, metrics, server},
+    base::{
         data_dir::DataDir,
-        join,
         settings::{Settings, StartMode},
     },
-    propose::Proposer,
-    raft::{self, LogStore, RaftConfig, RaftFailure, RaftThread, StoreError as LogError},
+    core::{
+        Core, CoreFields, Extensions,
+        credentials::{OwnCertificate, get_controller_id},
+        propose::Proposer,
+        vault::Vault,
+    },
+    features::{
+        self,
+        disaster::{replacement::ClusterReplacement, restore},
+    },
+    leader,
+    peers::{
+        PeerMonitor, search,
+        status::{self, PeerStatuses},
+        transport::{GrpcTransport, Peers},
+    },
+    program::{bootstrap, join},
+    raft::{self, LogStore, RaftConfig, RaftFailure, RaftThread, StoreError as LogError, leadership},
     replica::Replica,
-    server,
-    transport::{GrpcTransport, Peers},
 };
 use wharf_cluster::{command::Command, ids::ControllerId};
 use wharf_identity::{Credentials, CredentialsCell};
@@ -107,13 +112,14 @@ impl Controller {
         let log = data_dir.log();
         let store = tokio::task::spawn_blocking(move || LogStore::open(log)).await??;
         let (credentials, init_command) = load_credentials(&settings, &data_dir, &store).await?;
-        let id = join::get_controller_id(&credentials).context(CANNOT_JOIN)?;
+        let id = get_controller_id(&credentials).context(CANNOT_JOIN)?;
         let credentials = CredentialsCell::new(credentials);
-        let replacement = ClusterReplacement::new(data_dir.clone());
         let vault = Vault::open(&data_dir).context("cannot read the key that encrypts secrets")?;
         let (core, raft) =
-            start_replica(&settings, id, store, credentials.clone(), data_dir.identity(), vault, replacement)
-                .await?;
+            start_replica(&settings, id, store, credentials.clone(), data_dir.clone(), vault).await?;
+        for feature in features::ALL {
+            feature.prepare(&core);
+        }
 
         let stopping = core.stopping.clone();
         let docker = engine::Listeners::open(settings.docker_listen, &data_dir).await;
@@ -122,8 +128,17 @@ impl Controller {
         let metrics = (collector, metrics::open_port(settings.metrics_listen).await);
         let server =
             tokio::spawn(server::serve(core.clone(), listener, docker, metrics, credentials.clone()));
+        let monitor = PeerMonitor {
+            own_id: id,
+            raft: core.raft.clone(),
+            published: core.published.clone(),
+            leadership: core.leadership.clone(),
+            peers: core.peers.clone(),
+            statuses: core.peer_statuses.clone(),
+            search: core.peer_search.clone(),
+        };
         let background_tasks = vec![
-            tokio::spawn(leader::run(core.clone(), stopping)),
+            tokio::spawn(leader::run(core.clone(), features::ALL, stopping)),
             tokio::spawn(renew::run(
                 core.clone(),
                 credentials.clone(),
@@ -131,8 +146,8 @@ impl Controller {
                 settings.name.clone(),
             )),
             tokio::spawn(audit::commit_queued(core.clone())),
-            tokio::spawn(peer_status::request_reports(core.clone())),
-            tokio::spawn(peer_search::find_moved_controllers(core.clone(), settings.start.list_addresses())),
+            tokio::spawn(status::request_reports(monitor.clone())),
+            tokio::spawn(search::find_moved_controllers(monitor, settings.start.list_addresses())),
         ];
         let controller = Controller { core, address, credentials, server, background_tasks, raft };
         if let Some(command) = init_command
@@ -172,7 +187,7 @@ impl Controller {
     pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<StopReason> {
         let ended = tokio::select! {
             () = stop => Ok(StopReason::Stopped),
-            () = self.core.replacement.wait_until_complete() => Ok(StopReason::ClusterReplaced),
+            () = self.core.extension::<ClusterReplacement>().wait_until_complete() => Ok(StopReason::ClusterReplaced),
             failure = wait_for_failure(&self.core) => Err(failure),
             served = &mut self.server => match served {
                 Ok(served) => served.map(|()| StopReason::Stopped),
@@ -189,7 +204,8 @@ impl Controller {
     /// # Errors
     /// When the replica failed.
     pub async fn stop(self) -> Result<()> {
-        crate::audit::commit_before_stop(&self.core).await;
+        // First, because Raft drops proposals during a transfer of leadership.
+        audit::commit_before_stop(&self.core).await;
         self.transfer_leadership().await;
         self.stop_without_transfer().await
     }
@@ -223,6 +239,7 @@ impl Controller {
             // A task ends only when it next waits. Until then, it could still write files that the next start has replaced.
             let _ = task.await;
         }
+        // Last, because open calls need the replica to finish their writes.
         core.raft.shutdown().await;
         Ok(tokio::task::spawn_blocking(move || raft.join()).await??)
     }
@@ -301,12 +318,11 @@ async fn start_replica(
     id: ControllerId,
     store: LogStore,
     credentials: CredentialsCell,
-    identity: wharf_identity::IdentityDirectory,
+    data_dir: DataDir,
     vault: Vault,
-    replacement: ClusterReplacement,
 ) -> Result<(Arc<Core>, RaftThread)> {
     let (replica, published) = Replica::new(settings.max_feature_level);
-    let own_certificate = renew::OwnCertificate::new(credentials.clone(), identity);
+    let own_certificate = OwnCertificate::new(credentials.clone(), data_dir.identity());
     let peers = Peers::new(&settings.advertise, settings.max_feature_level, credentials, published.clone());
     let transport = Arc::new(GrpcTransport::new(peers.clone()));
     let start = move || raft::start(RaftConfig::new(id.0), Arc::new(store), replica, transport);
@@ -325,23 +341,16 @@ async fn start_replica(
         published,
         peers,
         peer_statuses,
-        peer_search: PeerSearch::default(),
-        dispatcher: Arc::new(Dispatcher::default()),
+        peer_search: Arc::default(),
         timings: settings.timings,
         stopping: CancellationToken::new(),
         vault,
         own_certificate,
-        replacement,
+        data_dir,
+        own_services: server::list_own_services,
+        extensions: Extensions::default(),
         traces: settings.traces.clone(),
-        forges: Default::default(),
-        sources: crate::sources::SourceWork::new(&settings.data_dir),
-        audit: Default::default(),
-        problems: Default::default(),
-        leader_loops: Default::default(),
-        volume_turns: Default::default(),
-        volume_jobs: Default::default(),
         checked_writes: Arc::default(),
-        proxy_writes: tokio::sync::Mutex::default(),
     };
     Ok((Arc::new(core.into()), thread))
 }
@@ -369,7 +378,7 @@ async fn wait_for_failure(core: &Core) -> anyhow::Error {
                 Ok(()) => {}
                 // The replica was stopped to replace its data with a backup. `run_until`, which called this
                 // function, also waits for the end of the replacement.
-                Err(_) if core.replacement.has_started() => std::future::pending().await,
+                Err(_) if core.extension::<ClusterReplacement>().has_started() => std::future::pending().await,
                 Err(_) => return anyhow!("the replica stopped: its thread exited"),
             },
         }

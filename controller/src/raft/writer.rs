@@ -61,7 +61,7 @@ fn run<S: StateMachine>(
             let started = Instant::now();
             store.persist(&batches)?;
             let duration = started.elapsed();
-            crate::metrics::instruments::record_disk_write(duration);
+            crate::base::instruments::record_disk_write(duration);
             // This confirms all writes up to `id`. Sending fails only while the driver is being dropped.
             let _ = events.send(Event::Persisted { id, duration });
         }

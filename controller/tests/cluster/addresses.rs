@@ -3,7 +3,7 @@
 use crate::harness::{
     Cluster, apply, create_web_stack, find_free_port, list_controllers, new_request_id, wait_for,
 };
-use wharf_controller::program::settings::StartMode;
+use wharf_controller::base::settings::StartMode;
 use wharf_identity::{ClientContext, SubjectName};
 use wharf_proto::v1::SetControllerVotesRequest;
 

@@ -16,8 +16,8 @@ use crate::{
 use wharf_codec::backup::Backup;
 use wharf_controller::{
     ControllerError, StopReason,
-    disaster::{recover, restore::RestoreError},
-    program::settings::{Settings, StartMode, Timings},
+    base::settings::{Settings, StartMode, Timings},
+    features::disaster::{recover, restore::RestoreError},
     raft::StoreError,
 };
 use wharf_identity::{ClientContext, Credentials, CredentialsCell, KeyAndRequest, connect};

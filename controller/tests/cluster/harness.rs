@@ -15,7 +15,7 @@ use tonic::{Status, transport::Channel};
 use wharf_cluster::level::Level;
 use wharf_controller::{
     Controller, ControllerError,
-    program::settings::{Settings, StartMode, Timings},
+    base::settings::{Settings, StartMode, Timings},
     raft::StoreError,
 };
 use wharf_identity::{ClientContext, CredentialsCell, connect};

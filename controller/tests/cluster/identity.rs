@@ -8,7 +8,7 @@ use crate::{
     agent::{Agent, describe_node},
     harness::{Cluster, TIMINGS, list_controllers, list_nodes, new_request_id, wait_for},
 };
-use wharf_controller::program::settings::{StartMode, Timings};
+use wharf_controller::base::settings::{StartMode, Timings};
 use wharf_identity::{
     Authority, ClientContext, Credentials, CredentialsCell, IdentityDirectory, JoinDetails, JoinError,
     JoinResult, JoinToken, KeyAndRequest, Role, connect, join, renew,

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, apply, create_web_stack, wait_for};
 use wharf_controller::{
-    disaster::inspect::{self, InspectOptions, OutputFormat},
+    features::disaster::inspect::{self, InspectOptions, OutputFormat},
     raft::StoreError,
 };
 use wharf_identity::JoinToken;

@@ -13,7 +13,7 @@ use crate::{
         wait_for_running,
     },
 };
-use wharf_controller::program::settings::Timings;
+use wharf_controller::base::settings::Timings;
 use wharf_proto::v1::{self, DeclareNodesDownRequest, GetRequest};
 
 /// Waits until the nodes have the expected states.

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use wharf_cluster::level::Level;
-use wharf_controller::{ControllerError, program::settings::StartMode, raft::RaftConfig};
+use wharf_controller::{ControllerError, base::settings::StartMode, raft::RaftConfig};
 use wharf_proto::v1::{
     self, ApplyStackRequest, GetRequest, Kind, RemoveControllerRequest, TransferLeadershipRequest, object,
 };

@@ -94,7 +94,7 @@ async fn check_downgrade(mut cluster: Cluster) {
 
     let member = cluster.follower().await;
     cluster.kill(member).await;
-    let settings = wharf_controller::program::settings::Settings {
+    let settings = wharf_controller::base::settings::Settings {
         max_feature_level: Level::FIRST,
         ..cluster.settings[member].clone()
     };

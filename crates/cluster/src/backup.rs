@@ -1,5 +1,5 @@
 //! Decisions about snapshots and backups of volumes: when they are due, where they go, which ones stay, and what happens to the programs that
-//! use the volumes. The leader executes them (`controller/src/volume_jobs`).
+//! use the volumes. The leader executes them (`controller/src/features/volume_jobs`).
 
 mod checks;
 mod cluster_repository;

@@ -1,5 +1,5 @@
 //! Decides when a service that follows new images is checked and updated. The leader executes this
-//! (`controller/src/image_updates.rs`).
+//! (`controller/src/features/image_updates.rs`).
 //!
 //! * `policy`: the settings of a service, from its spec or from the labels of other tools
 //! * `choice`: which of a registry's images are candidates

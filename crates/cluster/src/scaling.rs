@@ -1,5 +1,5 @@
 //! Decides how many tasks a service with `deploy.x-wharf-scale` gets. The leader collects the loads and proposes the commands
-//! (`controller/src/scaling.rs`).
+//! (`controller/src/features/scaling.rs`).
 //!
 //! Tasks are added at once, and removed only down to the highest need of the cooldown. They are added above 110 % of the target and
 //! removed below 100 %, so a load that jitters changes nothing.

@@ -10,10 +10,7 @@ use super::{
 use std::collections::BTreeMap;
 use wharf_cluster::{level::Level, state::Outcome};
 use wharf_codec::{decode_command, encode_command};
-use wharf_controller::{
-    leadership::Leadership,
-    raft::{Applied, ProposeError, ReadError, TransferError},
-};
+use wharf_controller::raft::{Applied, ProposeError, ReadError, TransferError, leadership::Leadership};
 
 /// Time after which a call without a leader fails.
 const CALL_TIMEOUT: Micros = 6 * SECOND;

@@ -23,9 +23,8 @@ use std::{
 };
 use wharf_cluster::command::Command;
 use wharf_controller::{
-    leadership::Leadership,
-    peer_status::PeerStatuses,
-    raft::{RaftCore, RaftStatus, RestoreJob, SnapshotInbox, SnapshotJob, Write},
+    peers::status::PeerStatuses,
+    raft::{RaftCore, RaftStatus, RestoreJob, SnapshotInbox, SnapshotJob, Write, leadership::Leadership},
     replica::PublishedState,
 };
 use wharf_testkit::MemStore;

@@ -27,11 +27,12 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_controller::{
+    base::settings::Timings,
+    core::leader_clock::LeaderClock,
     leader::decide::{
-        LeaderClock, Orchestrator, Reachability, Scheduler,
+        Orchestrator, Reachability, Scheduler,
         dispatcher::{DispatcherState, EndReason, ProposalKind, SessionKey},
     },
-    program::settings::Timings,
     replica::Changes,
 };
 

@@ -1,5 +1,5 @@
 //! Moves of volumes, and of tasks with their memory. The state machine and the dispatcher are the real ones. The steps follow
-//! `controller/src/volume_jobs`, which needs real streams. They only contain the last round of a copy.
+//! `controller/src/features/volume_jobs`, which needs real streams. They only contain the last round of a copy.
 
 use super::{
     controller::Proposer,

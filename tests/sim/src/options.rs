@@ -6,7 +6,7 @@ use super::{
 };
 use std::time::Duration;
 use wharf_cluster::level::Level;
-use wharf_controller::program::settings::Timings;
+use wharf_controller::base::settings::Timings;
 
 /// Settings of a run.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use super::{
     world::{World, trace},
 };
 use std::time::Duration;
-use wharf_controller::peer_status::ReceivedStatus;
+use wharf_controller::peers::status::ReceivedStatus;
 
 impl World {
     /// Reads the status of all controllers that a controller reaches.

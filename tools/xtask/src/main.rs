@@ -1,6 +1,7 @@
 //! Chores of developers. `cargo xtask` lists them.
 
 mod dependencies;
+mod layers;
 mod licences;
 mod links;
 mod prose;
@@ -87,7 +88,7 @@ fn print_licences() -> Result<()> {
     Ok(())
 }
 
-/// Checks the dependencies, the source files, the links and line widths of the documentation, and that pure crates use no
+/// Checks the dependencies, the layers, the source files, the links and line widths of the documentation, and that pure crates use no
 /// clock, randomness or I/O. Prints every problem before it fails.
 fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
@@ -95,6 +96,7 @@ fn tidy() -> Result<()> {
     let mut problems = dependencies::check(&metadata);
     problems.extend(purity::check(&metadata, root)?);
     problems.extend(sources::check(&metadata, root)?);
+    problems.extend(layers::check(&metadata)?);
     problems.extend(links::check(root)?);
     problems.extend(prose::check(root)?);
     for problem in &problems {

@@ -12,7 +12,7 @@
 //!   [`DispatcherState::next_deadline`].
 //!
 //! Times are durations since an arbitrary fixed moment, and never decrease. `state` always includes every observed
-//! event, and may include later ones.
+//! event, and may include later events.
 //!
 //! Sessions and their messages:
 //! * `messages`: opens sessions, and handles the agents' messages; `duplicate_agents`: refuses a second agent of a node
@@ -77,12 +77,12 @@ use std::{
     time::Duration,
 };
 
-use crate::program::settings::Timings;
+use crate::base::settings::Timings;
 use draining::DrainingTasks;
 use duplicate_agents::DuplicateAgents;
 use failure_detector::FailureDetector;
 use floating_address::{FloatingParts, assign_parts};
-use network_updates::NetworkSource;
+use network_updates::NetworkContext;
 use networks::{NetworkIndex, NetworkItem};
 use node_tasks::NodeTasks;
 use node_updates::NodeUpdates;
@@ -338,7 +338,7 @@ impl DispatcherState {
                 node_timeout,
                 controllers: &self.controllers,
                 node_tasks: &self.node_tasks,
-                networks: NetworkSource { state, networks: &self.networks, draining: &self.draining },
+                networks: NetworkContext { state, networks: &self.networks, draining: &self.draining },
                 state,
             },
         )

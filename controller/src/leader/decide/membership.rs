@@ -1,12 +1,22 @@
 //! Decides which controllers should be voters, learners or removed from the Raft group. Compares the table of
 //! controllers, which is part of the cluster's state and says which members there should be, with the status
 //! of the leader's replica.
+//!
+//! ```text
+//!  not a member --Add--> learner --Promote, once it has caught up--> voter
+//!       ^                 |   ^                                      |   |
+//!       +-----Remove------+   +----------------Demote----------------+   |
+//!       +--------------------------------------Remove--------------------+
+//! ```
+//!
+//! A new member begins as a learner, because a voter without the log raises the quorum and cannot help to
+//! commit. A voter is demoted or removed only if a majority of the remaining voters is reachable.
 
 use std::collections::BTreeMap;
 
 use crate::{
+    peers::transport::PeerInfo,
     raft::{PeerState, RaftStatus, Role},
-    transport::PeerInfo,
 };
 use wharf_cluster::{error::Obstacle, ids::ControllerId, level::Level, model::Controller, state::State};
 
@@ -173,8 +183,8 @@ pub(crate) fn is_majority(state: &State, is_selected: impl Fn(ControllerId) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::test_commands::execute;
     use crate::raft::PeerProgress;
-    use crate::test_commands::execute;
     use wharf_cluster::command::Command;
 
     /// Creates a table of these controllers; those in `learners` do not vote.
@@ -306,7 +316,7 @@ mod tests {
         assert_eq!(level(peers(&[(2, 1, true), (3, 2, true)])), Some(Level(1)));
         assert_eq!(level(peers(&[(2, 2, true), (3, 2, false)])), None);
         assert_eq!(level(peers(&[(2, 2, true)])), None);
-        // Controller 4 has an id, but is no member yet.
+        // Controller 4 has an id, but is not a member yet.
         let joining = table(&[1, 2, 3, 4], &[]);
         assert_eq!(
             find_common_level(&joining, &status, Level(2), &peers(&[(2, 2, true), (3, 2, true)])),

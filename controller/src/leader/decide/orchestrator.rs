@@ -23,7 +23,7 @@ impl Orchestrator {
         Orchestrator { queue: ReconcileQueue::with_all_services(), limits }
     }
 
-    /// Records an applied event. `state` includes it, and may include later ones.
+    /// Records an applied event. `state` includes it, and may include later events.
     pub fn observe(&mut self, state: &State, event: &Event) {
         self.queue.add_event(state, event);
     }

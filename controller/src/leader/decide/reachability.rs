@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::peer_status::AGENT_RETRY_INTERVAL;
+use crate::peers::status::AGENT_RETRY_INTERVAL;
 
 /// Time for which more agents must have reached another controller. Longer than connection attempts are remembered, so
 /// that agents that reach no controller any more do not count.

@@ -19,7 +19,7 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// Records an applied event. `state` includes it, and may include later ones.
+    /// Records an applied event. `state` includes it, and may include later events.
     pub fn observe(&mut self, state: &State, event: &Event) {
         self.queue.add_event(state, event);
     }

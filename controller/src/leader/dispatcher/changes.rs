@@ -8,14 +8,14 @@ use crate::{
     replica::{Change, Changes},
 };
 
-/// Largest number of further changes that are passed together with one.
+/// Largest number of queued changes that are batched with the first change.
 const MAX_WAITING_CHANGES: usize = 32;
 
 /// Runs until the replica stops.
 pub(super) async fn run(sessions: Arc<Sessions>, mut changes: Changes) -> LoopResult {
     loop {
         let change = changes.next().await.ok_or(ProposeError::Stopped)?;
-        // Each call passes the changes of a network to all of its nodes. The state is read afterwards, so it includes them.
+        // Changes are batched, because each `with_dispatcher` notifies all nodes of a changed network. They are collected before it reads the state, so that the state includes them.
         let waiting = std::iter::from_fn(|| changes.try_next()).take(MAX_WAITING_CHANGES);
         let all: Vec<Change> = std::iter::once(change).chain(waiting).collect();
         sessions.with_dispatcher(|dispatcher, state, _| {

@@ -21,6 +21,9 @@ use wharf_proto::{
     },
 };
 
+/// The session's agent has closed its stream.
+struct Disconnected;
+
 /// Messages to a session's agent.
 pub(super) type Outgoing = mpsc::Sender<Result<ControllerMessage, Status>>;
 
@@ -82,14 +85,15 @@ impl Sessions {
             _ = self.write(key, &session, &outgoing) => Ok(()),
         };
         self.close_session(key);
-        self.loads.remove_report(key);
         result
     }
 
     /// Tells an agent to stop serving, if the state records the removal of its node.
     fn mark_removal(&self, node: NodeId, mut refusal: Status) -> Status {
         if let Some(removed) = self.core.published.state().find_removed_node(node) {
-            self.core.problems.removed_nodes.record_attempt(removed);
+            for feature in self.features {
+                feature.on_removed_node_refused(&self.core, removed);
+            }
             refusal.metadata_mut().insert(NODE_REMOVED_HEADER, MetadataValue::from_static("yes"));
         }
         refusal
@@ -109,37 +113,31 @@ impl Sessions {
                 continue;
             };
             if matches!(message, Message::Reports(_)) {
-                self.wait_for_room(key).await;
+                self.wait_for_capacity(key).await;
             }
-            match message {
-                Message::RecentUsage(usage) => {
-                    self.reported.set_usage(key.node, usage, self.core.proposer.read_clocks());
-                }
-                Message::LoadReport(report) => {
-                    self.loads.set_report(&self.core.published.state(), key, report);
-                }
-                Message::OfferedImages(offer) => self.images.spread.lock().set_offer(key, &offer),
-                Message::StoredNames(names) => self.reported.set_names(key.node, names),
-                _ => {
-                    self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?;
-                }
+            let remaining = self
+                .features
+                .iter()
+                .try_fold(message, |message, feature| feature.intercept_message(self, key, message));
+            if let Some(message) = remaining {
+                self.with_dispatcher(|dispatcher, _, now| dispatcher.handle_message(key, message, now))?;
             }
         }
         Ok(())
     }
 
-    /// Waits until there is room for more reports. The agent counts as alive meanwhile, because it is this controller
+    /// Backpressure: waits until the queue takes more reports. The agent counts as alive meanwhile, because it is this controller
     /// that is slow.
-    async fn wait_for_room(&self, key: SessionKey) {
+    async fn wait_for_capacity(&self, key: SessionKey) {
         loop {
             // Enabled before the check, so that no notification in between is missed.
             let mut reports_applied = pin!(self.reports_applied.notified());
             reports_applied.as_mut().enable();
-            let has_room = self.with_dispatcher(|dispatcher, _, now| {
+            let has_capacity = self.with_dispatcher(|dispatcher, _, now| {
                 dispatcher.mark_alive(key, now);
-                dispatcher.has_room()
+                dispatcher.has_capacity()
             });
-            if has_room {
+            if has_capacity {
                 return;
             }
             // The result does not matter, because the loop checks again.
@@ -148,15 +146,20 @@ impl Sessions {
     }
 
     /// Sends the session's messages until the agent has disconnected.
-    async fn write(&self, key: SessionKey, session: &SessionSignals, outgoing: &Outgoing) -> Option<()> {
-        let mut load_query = self.loads.watch_query();
+    async fn write(
+        &self,
+        key: SessionKey,
+        session: &SessionSignals,
+        outgoing: &Outgoing,
+    ) -> Result<(), Disconnected> {
+        let mut load_query = self.watch_load_query();
         loop {
             if self.send_answers(key, outgoing).await? {
-                let turn = self.wait_for_turn(key, session, outgoing).await?;
+                let permit = self.wait_for_permit(key, session, outgoing).await?;
                 let messages =
                     self.with_dispatcher(|dispatcher, state, _| dispatcher.take_messages(key, state));
-                // An agent that reads slowly must not keep the turn.
-                drop(turn);
+                // An agent that reads slowly must not keep the permit.
+                drop(permit);
                 self.send(messages, outgoing).await?;
             }
             tokio::select! {
@@ -165,13 +168,13 @@ impl Sessions {
                     let query = load_query.borrow_and_update().clone();
                     self.send(vec![OutgoingMessage::LoadQuery(query)], outgoing).await?;
                 }
-                () = outgoing.closed() => return None,
+                () = outgoing.closed() => return Err(Disconnected),
             }
         }
     }
 
-    /// Sends the messages that need no turn. Returns whether there are others, or `None` if the agent has disconnected.
-    async fn send_answers(&self, key: SessionKey, outgoing: &Outgoing) -> Option<bool> {
+    /// Sends the messages that need no permit. Returns whether other messages are waiting.
+    async fn send_answers(&self, key: SessionKey, outgoing: &Outgoing) -> Result<bool, Disconnected> {
         let (answers, has_others) = self.with_dispatcher(|dispatcher, state, _| {
             (dispatcher.take_answers(key, state), dispatcher.has_messages(key))
         });
@@ -180,18 +183,18 @@ impl Sessions {
 
     /// Waits until the session may build its messages, and answers the agent meanwhile. One change can concern thousands of
     /// sessions. If all of them were ready to run, Raft's messages would wait for longer than an election takes.
-    async fn wait_for_turn(
+    async fn wait_for_permit(
         &self,
         key: SessionKey,
         session: &SessionSignals,
         outgoing: &Outgoing,
-    ) -> Option<SemaphorePermit<'_>> {
-        let mut next_turn = pin!(self.turns.acquire());
-        let turn = loop {
+    ) -> Result<SemaphorePermit<'_>, Disconnected> {
+        let mut next_permit = pin!(self.build_permits.acquire());
+        let permit = loop {
             tokio::select! {
                 biased;
-                turn = &mut next_turn => break turn.ok()?,
-                // The turn may come at any time, so sending must not wait for the agent.
+                permit = &mut next_permit => break permit.map_err(|_| Disconnected)?,
+                // The permit may come at any time, so sending must not wait for the agent.
                 () = session.messages_due.notified() => {
                     if outgoing.capacity() >= MAX_ANSWERS {
                         self.send_answers(key, outgoing).await?;
@@ -200,15 +203,18 @@ impl Sessions {
             }
         };
         tokio::task::yield_now().await;
-        Some(turn)
+        Ok(permit)
     }
 
-    async fn send(&self, messages: Vec<OutgoingMessage>, outgoing: &Outgoing) -> Option<()> {
+    async fn send(&self, messages: Vec<OutgoingMessage>, outgoing: &Outgoing) -> Result<(), Disconnected> {
         for message in messages {
             let Some(message) = self.decrypt(message) else { continue };
-            outgoing.send(Ok(ControllerMessage { message: Some(message) })).await.ok()?;
+            outgoing
+                .send(Ok(ControllerMessage { message: Some(message) }))
+                .await
+                .map_err(|_| Disconnected)?;
         }
-        Some(())
+        Ok(())
     }
 }
 

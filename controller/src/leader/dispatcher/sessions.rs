@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::{Notify, Semaphore, watch},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
@@ -17,41 +17,42 @@ use super::{
     super::decide::dispatcher::{DispatcherState, EndReason, SessionKey},
     agent_streams::Streams,
 };
-use crate::{core::Core, history::Reported, leader::offload, neighbour_api::NodeImages};
-use wharf_cluster::{ids::NodeId, state::State};
+use crate::{
+    core::{Core, Extension, Extensions},
+    leader::{Features, offload},
+};
+use wharf_cluster::{
+    ids::{NodeId, Timestamp},
+    state::State,
+};
 use wharf_identity::{TcpMonitor, TcpState};
+use wharf_proto::v1::LoadQuery;
 
 /// Number of sessions that may build their messages between two rounds of the runtime.
-const TURNS: usize = 8;
+const BUILD_PERMITS: usize = 8;
 
 /// Agents' sessions during one term of this controller as leader.
 pub struct Sessions {
-    pub(super) core: Arc<Core>,
+    pub(crate) core: Arc<Core>,
     term: u64,
     /// Moment from which the dispatcher's times are measured.
-    started: Instant,
+    pub(crate) started: Instant,
+    /// The same moment in the cluster's time.
+    pub(crate) leading_since: Timestamp,
     dispatcher: Mutex<DispatcherState>,
     /// Signals of the open sessions. Locked after `dispatcher` where both locks are held.
     signals: Mutex<HashMap<SessionKey, Arc<SessionSignals>>>,
     pub(super) streams: Streams,
-    /// Measurements that the agents have sent.
-    pub reported: Reported,
-    /// Loads of the services that scale by themselves.
-    pub(crate) loads: crate::scaling::ReportedLoads,
-    /// Images that the nodes have, or are getting.
-    pub(crate) images: NodeImages,
-    /// Reports about the standbys of volumes.
-    pub(crate) standbys: crate::standbys::NodeStandbys,
-    /// Client with which the leader asks registries itself.
-    pub(crate) registries: crate::registry_lookup::LeaderRegistries,
-    /// Reports of the replicas of registries.
-    pub(crate) registry_reports: crate::registry_replicas::RegistryReports,
+    pub(super) features: Features,
+    extensions: Extensions,
+    /// Services whose load the agents have to report. Each session sends the changes.
+    pub(crate) load_query: watch::Sender<LoadQuery>,
     /// Notified when there are commands to propose.
     pub(super) commands_due: Notify,
-    /// Notified when reports were applied, so that there may be room for more.
+    /// Notified when reports were applied, so that their queue may have capacity again.
     pub(super) reports_applied: Notify,
-    /// Turns of the sessions to build their messages.
-    pub(super) turns: Semaphore,
+    /// Limits the sessions that build their messages at the same time.
+    pub(super) build_permits: Semaphore,
 }
 
 /// Signals to the tasks that serve a session.
@@ -83,12 +84,12 @@ impl SessionSignals {
 impl Sessions {
     /// Creates the sessions of a term, without any session yet. `last_session` is the number of the latest earlier
     /// session.
-    pub(super) fn new(core: Arc<Core>, term: u64, last_session: u64) -> Arc<Self> {
+    pub(super) fn new(core: Arc<Core>, features: Features, term: u64, last_session: u64) -> Arc<Self> {
         let state = core.published.state();
         let dispatcher = offload::run_in_place(&state, || {
             DispatcherState::new(term, last_session, core.timings, &state, Duration::ZERO)
         });
-        let standbys = crate::standbys::NodeStandbys::new(core.proposer.now());
+        let leading_since = core.proposer.now();
         Arc::new(Sessions {
             core,
             term,
@@ -96,16 +97,28 @@ impl Sessions {
             dispatcher: Mutex::new(dispatcher),
             signals: Mutex::default(),
             streams: Streams::default(),
-            reported: Reported::default(),
-            loads: crate::scaling::ReportedLoads::default(),
-            images: NodeImages::default(),
-            standbys,
-            registries: crate::registry_lookup::LeaderRegistries::default(),
-            registry_reports: crate::registry_replicas::RegistryReports::default(),
+            leading_since,
+            features,
+            extensions: Extensions::default(),
+            load_query: watch::Sender::default(),
             commands_due: Notify::new(),
             reports_applied: Notify::new(),
-            turns: Semaphore::new(TURNS),
+            build_permits: Semaphore::new(BUILD_PERMITS),
         })
+    }
+
+    /// Returns state of a feature that is dropped with these sessions, so that each term starts afresh.
+    pub(crate) fn extension<T: Extension<Sessions>>(&self) -> &T {
+        self.extensions.get(self)
+    }
+
+    /// Returns the load query for a new session. It is marked as changed unless it is empty.
+    pub(super) fn watch_load_query(&self) -> watch::Receiver<LoadQuery> {
+        let mut query = self.load_query.subscribe();
+        if *query.borrow() != LoadQuery::default() {
+            query.mark_changed();
+        }
+        query
     }
 
     /// Returns the Raft term.
@@ -196,7 +209,9 @@ impl Sessions {
     pub(super) fn close_session(&self, key: SessionKey) {
         self.with_dispatcher(|dispatcher, _, _| dispatcher.close_session(key));
         self.signals.lock().remove(&key);
-        self.images.spread.lock().remove_offer(key);
+        for feature in self.features {
+            feature.on_session_closed(self, key);
+        }
     }
 
     /// Ends every session. Returns the number of the latest one.

@@ -12,9 +12,8 @@ use crate::{
 };
 use std::collections::{BTreeMap, VecDeque};
 use wharf_controller::{
-    leadership::Leadership,
-    peer_status::PeerStatuses,
-    raft::{RaftConfig, RaftCore, RaftStatus, SnapshotInbox, SnapshotPolicy, Store},
+    peers::status::PeerStatuses,
+    raft::{RaftConfig, RaftCore, RaftStatus, SnapshotInbox, SnapshotPolicy, Store, leadership::Leadership},
 };
 
 impl World {

@@ -23,7 +23,7 @@ use wharf_cluster::{
     state::{State, derive_events},
 };
 use wharf_controller::{
-    problems::{Examiner, Facts, Measurements},
+    features::problems::{Examiner, Facts, Measurements},
     replica::Change,
 };
 use wharf_problems::{ProblemList, Timing};

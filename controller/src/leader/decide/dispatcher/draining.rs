@@ -20,7 +20,7 @@ use wharf_cluster::{
 #[derive(Debug, Default)]
 pub(super) struct DrainingTasks {
     tasks: BTreeMap<TaskId, DrainingTask>,
-    /// Senders of the task that was added last. During an update, the next ones have the same.
+    /// Senders of the task that was added last. During an update, the next tasks have the same senders.
     last_senders: Option<(Vec<Audience>, Arc<[NodeId]>)>,
 }
 
@@ -98,7 +98,7 @@ impl DrainingTasks {
             .map(|(task, _)| *task)
     }
 
-    /// Records that `node` sends no new connections to `tasks`. Returns those that wait for no other node, with the
+    /// Records that `node` sends no new connections to `tasks`. Returns the tasks that wait for no other node, with the
     /// nodes on which they run.
     pub(super) fn confirm(&mut self, node: NodeId, tasks: &[TaskId]) -> Vec<(TaskId, NodeId)> {
         let mut released = Vec::new();

@@ -5,6 +5,12 @@
 //! the old session. To tell the cases apart, agents send an id of their process. The same process gets its new session
 //! at once. Another process waits until it is clear whether the first one still responds. Times are durations since a
 //! fixed moment (see `dispatcher.rs`).
+//!
+//! ```text
+//!  new agent --the node has a session of another process--> Wait --that session still sends--> Refuse
+//!      |                                                     | that session stays silent
+//!      +--no session, or the same process--> Admit <---------+
+//! ```
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -13,7 +13,9 @@ use wharf_cluster::{
 };
 
 impl DispatcherState {
-    /// Processes an applied event.
+    /// Processes an applied event. The `match` has no wildcard, so that a new event does not compile until
+    /// somebody has decided whether agents must learn of it.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn observe(&mut self, state: &State, event: &Event) {
         let moved = self
             .node_tasks
@@ -68,7 +70,101 @@ impl DispatcherState {
             Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. } => {
                 self.update_controllers(state);
             }
-            _ => {}
+            // The observers above handle these events.
+            Event::AccessStored { .. }
+            | Event::AccessRemoved { .. }
+            | Event::ProxyRecordStored { .. }
+            | Event::SiteCertificateRemoved { .. }
+            | Event::SourceRecorded { .. }
+            | Event::SourceRemoved { .. }
+            | Event::ServiceCreated { .. }
+            | Event::ServiceUpdated { .. }
+            | Event::ServiceRemoving { .. }
+            | Event::ServiceRemoved { .. }
+            | Event::RolloutChanged { .. }
+            | Event::ServiceScaled { .. }
+            | Event::NodeDescribed { .. }
+            | Event::NodeStateChanged { .. }
+            | Event::AvailabilityChanged { .. }
+            | Event::NodeLabelled { .. }
+            | Event::NetworkRecorded { .. }
+            | Event::NodeSubnetAssigned { .. }
+            | Event::NodeSubnetReleased { .. }
+            | Event::NetworkJoined { .. }
+            | Event::NetworkLeft { .. }
+            | Event::NetworkRemoved { .. }
+            | Event::TaskPlaced { .. }
+            | Event::TaskMoving { .. }
+            | Event::TaskMoved { .. }
+            | Event::TaskDesired { .. }
+            | Event::TaskLost { .. }
+            | Event::TaskReported { .. }
+            | Event::TaskEnded { .. }
+            | Event::TaskConnected { .. }
+            | Event::TaskDisconnected { .. }
+            | Event::TaskRemoved { .. } => {}
+            // These events cause no message by themselves.
+            Event::ClusterInitialized { .. }
+            | Event::TokenRotated { .. }
+            | Event::TimeSetBack { .. }
+            | Event::AuditRecorded { .. }
+            | Event::AuditServerSet { .. }
+            | Event::TargetRecorded { .. }
+            | Event::TargetRemoved { .. }
+            | Event::SilencesSet { .. }
+            | Event::HolderRecorded { .. }
+            | Event::RotationStarted { .. }
+            | Event::RotationFinished
+            | Event::DeploymentChanged { .. }
+            | Event::StackUpdated { .. }
+            | Event::StackRemoved { .. }
+            | Event::RunSkipped { .. }
+            | Event::RollbackAccepted { .. }
+            | Event::ExecutionRecorded { .. }
+            | Event::UnplacedExplained { .. }
+            | Event::ScalingExplained { .. }
+            | Event::ImageHistoryChanged { .. }
+            | Event::ImageLabelsSet { .. }
+            | Event::TaskRebalancing { .. }
+            | Event::BalanceSet { .. }
+            | Event::ConsoleSessionOpened { .. }
+            | Event::ConsoleSessionEnded { .. }
+            | Event::NodeRenamed { .. }
+            | Event::FileStored { .. }
+            | Event::FilePruned { .. }
+            | Event::FileRemoved { .. }
+            | Event::ProjectContentsStored { .. }
+            | Event::ProjectApplied { .. }
+            | Event::VaultSet { .. }
+            | Event::SubnetPoolSet { .. }
+            | Event::VolumeRecorded { .. }
+            | Event::VolumePlaced { .. }
+            | Event::VolumeReserved { .. }
+            | Event::VolumeUsed { .. }
+            | Event::VolumeDeletedOnNode { .. }
+            | Event::VolumeRemoved { .. }
+            | Event::VolumeFound { .. }
+            | Event::VolumeUnplaced { .. }
+            | Event::VolumeDeletionConfirmed { .. }
+            | Event::VolumeConflictsChanged { .. }
+            | Event::VolumeMoving { .. }
+            | Event::VolumeHeld { .. }
+            | Event::StandbyChanged { .. }
+            | Event::StandbyPromoted { .. }
+            | Event::CsiVolumeChanged { .. }
+            | Event::BackupRecorded { .. }
+            | Event::RepositoryUsed { .. }
+            | Event::RepositoryChecked { .. }
+            | Event::BackupsPaused { .. }
+            | Event::DirectoryAssigned { .. }
+            | Event::DirectoryReleased { .. }
+            | Event::NetworkRemoving { .. }
+            | Event::ClusterRepositorySet { .. }
+            | Event::StateBackupRecorded { .. }
+            | Event::TaskCreated { .. }
+            | Event::TaskPending { .. }
+            | Event::TaskDisplaced { .. }
+            | Event::RoomClaimed { .. } => {}
         }
     }
 

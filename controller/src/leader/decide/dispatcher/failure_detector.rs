@@ -4,6 +4,22 @@
 //! Silent nodes are declared down, but only a few at a time. If many become silent together, which is called a mass loss,
 //! they are declared unknown first (see `mass_loss`). Time in which this controller was not running does not count. Times
 //! are durations since a fixed moment (see `dispatcher.rs`).
+//!
+//! The states of a node, and the modules that decide on their changes:
+//!
+//! ```text
+//!  joined (unknown) --first session--> ready <----------------------------------+
+//!     |                                |   |                                    |
+//!     | never connects          silent |   | silent in a mass loss              | tasks are reported and
+//!     |                                |   v                                    | the other nodes are back,
+//!     |   +----------------------------+  unknown --agent responds--+           | or the wait is over
+//!     v   v                                |                        v           | (`returning_nodes`)
+//!     down <--hold is over (`mass_loss`)---+                   returning (unknown)
+//!       |                                                           ^
+//!       +------------------------agent responds---------------------+
+//! ```
+//!
+//! A node with nothing to wait for skips `returning`. Only the tasks of a `down` node are replaced.
 
 use std::time::Duration;
 

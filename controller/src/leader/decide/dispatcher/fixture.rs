@@ -11,7 +11,7 @@ use wharf_cluster::{
     state::{Reply, State},
 };
 
-use crate::test_commands::{create_task, execute};
+use crate::base::test_commands::{create_task, execute};
 
 pub(super) struct Fixture {
     pub(super) state: State,

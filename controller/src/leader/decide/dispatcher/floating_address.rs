@@ -81,7 +81,7 @@ impl DispatcherState {
         }
     }
 
-    /// Returns whether a node without a part should get one. This looks at no other node without one.
+    /// Returns whether a node should become a candidate for the address. It is compared only with the present candidates.
     fn deserves_part(&self, state: &State, node: NodeId) -> bool {
         let Some(address) = state.proxy_settings().floating_address else { return false };
         let nodes = self.floating_parts.keys().chain([&node]).filter_map(|id| state.node(*id));

@@ -5,6 +5,14 @@
 //! loss when it sends a message, or when an operator declares it down. Once the mass loss has not changed for the hold
 //! time (`Timings::mass_loss_hold`), its nodes are declared down. If only few nodes are left before, they are monitored
 //! again like all others. Times are durations since a fixed moment (see `dispatcher.rs`).
+//!
+//! ```text
+//!  none --over a third of the nodes is silent--> holding --hold time is over--> expired
+//!   ^                                             |   ^                          |   |
+//!   +---------few silent nodes are left-----------+   +--another mass loss, or---+   |
+//!   |                                                    this controller stalled     |
+//!   +------------------the last group of nodes is declared down----------------------+
+//! ```
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,8 +46,15 @@ struct MassLoss {
     since: Duration,
     /// Time of the last change of `nodes`.
     changed: Duration,
-    /// True if the hold time is over, and the nodes are being declared down in small groups.
-    has_expired: bool,
+    phase: Phase,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Phase {
+    /// The nodes keep their tasks.
+    Holding,
+    /// The hold time is over, and the nodes are being declared down in small groups.
+    Expired,
 }
 
 /// Result of reviewing the mass loss.
@@ -47,7 +62,7 @@ struct MassLoss {
 pub(super) enum Outcome {
     /// The mass loss continues, or there is none.
     Unchanged,
-    /// So few nodes are left that this is no mass loss any more. They are monitored again with a new deadline. Each has
+    /// So few nodes are left that the mass loss is over. They are monitored again with a new deadline. Each has
     /// the time of its last message.
     Released(Vec<(NodeId, Duration)>),
     /// The hold time is over. These nodes are the next to be declared down, each with the time of its last message.
@@ -61,7 +76,7 @@ impl MassLossGuard {
 
     /// Returns whether there is a mass loss, so that nodes that become unreachable now are added to it.
     pub(super) fn is_active(&self) -> bool {
-        self.mass_loss.as_ref().is_some_and(|mass_loss| !mass_loss.has_expired)
+        self.mass_loss.as_ref().is_some_and(|mass_loss| mass_loss.phase == Phase::Holding)
     }
 
     /// Returns the number of nodes in the mass loss.
@@ -102,13 +117,13 @@ impl MassLossGuard {
             nodes: BTreeMap::new(),
             since: now,
             changed: now,
-            has_expired: false,
+            phase: Phase::Holding,
         });
         mass_loss.nodes.insert(node, last_message);
         self.unknown.insert(node);
         mass_loss.changed = now;
         // Nodes of an expired mass loss that are not declared down yet wait together with the new ones.
-        mass_loss.has_expired = false;
+        mass_loss.phase = Phase::Holding;
     }
 
     /// Forgets a node that is reachable again, or was removed from the cluster. Returns whether it was unknown (see
@@ -134,7 +149,7 @@ impl MassLossGuard {
         if let Some(mass_loss) = &mut self.mass_loss {
             mass_loss.since = now;
             mass_loss.changed = now;
-            mass_loss.has_expired = false;
+            mass_loss.phase = Phase::Holding;
         }
     }
 
@@ -148,8 +163,8 @@ impl MassLossGuard {
         }
         let is_hold_over = now >= mass_loss.changed + self.hold_time
             || now >= mass_loss.since + self.hold_time * MAX_HOLD_FACTOR;
-        if mass_loss.has_expired || is_hold_over {
-            mass_loss.has_expired = true;
+        if mass_loss.phase == Phase::Expired || is_hold_over {
+            mass_loss.phase = Phase::Expired;
             let next: Vec<_> = mass_loss
                 .nodes
                 .iter()

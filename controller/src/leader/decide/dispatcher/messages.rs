@@ -183,8 +183,8 @@ impl DispatcherState {
     /// Returns whether [`DispatcherState::handle_message`] accepts reports now. If not, the agent has to wait until
     /// some were applied.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.reports.has_room()
+    pub fn has_capacity(&self) -> bool {
+        self.reports.has_capacity()
     }
 
     /// Handles a message of a session's agent. Does nothing if the session has ended.

@@ -13,7 +13,7 @@ use super::{
 };
 use wharf_cluster::ids::NodeId;
 
-/// Number of changed tasks after which a message takes no further ones, so that each session is served soon.
+/// Number of changed tasks after which a message takes no further tasks, so that each session is served soon.
 const TASKS_PER_MESSAGE: usize = 500;
 
 /// Nodes that have to be informed of a change.
@@ -28,7 +28,7 @@ pub(super) enum Audience {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct NetworkChanges {
     own: BTreeSet<NetworkItem>,
-    /// Changes for all nodes of a network, except those of tasks. A task must not arrive before the node on which it runs.
+    /// Changes for all nodes of a network, except changes of tasks. A task must not arrive before the node on which it runs.
     shared: Vec<Arc<[NetworkItem]>>,
     /// Changes of tasks for all nodes of a network, the oldest first.
     shared_tasks: VecDeque<Arc<[NetworkItem]>>,

@@ -36,14 +36,14 @@ pub(super) struct NetworkUpdates {
 
 /// Data from which updates are built.
 #[derive(Clone, Copy)]
-pub(super) struct NetworkSource<'a> {
+pub(super) struct NetworkContext<'a> {
     pub(super) state: &'a State,
     pub(super) networks: &'a NetworkIndex,
     /// Tasks that may stop only when no node sends them new connections.
     pub(super) draining: &'a DrainingTasks,
 }
 
-impl<'a> NetworkSource<'a> {
+impl<'a> NetworkContext<'a> {
     fn find_network(self, vni: u32) -> Option<&'a Network> {
         let network = self.state.network(&self.networks.members(vni)?.name)?;
         (network.vni == vni).then_some(&**network)
@@ -72,7 +72,7 @@ impl NetworkUpdates {
     }
 
     /// Returns an update with everything that concerns the node.
-    pub(super) fn build_full(&mut self, source: NetworkSource<'_>) -> NetworkNews {
+    pub(super) fn build_full(&mut self, source: NetworkContext<'_>) -> NetworkNews {
         self.known_networks.clear();
         let all = source.networks.items_of(self.node);
         let mut update = self.build_update(source, all);
@@ -87,7 +87,7 @@ impl NetworkUpdates {
     /// Returns an update with the current state of the `changed` items, or `None` if there are none.
     pub(super) fn build_difference(
         &mut self,
-        source: NetworkSource<'_>,
+        source: NetworkContext<'_>,
         changed: BTreeSet<NetworkItem>,
     ) -> Option<NetworkNews> {
         if changed.is_empty() {
@@ -123,7 +123,7 @@ impl NetworkUpdates {
     }
 
     /// Builds an update from items. Networks come first, because they determine which services and tasks are relevant.
-    fn build_update(&mut self, source: NetworkSource<'_>, mut items: BTreeSet<NetworkItem>) -> NetworkNews {
+    fn build_update(&mut self, source: NetworkContext<'_>, mut items: BTreeSet<NetworkItem>) -> NetworkNews {
         while let Some(NetworkItem::Contents(vni)) = items.first().copied() {
             items.pop_first();
             items.extend(source.networks.items_in(vni));
@@ -168,7 +168,7 @@ impl NetworkUpdates {
     /// Returns the changes of the peers among `items`. Where these are not enough, it adds their network to `items`.
     fn take_peer_changes(
         &self,
-        source: NetworkSource<'_>,
+        source: NetworkContext<'_>,
         items: &mut BTreeSet<NetworkItem>,
     ) -> Vec<PeerChanges> {
         let mut by_network: BTreeMap<u32, Vec<NodeId>> = BTreeMap::new();
@@ -191,7 +191,7 @@ impl NetworkUpdates {
     /// Returns the current state of some peers, or `None` if the agent needs the whole network.
     fn build_peer_changes(
         &self,
-        source: NetworkSource<'_>,
+        source: NetworkContext<'_>,
         vni: u32,
         nodes: &[NodeId],
     ) -> Option<PeerChanges> {
@@ -216,7 +216,7 @@ impl NetworkUpdates {
     /// Describes other nodes of a network, which are given with their subnets.
     fn build_peers<'a>(
         &self,
-        source: NetworkSource<'_>,
+        source: NetworkContext<'_>,
         network: &Network,
         nodes: impl Iterator<Item = (&'a NodeId, &'a Subnet)>,
     ) -> Option<Vec<NetworkPeer>> {
@@ -245,7 +245,7 @@ impl NetworkUpdates {
     }
 
     /// Returns a network as the node sees it, or `None` if the node is not in it any more.
-    fn build_network(&self, source: NetworkSource<'_>, vni: u32) -> Option<NodeNetwork> {
+    fn build_network(&self, source: NetworkContext<'_>, vni: u32) -> Option<NodeNetwork> {
         let network = source.find_network(vni)?;
         let own_subnet = network.nodes.get(&self.node)?;
         let peers = match network.spec.driver {
@@ -269,7 +269,7 @@ impl NetworkUpdates {
 
     /// Returns the names, addresses and ports of a service in the networks that the agent knows, or `None` if there are
     /// none any more.
-    fn build_service(&self, source: NetworkSource<'_>, id: ServiceId) -> Option<ServiceEndpoint> {
+    fn build_service(&self, source: NetworkContext<'_>, id: ServiceId) -> Option<ServiceEndpoint> {
         let state = source.state;
         // A service that is being removed stays reachable until its tasks have to stop, because services that depend on it
         // stop first.
@@ -323,7 +323,7 @@ impl NetworkUpdates {
 
     /// Returns the addresses at which the node can reach a task, and whether the task is still starting. Returns `None` if
     /// there are no addresses any more.
-    fn build_task(&self, source: NetworkSource<'_>, id: TaskId) -> Option<(TaskEndpoint, bool)> {
+    fn build_task(&self, source: NetworkContext<'_>, id: TaskId) -> Option<(TaskEndpoint, bool)> {
         let endpoint = source.networks.endpoint(id)?;
         let mut message = endpoint.message.clone();
         let is_reachable = |vni: &u32| {

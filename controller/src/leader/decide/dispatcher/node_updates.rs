@@ -131,7 +131,7 @@ impl NodeUpdates {
             complete: false,
         });
         let moves = state.volumes().filter_map(|volume| {
-            // The move of a task ends those of its volumes.
+            // The move of a task ends the moves of its volumes.
             let number = volume.moving.filter(|moving| !tasks.contains_key(&moving.number))?.number;
             Some(Command::EndVolumeMove { name: volume.name.to_string(), number, complete: false })
         });

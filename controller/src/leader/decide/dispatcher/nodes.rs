@@ -18,7 +18,7 @@ use wharf_cluster::{
 type StateChange = (NodeId, NodeState, String);
 
 impl DispatcherState {
-    /// Returns the commands about nodes to propose now. Returns none while earlier ones are pending.
+    /// Returns the commands about nodes to propose now. Returns none while earlier commands are pending.
     pub(super) fn take_node_commands(&mut self, state: &State, now: Duration) -> Vec<Command> {
         self.give_up_expected_nodes(state, now);
         if self.node_updates.is_pending() {

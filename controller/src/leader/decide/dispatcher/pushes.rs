@@ -42,7 +42,7 @@ fn find_commit_pushes(commit: &Commit) -> Option<PushRequest> {
     }
 }
 
-/// `is_limited` is true if the client is no admin.
+/// `is_limited` is true if the client is not an admin.
 fn find_action_pushes(action: &ImageAction, is_limited: bool) -> Option<PushRequest> {
     use image_action::What;
     let is_shared = !action.store.is_empty();

@@ -1,4 +1,4 @@
-//! Registry settings that agents get: how to reach registries, and the credentials for those from which their tasks'
+//! Registry settings that agents get: how to reach registries, and the credentials for the registries from which their tasks'
 //! images come.
 
 use std::collections::BTreeSet;

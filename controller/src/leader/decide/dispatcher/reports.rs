@@ -34,7 +34,7 @@ pub(super) struct ReportQueue {
 
 impl ReportQueue {
     /// Returns whether further reports are accepted. If not, agents have to wait.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.bytes < MAX_WAITING_BYTES
     }
 

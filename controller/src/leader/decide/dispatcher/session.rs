@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, mem::take, time::Duration};
 use super::{
     assignment::Assignment,
     network_changes::NetworkChanges,
-    network_updates::{NetworkSource, NetworkUpdates},
+    network_updates::{NetworkContext, NetworkUpdates},
     node_tasks::NodeTasks,
     proxies::{ProxyData, SentToProxy},
     registries::SentSettings,
 };
-use crate::clock::millis;
+use crate::base::clock::millis;
 use wharf_cluster::{
     ids::{NodeId, TaskId},
     level::Level,
@@ -67,11 +67,11 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Adds a request for a stream. Returns false if too many are waiting.
     pub(super) fn push_stream(&mut self, stream: OpenStream) -> bool {
-        let has_room = self.streams.len() < MAX_STREAM_REQUESTS;
-        if has_room {
+        let has_capacity = self.streams.len() < MAX_STREAM_REQUESTS;
+        if has_capacity {
             self.streams.push(stream);
         }
-        has_room
+        has_capacity
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) struct SessionContext<'a> {
     pub(super) node_timeout: Duration,
     pub(super) controllers: &'a [String],
     pub(super) node_tasks: &'a NodeTasks,
-    pub(super) networks: NetworkSource<'a>,
+    pub(super) networks: NetworkContext<'a>,
     pub(super) proxies: &'a ProxyData,
     pub(super) floating_part: Option<&'a FloatingAddress>,
     pub(super) state: &'a State,

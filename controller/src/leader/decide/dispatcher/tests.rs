@@ -16,7 +16,7 @@ mod sites;
 mod volumes;
 
 use super::*;
-use crate::test_commands::{apply_shop, create_task};
+use crate::base::test_commands::{apply_shop, create_task};
 use wharf_cluster::{
     command::Envelope,
     ids::{TaskId, Timestamp},

@@ -1,6 +1,6 @@
 //! Commands that move a running task to another node. The task belongs to its old node until `EndTaskMove` completes the move.
 //! This one step decides which of the two nodes lets the container run, so there are never two
-//! (`controller/src/volume_jobs/task_moves.rs`).
+//! (`controller/src/features/volume_jobs/task_moves.rs`).
 
 use crate::{
     access::{Action, User},

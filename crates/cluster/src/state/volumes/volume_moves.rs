@@ -1,5 +1,5 @@
 //! Commands that start and end the move of a volume to another node. The leader copies most data before, and the last
-//! changes in between (`controller/src/volume_jobs/moves.rs`). No task may use the volume during that time. The volume
+//! changes in between (`controller/src/features/volume_jobs/moves.rs`). No task may use the volume during that time. The volume
 //! stays on its old node until the copy is complete and checked.
 
 use super::{

@@ -21,7 +21,7 @@ use wharf_cluster::{
     scheduler::schedule,
     state::{Reply, State},
 };
-use wharf_controller::projects::{Contents, StagedProject};
+use wharf_controller::features::projects::{Contents, StagedProject};
 use wharf_identity::VaultKey;
 use wharf_proto::{
     project::{CONFLICTS_NAME, join_paths},

@@ -1,7 +1,7 @@
 //! Directories that agents report for the bind mounts of their tasks. The reports need feature level 5.
 
 use super::*;
-use crate::test_commands::apply_shop;
+use crate::base::test_commands::apply_shop;
 use wharf_cluster::{
     level::Level,
     model::{Mount, MountKind, Submounts},

@@ -94,7 +94,7 @@ fn while_nodes_reconnect_the_others_stay_unknown() {
     cluster.advance(seconds(50), &nodes[6..]);
     cluster.advance(seconds(50), &nodes[5..]);
     assert_eq!((cluster.count(NodeState::Unknown), cluster.count(NodeState::Down)), (5, 0));
-    // With so few nodes silent, this is no mass loss any more. They get one more timeout and are then declared down.
+    // With so few nodes silent, the mass loss is over. They get one more timeout and are then declared down.
     cluster.advance(seconds(4), &nodes[2..]);
     assert_eq!((cluster.count(NodeState::Unknown), cluster.count(NodeState::Down)), (2, 0));
     cluster.advance(seconds(3), &nodes[2..]);

@@ -177,14 +177,14 @@ fn agents_wait_when_too_many_reports_are_waiting() {
     let (mut cluster, nodes) = TestCluster::new(1);
     let report = v1::TaskReport { task: "1".to_owned(), state: "running".to_owned(), ..Default::default() };
     let mut sequence = 0;
-    while cluster.dispatcher.has_room() {
+    while cluster.dispatcher.has_capacity() {
         sequence += 1;
         let reports = TaskReports { sequence, reports: vec![report.clone(); 1000] };
         cluster.send(nodes[0], agent_message::Message::Reports(reports));
     }
     assert!(sequence > 10 && sequence < 1000);
     cluster.apply_proposals();
-    assert!(cluster.dispatcher.has_room());
+    assert!(cluster.dispatcher.has_capacity());
 }
 
 #[test]

@@ -1,0 +1,25 @@
+//! The way of a call from a client to the state: authentication, authorization and the audit trail.
+//!
+//! * [`gate`]: identifies the caller of each gRPC call, and forwards the call to the leader if necessary
+//! * `call`: checks each command against roles, permits and quotas; `write_request`: idempotent writes
+//! * `views`: the objects that a client may read
+//! * `audit`, `traces`: record what clients do
+//! * `delegation`: a client with which the leader acts for a user
+//! * `command_owners`: the users whose commands run in containers
+//! * `outgoing`: the servers that a user may have a controller call
+//! * `holders`: revocation and use of certificates; `renew`: renewal of this controller's certificates
+
+pub(crate) mod audit;
+mod call;
+pub(crate) mod command_owners;
+pub(crate) mod delegation;
+pub mod gate;
+pub(crate) mod holders;
+pub(crate) mod outgoing;
+pub(crate) mod renew;
+mod traces;
+pub(crate) mod views;
+pub(crate) mod write_request;
+
+pub(crate) use call::{Call, ResponseStream, refuse};
+pub(crate) use write_request::write;

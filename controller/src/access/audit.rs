@@ -1,0 +1,227 @@
+//! The audit log: who has done what, from where, and with which result. Clusters below feature level 5 have none.
+//!
+//! The entry of a change travels with its command, so it costs no entry of Raft's log. Other entries are commands of their own.
+//!
+//! * `interactions`: describes what a client asks for, by names and never by values
+//! * `queue`: collects refusals, so that a flood of them causes few writes
+//! * `commit`: has the leader commit what this controller has observed
+//!
+//! The feature `audit_log` reads and exports the entries.
+
+mod commit;
+mod interactions;
+mod queue;
+
+pub(crate) use commit::{commit_before_stop, commit_queued};
+pub(crate) use interactions::{describe_interaction, describe_node_images, describe_volume_job};
+pub(crate) use queue::AuditQueue;
+
+use std::net::IpAddr;
+
+use tonic::{Code, Status, metadata::MetadataValue};
+
+use crate::{
+    access::gate::{Actor, Caller},
+    core::Core,
+};
+use wharf_cluster::{
+    audit::MAX_DETAIL_BYTES,
+    command::Command,
+    level::Level,
+    model::{AuditEntry, AuditResult},
+    state::State,
+};
+use wharf_identity::{Identity, Role};
+
+/// Longest name in an entry, in bytes.
+const MAX_NAME_BYTES: usize = 256;
+/// Actions that begin before their entry is committed if the controllers' disks are full, because they free space or save data.
+const EMERGENCY_ACTIONS: [&str; 5] =
+    ["cluster.backup", "controller.transfer-leadership", "image.prune", "task.kill", "task.stop"];
+/// Header of a refusal that has an entry already. The gate records all others, but only knows their method.
+const RECORDED_HEADER: &str = "wharf-audited";
+
+/// Returns whether the cluster has an audit log.
+pub(crate) fn is_enabled(state: &State) -> bool {
+    state.level() >= Level::FIFTH
+}
+
+/// Returns an entry about an object of the whole cluster.
+pub(crate) fn describe(action: &str, object: impl Into<String>) -> AuditEntry {
+    AuditEntry::new(action, object)
+}
+
+/// Returns the entry for a command that is about to be proposed in this state, without its caller.
+pub(crate) fn describe_command(state: &State, command: &Command) -> AuditEntry {
+    let mut entry = command.describe(state);
+    // The state machine has no parser for URLs. Only the origin is recorded, because the rest can contain a key.
+    if let Command::SetAuditServer { server: Some(server) } = command
+        && let Ok(url) = reqwest::Url::parse(&server.url)
+    {
+        entry.object = url.origin().ascii_serialization();
+    }
+    entry
+}
+
+/// Adds the caller to an entry, and limits the texts, which can come from a request.
+pub(crate) fn attribute(mut entry: AuditEntry, user: &str, address: IpAddr) -> AuditEntry {
+    user.clone_into(&mut entry.user);
+    if !address.is_unspecified() {
+        entry.address = address.to_canonical().to_string();
+    }
+    limit(&mut entry.user, MAX_NAME_BYTES);
+    // The lists of a refused request can be of any length.
+    let list_bytes = if entry.result == AuditResult::Refused { MAX_NAME_BYTES } else { MAX_DETAIL_BYTES };
+    [&mut entry.stack, &mut entry.object, &mut entry.detail]
+        .into_iter()
+        .for_each(|text| limit(text, list_bytes));
+    entry
+}
+
+fn limit(text: &mut String, bytes: usize) {
+    if text.len() > bytes {
+        text.truncate((0..=bytes).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0));
+        text.push('…');
+    }
+    if text.contains(char::is_control) {
+        *text = text.replace(char::is_control, "?");
+    }
+}
+
+/// Returns the name of a certificate's holder in entries.
+pub(crate) fn name_identity(state: &State, identity: &Identity) -> String {
+    let name = match identity.role {
+        Role::Agent => identity.id.parse().ok().map(|id| format!("node {}", state.node_name(id))),
+        Role::User => {
+            let name = state.account(&identity.id).map(|(name, _)| name);
+            name.or_else(|| state.find_removed_name(&identity.id)).map(ToString::to_string)
+        }
+        Role::Controller | Role::Registry | Role::Admin => None,
+    };
+    name.unwrap_or_else(|| identity.to_string())
+}
+
+/// Commits an entry.
+///
+/// # Errors
+/// When no leader commits it in time.
+async fn record(core: &Core, entry: AuditEntry) -> Result<(), Status> {
+    if !is_enabled(&core.published.state()) {
+        return Ok(());
+    }
+    let committed = commit::commit(core, Command::RecordAudit { entries: vec![entry] }).await;
+    committed.map_err(|status| {
+        Status::new(status.code(), format!("cannot write the audit log: {}", status.message()))
+    })
+}
+
+/// Commits the entry of an action that is about to begin.
+///
+/// # Errors
+/// When the action must not begin without its entry.
+pub(crate) async fn record_allowed(core: &Core, entry: AuditEntry) -> Result<(), Status> {
+    let entry = AuditEntry { result: AuditResult::Allowed, ..entry };
+    match record(core, entry.clone()).await {
+        Err(status)
+            if status.code() == Code::ResourceExhausted && EMERGENCY_ACTIONS.contains(&&*entry.action) =>
+        {
+            record_later(core, entry);
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+/// Has an entry committed within about a second, or as soon as that is possible.
+pub(crate) fn record_later(core: &Core, entry: AuditEntry) {
+    if is_enabled(&core.published.state()) {
+        core.extension::<AuditQueue>().add(entry);
+    }
+}
+
+/// Commits an entry now if that is possible, and else later. Admins must be able to log in while the controllers' disks are full.
+pub(crate) async fn record_or_queue(core: &Core, entry: AuditEntry) {
+    if record(core, entry.clone()).await.is_err() {
+        record_later(core, entry);
+    }
+}
+
+/// Records the failure of a request, and returns its error. The text of the error is not recorded, because it can quote values.
+pub(crate) fn record_failure(
+    core: &Core,
+    entry: AuditEntry,
+    (user, address): (&str, IpAddr),
+    mut status: Status,
+) -> Status {
+    let result = match status.code() {
+        // The client repeats the request.
+        Code::Unavailable => return status,
+        Code::PermissionDenied | Code::Unauthenticated => AuditResult::Refused,
+        Code::NotFound => AuditResult::NotFound,
+        Code::Aborted | Code::AlreadyExists => AuditResult::Conflict,
+        _ => AuditResult::Failed,
+    };
+    record_later(core, attribute(AuditEntry { result, ..entry }, user, address));
+    status.metadata_mut().insert(RECORDED_HEADER, MetadataValue::from_static("1"));
+    status
+}
+
+/// Records a login. `method` is the way in which the caller has tried it, such as `token`. `outcome` has the name of the account,
+/// or the refusal with the name that the caller has proved. Others have no name, because what they have sent may be a secret.
+pub(crate) async fn record_login(
+    core: &Core,
+    address: IpAddr,
+    method: &str,
+    outcome: Result<&str, (&str, &Status)>,
+) {
+    let entry = describe("login", method);
+    match outcome {
+        Ok(account) => record_or_queue(core, attribute(entry, account, address)).await,
+        Err((name, status)) => drop(record_failure(core, entry, (name, address), status.clone())),
+    }
+}
+
+/// Records that the call of a method was refused, and returns the error.
+pub(crate) fn record_refused_call(
+    core: &Core,
+    caller: &Caller,
+    actor: Option<&Actor>,
+    path: &str,
+    status: Status,
+) -> Status {
+    let identity = || caller.identity().map(|identity| name_identity(&core.published.state(), identity));
+    let user = actor.map(|actor| actor.name.to_string()).or_else(identity).unwrap_or_default();
+    // Anybody can send any path, and must not be able to write texts into the log with it.
+    let method = path
+        .rsplit('/')
+        .next()
+        .filter(|method| method.len() <= 32 && method.bytes().all(|byte| byte.is_ascii_alphabetic()));
+    record_failure(
+        core,
+        describe("call", method.unwrap_or_default()),
+        (&user, caller.remote_address().ip()),
+        status,
+    )
+}
+
+/// Returns the refusal in the headers of a response, unless it has an entry already.
+pub(crate) fn find_unrecorded_refusal(headers: &http::HeaderMap) -> Option<Status> {
+    let status = Status::from_header_map(headers).filter(|_| !headers.contains_key(RECORDED_HEADER))?;
+    matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated).then_some(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_of_a_refused_request_are_short_and_stay_on_one_line() {
+        let entry = AuditEntry {
+            result: AuditResult::Refused,
+            ..describe("stack.remove", format!("a\n{}", "ä".repeat(5000)))
+        };
+        let entry = attribute(entry, "alice", "::ffff:127.0.0.2".parse().unwrap());
+        assert!(entry.object.starts_with("a?ä") && entry.object.len() < 300, "{}", entry.object);
+        assert_eq!((&*entry.user, &*entry.address), ("alice", "127.0.0.2"));
+    }
+}

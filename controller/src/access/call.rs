@@ -1,0 +1,202 @@
+//! Call of a client. Every command that a client causes is checked here, in the form in which it is proposed.
+
+use std::{collections::BTreeMap, ops::Deref, pin::Pin, sync::Arc};
+
+use tokio_stream::Stream;
+use tonic::{Request, Status};
+
+use crate::{
+    access::{
+        audit,
+        delegation::Delegation,
+        gate::{Actor, Caller},
+        traces::TracedRequest,
+    },
+    core::{
+        Core,
+        propose::{Committed, WriteError},
+    },
+};
+use wharf_cluster::{
+    access::{
+        Refusal, Rights, SocketUpdate, assign_socket_account, check_command, check_quotas, record_author,
+    },
+    command::Command,
+    ids::RequestId,
+    model::{AuditEntry, Delegate, NetworkSpec, ServiceName, ServiceSpec},
+    routing::needs_ingress,
+    state::{State, derive_events},
+};
+use wharf_traces::SpanContext;
+
+/// Streamed response to a call.
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// Returns the error for a request that the client's rights or a quota do not allow.
+#[must_use]
+pub fn refuse(refusal: Refusal) -> Status {
+    Status::permission_denied(refusal.0)
+}
+
+/// Context of an admitted call: the controller, and the client with its permissions.
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub(crate) core: Arc<Core>,
+    pub(crate) actor: Actor,
+    /// Span of the client, if it is part of a trace.
+    pub(crate) trace: Option<SpanContext>,
+    /// `None` for the users of a node.
+    pub(crate) caller: Option<Caller>,
+}
+
+impl Deref for Call {
+    type Target = Core;
+
+    fn deref(&self) -> &Core {
+        &self.core
+    }
+}
+
+impl Call {
+    /// Returns the call that the gate has admitted.
+    pub(crate) fn from_request<T>(core: &Arc<Core>, request: &Request<T>) -> Result<Self, Status> {
+        let trace = request
+            .metadata()
+            .get(wharf_traces::HEADER)
+            .and_then(|value| SpanContext::parse(value.to_str().ok()?));
+        let caller = request.extensions().get::<Caller>().cloned();
+        Ok(Call { core: core.clone(), actor: Actor::from_extensions(request)?.clone(), trace, caller })
+    }
+
+    /// Returns the client in the form in which the cluster stores it, to act in its name later.
+    pub(crate) fn to_delegate(&self) -> Delegate {
+        let account = self.actor.account.as_deref().map(str::to_owned);
+        let identity = self.caller.as_ref().and_then(Caller::identity).filter(|_| account.is_none());
+        let admin = identity.map(|identity| identity.id.clone()).unwrap_or_default();
+        Delegate { name: self.actor.name.to_string(), account, admin }
+    }
+
+    pub(crate) fn find_delegation(&self) -> Option<&Delegation> {
+        self.caller.as_ref()?.delegation()
+    }
+
+    /// Adds to an entry why the leader acts for the client, if it does.
+    fn add_note(&self, mut entry: AuditEntry) -> AuditEntry {
+        if let Some(Delegation { note, .. }) = self.find_delegation() {
+            let separator = if entry.detail.is_empty() { "" } else { "; " };
+            entry.detail = format!("{note}{separator}{}", entry.detail);
+        }
+        entry
+    }
+
+    /// Returns the roles of the client.
+    pub(crate) fn rights(&self) -> &Rights {
+        &self.actor.rights
+    }
+
+    /// Checks a command without proposing it.
+    pub(crate) fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
+        check_command(state, self.rights(), command)
+            .and_then(|()| check_quotas(state, command))
+            .map_err(refuse)
+    }
+
+    /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first result.
+    pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+        let state = self.published.state();
+        if self.rights().is_admin()
+            && state.quotas().next().is_none()
+            && check_command(&state, self.rights(), &command).is_ok()
+        {
+            drop(state);
+            return self.propose_audited(request, command).await;
+        }
+        // Without the lock, two requests could both get the rest of a quota, or the same free name. It is held by a task of
+        // its own, because a client that disconnects does not take its proposal back.
+        let (lock, call) = (self.checked_writes.clone().lock_owned().await, self.clone());
+        let proposal = tokio::spawn(async move {
+            let result = call.check_and_propose(request, command).await;
+            drop(lock);
+            result
+        });
+        proposal.await.map_err(|error| Status::internal(format!("the request failed: {error}")))?
+    }
+
+    async fn check_and_propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+        let view = self.published.view();
+        // The first attempt may have changed what the check depends on.
+        if let Some(outcome) = view.state.request_outcome(request) {
+            return Ok(Committed { index: view.index, reply: outcome.clone().map_err(WriteError::from)? });
+        }
+        // The checks pass a command that would be rejected. It must not succeed unchecked in a later state.
+        let checked = self.check(&view.state, &command).and_then(|()| {
+            derive_events(&view.state, &command).map(drop).map_err(|error| WriteError::Rejected(error).into())
+        });
+        checked
+            .map_err(|status| self.record_failure(audit::describe_command(&view.state, &command), status))?;
+        self.propose_audited(request, command).await
+    }
+
+    async fn propose_audited(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+        let describe = |state: &State| {
+            audit::is_enabled(state)
+                .then(|| Box::new(self.attribute(audit::describe_command(state, &command))))
+        };
+        let entry = describe(&self.published.state());
+        let traced = TracedRequest::begin(self, self.trace, &self.actor.name, &command);
+        let command = match self.find_delegation().and_then(|delegation| delegation.enclose.as_ref()) {
+            Some(enclose) if matches!(command, Command::ApplyStack { .. }) => enclose(command),
+            _ => command,
+        };
+        let result = self.proposer.propose_audited(Some(request), command, entry).await.map_err(Status::from);
+        if let Some(traced) = traced {
+            traced.finish(&self.core, result.as_ref().err());
+        }
+        result
+    }
+
+    /// Adds the client to an entry of the audit log.
+    pub(crate) fn attribute(&self, entry: AuditEntry) -> AuditEntry {
+        audit::attribute(self.add_note(entry), &self.actor.name, self.actor.address)
+    }
+
+    /// Records a request that has failed, and returns its error.
+    pub(crate) fn record_failure(&self, entry: AuditEntry, status: Status) -> Status {
+        audit::record_failure(self, self.add_note(entry), (&self.actor.name, self.actor.address), status)
+    }
+
+    /// Records the decision about an action that is not a command, and returns it. An allowed action begins after its entry is committed.
+    pub(crate) async fn record_decision(
+        &self,
+        entry: AuditEntry,
+        decision: Result<(), Status>,
+    ) -> Result<(), Status> {
+        if let Err(status) = decision {
+            return Err(self.record_failure(entry, status));
+        }
+        audit::record_allowed(self, self.attribute(entry)).await
+    }
+
+    /// Records in the new spec of a service its author, what its routes need, and whose rights its containers have through Docker's
+    /// socket. `networks` are those that its stack is about to declare.
+    pub(crate) fn prepare_spec(
+        &self,
+        state: &State,
+        name: Option<&ServiceName>,
+        spec: &mut ServiceSpec,
+        networks: &BTreeMap<String, NetworkSpec>,
+        update: SocketUpdate,
+    ) -> Result<(), Status> {
+        let previous = name.and_then(|name| state.service_named(name)).map(|service| &*service.spec);
+        record_author(state, self.rights(), previous, spec, update);
+        spec.template.container.joins_ingress = needs_ingress(state, spec, networks);
+        let assigned = assign_socket_account(
+            state,
+            (self.actor.account.as_deref(), self.rights()),
+            previous,
+            spec,
+            update,
+        );
+        assigned.map_err(|refusal| Status::invalid_argument(refusal.0))
+    }
+}

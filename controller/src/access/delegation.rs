@@ -1,0 +1,65 @@
+//! Client with which the leader acts in the name of a user who has asked for that earlier. Its calls pass the gate like those of
+//! `wharf`, so the user's current roles, permits and quotas apply, and the audit log names the user.
+
+use std::{convert::Infallible, fmt, sync::Arc};
+
+use tonic::body::Body;
+use tower::ServiceExt;
+
+use crate::{access::gate::Gate, core::Core};
+use wharf_client::{Client, Transport};
+use wharf_cluster::{command::Command, model::Delegate};
+
+/// Function that returns a command which contains the given one.
+type Enclosure = Box<dyn Fn(Command) -> Command + Send + Sync>;
+
+/// Purpose of the calls that the leader makes for a user.
+pub(crate) struct Delegation {
+    /// Beginning of the detail of each entry in the audit log.
+    pub(crate) note: String,
+    /// Replaces an `ApplyStack` that has passed the checks. So the change and the record of its cause are one entry of the log.
+    pub(crate) enclose: Option<Enclosure>,
+    /// Set if the calls deploy a preview. They then have no role in another stack.
+    pub(crate) preview: Option<Preview>,
+}
+
+/// Stack of a branch.
+pub(crate) struct Preview {
+    pub(crate) source: Arc<str>,
+    pub(crate) stack: String,
+}
+
+impl Delegation {
+    /// Returns the purpose of calls whose commands stay as they are.
+    pub(crate) fn new(note: impl Into<String>) -> Self {
+        Delegation { note: note.into(), enclose: None, preview: None }
+    }
+}
+
+impl fmt::Debug for Delegation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.note)
+    }
+}
+
+/// Extension of the requests of such a client. No request from the network can have it.
+#[derive(Clone, Debug)]
+pub(crate) struct DelegatedCall {
+    pub(crate) cluster: String,
+    pub(crate) delegate: Delegate,
+    pub(crate) delegation: Arc<Delegation>,
+}
+
+/// Returns a client with the rights that `delegate` has at each call. Its writes fail unless this controller is the leader.
+pub(crate) fn create_client(core: &Arc<Core>, delegate: &Delegate, delegation: Delegation) -> Client {
+    let cluster = core.published.state().cluster().map(|info| info.id.clone()).unwrap_or_default();
+    let marker = DelegatedCall { cluster, delegate: delegate.clone(), delegation: Arc::new(delegation) };
+    let gate = Gate::new((core.own_services)(core), core.clone());
+    let marked = gate.map_request(move |mut request: http::Request<Body>| {
+        request.extensions_mut().insert(marker.clone());
+        request
+    });
+    Client::over(Transport::new(
+        marked.map_err(|never: Infallible| -> tonic::transport::Error { match never {} }),
+    ))
+}

@@ -1,0 +1,229 @@
+//! The gate is the middleware in front of all gRPC services: it identifies the caller, checks whether the
+//! caller's role allows the call, and selects the controller that handles it.
+//!
+//! It works on HTTP messages before they are decoded, so all services and methods are checked in one place. For a client, it
+//! also finds the account's roles (`actor`), and ends streams when they shrink (`revocation`). Handlers decide by these roles.
+
+mod actor;
+mod caller;
+mod forward;
+mod revocation;
+mod rules;
+
+pub use actor::{Actor, find_actor};
+pub(crate) use caller::find_node_id;
+pub use caller::{Caller, OwnEndpoint};
+pub use forward::Forwarder;
+pub use revocation::{CheckedConnection, RightsCheck};
+pub use rules::{AccessRule, Callers, Handler, find_access_rule};
+
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use tonic::{Status, body::Body};
+use tower::Service;
+
+use crate::{
+    access::{
+        audit,
+        holders::{check_not_revoked, note_use},
+        refuse,
+    },
+    base::{clock, instruments::record_call},
+    core::Core,
+};
+use revocation::{CheckedBody, Direction};
+use wharf_cluster::access::Action;
+use wharf_identity::{AttemptPermit, Peer, Role, Throttle};
+
+/// Longest part of a refused call's path in the log, in characters.
+const MAX_LOGGED_PATH: usize = 80;
+
+/// gRPC services of a controller, with the gate in front of them.
+#[derive(Clone)]
+pub struct Gate<S> {
+    services: S,
+    core: Arc<Core>,
+    forwarder: Arc<Forwarder>,
+    throttles: Arc<Throttles>,
+}
+
+/// Limits for each address.
+#[derive(Default)]
+struct Throttles {
+    /// Calls that need no certificate.
+    logins: Throttle,
+    /// Refusals in the log. The audit log counts all of them.
+    warnings: Throttle,
+}
+
+impl<S> Gate<S> {
+    /// Creates a gate in front of `services`.
+    pub fn new(services: S, core: Arc<Core>) -> Self {
+        Gate { services, forwarder: Arc::new(Forwarder::new(&core)), throttles: Arc::default(), core }
+    }
+}
+
+/// gRPC services that handle calls on this controller.
+pub trait LocalServices:
+    Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>
+    + Clone
+    + Send
+    + 'static
+{
+}
+
+impl<S> LocalServices for S where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>
+        + Clone
+        + Send
+        + 'static
+{
+}
+
+impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.services.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        // Only the original is known to be ready. It handles this call, and its clone handles the next one.
+        let clone = self.services.clone();
+        let mut services = std::mem::replace(&mut self.services, clone);
+        let (core, forwarder, throttles) =
+            (self.core.clone(), self.forwarder.clone(), self.throttles.clone());
+        Box::pin(async move {
+            let (started, uri) = (Instant::now(), request.uri().clone());
+            let rule = find_access_rule(uri.path());
+            let (caller, actor) = match admit(&core, &mut request, rule, &throttles.warnings).await {
+                Ok(admitted) => admitted,
+                Err(status) => {
+                    let response = status.into_http();
+                    record_call(None, response.headers(), started.elapsed());
+                    return Ok(response);
+                }
+            };
+            // The controller that a stranger calls limits it, before it reads the request.
+            let login = match caller.peer() {
+                Some(peer) if rule.callers == Callers::Everybody && !caller.is_forwarded() => {
+                    Some((peer.clone(), throttles.logins.acquire(peer.remote_addr().ip()).await))
+                }
+                _ => None,
+            };
+            let create_check =
+                || Some(RightsCheck::new(core.clone(), caller.clone(), actor.as_ref()?.rights.clone()));
+            let check = create_check();
+            // A client that does not read the response must not be able to keep typing into a shell.
+            if rule.handler == Handler::LeaderStream
+                && let Some(check) = create_check()
+            {
+                request = request.map(|body| CheckedBody::wrap(body, Direction::Request, check));
+            }
+            // The controller that a client calls records its refusal. Handlers for callers without a certificate do it themselves.
+            let origin = (!caller.is_forwarded() && rule.callers != Callers::Everybody)
+                .then(|| (caller.clone(), actor.clone()));
+            let certificate =
+                caller.identity().filter(|_| matches!(rule.callers, Callers::Certificates(_))).cloned();
+            let check_again = || match (&check, &certificate) {
+                (Some(check), _) => check.check(),
+                (None, Some(identity)) => check_not_revoked(&core.published.state(), identity),
+                (None, None) => Ok(()),
+            };
+            request.extensions_mut().insert(caller);
+            actor.map(|actor| request.extensions_mut().insert(actor));
+            let response = match rule.handler {
+                Handler::ThisController => services.call(request).await?,
+                Handler::Leader => forwarder.forward(services, request, check_again).await,
+                // Unlike a single request, a stream cannot be repeated after a change of the leader.
+                Handler::LeaderStream => forwarder.forward_stream(services, request).await,
+            };
+            if let (Some(status), Some((caller, actor))) =
+                (audit::find_unrecorded_refusal(response.headers()), origin)
+            {
+                audit::record_refused_call(&core, &caller, actor.as_ref(), uri.path(), status);
+            }
+            if let Some((peer, permit)) = login {
+                finish_login(&peer, permit, uri.path(), response.headers());
+            }
+            record_call(Some(uri.path()), response.headers(), started.elapsed());
+            Ok(match check {
+                Some(check) => response.map(|body| CheckedBody::wrap(body, Direction::Response, check)),
+                None => response,
+            })
+        })
+    }
+}
+
+/// Frees a caller from the limits for strangers if its token or code was accepted.
+fn finish_login(peer: &Peer, permit: AttemptPermit, path: &str, response: &http::HeaderMap) {
+    // Only a response without a message has its status in the headers.
+    if !path.ends_with("/ListProviders") && Status::from_header_map(response).is_none() {
+        peer.mark_authenticated();
+        permit.mark_successful();
+    }
+}
+
+/// Identifies the caller and checks whether it may make the call. Also returns the actor if the caller is a client.
+async fn admit(
+    core: &Core,
+    request: &mut http::Request<Body>,
+    rule: AccessRule,
+    warnings: &Throttle,
+) -> Result<(Caller, Option<Actor>), Status> {
+    let caller = Caller::identify(request, |id| core.published.state().controller(id).is_some())?;
+    if rule == (AccessRule { callers: Callers::Admins, handler: Handler::ThisController })
+        && caller.identity().is_some()
+    {
+        // These calls hand out keys. A controller that has just started may not have applied the caller's revocation yet.
+        Box::pin(core.read_latest()).await?;
+    }
+    let admitted = match rule.callers {
+        Callers::Everybody => Ok(None),
+        Callers::Certificates(roles) => caller
+            .require(roles)
+            .and_then(|()| {
+                caller
+                    .identity()
+                    .map_or(Ok(()), |identity| check_not_revoked(&core.published.state(), identity))
+            })
+            .map(|()| None),
+        Callers::Users => identify_client(core, &caller).await.map(Some),
+        Callers::Admins => identify_client(core, &caller).await.and_then(|actor| {
+            actor.rights.check_anywhere(Action::Manage).map_err(refuse)?;
+            Ok(Some(actor))
+        }),
+    };
+    let actor = admitted.map_err(|status| {
+        let remote = caller.remote_address();
+        if warnings.count_failure(remote.ip()) {
+            let path: String = request.uri().path().chars().take(MAX_LOGGED_PATH).collect();
+            tracing::warn!(path, %remote, reason = status.message(), "refused a call");
+        }
+        let actor = find_actor(&core.published.state(), &caller, clock::now()).ok();
+        audit::record_refused_call(core, &caller, actor.as_ref(), request.uri().path(), status)
+    })?;
+    note_use(core, &caller);
+    Ok((caller, actor))
+}
+
+/// Returns who a client is, and what it may do.
+///
+/// # Errors
+/// When the caller is not a client, or has lost its access.
+pub async fn identify_client(core: &Core, caller: &Caller) -> Result<Actor, Status> {
+    caller.require(&[Role::Admin, Role::User])?;
+    match find_actor(&core.published.state(), caller, clock::now()) {
+        Ok(actor) => Ok(actor),
+        // This controller may not have applied a login that the leader has just confirmed.
+        Err(_) => find_actor(&Box::pin(core.read_latest()).await?.state, caller, clock::now()),
+    }
+}

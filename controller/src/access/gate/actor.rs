@@ -1,0 +1,123 @@
+//! Person, program or container that makes a call, with its rights according to the replicated state.
+
+use std::{net::IpAddr, sync::Arc};
+
+use tonic::{Request, Status};
+
+use super::Caller;
+use crate::access::holders::check_not_revoked;
+use wharf_cluster::{
+    access::{Rights, find_service_owner, find_socket_rights},
+    ids::{TaskId, Timestamp},
+    model::AccountKind,
+    state::State,
+};
+use wharf_identity::Role;
+
+/// Person, program or container that makes a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Actor {
+    /// Name for people: that of the account, `admin ID` for an admin's certificate, or `container shop/web.1`.
+    pub name: Arc<str>,
+    /// Id of the account; `None` for an admin's certificate, and for the containers that it has created.
+    pub account: Option<Arc<str>>,
+    /// Roles.
+    pub rights: Rights,
+    /// Address from which the call came.
+    pub address: IpAddr,
+}
+
+impl Actor {
+    /// Returns the actor that the gate has found for a client's request.
+    ///
+    /// # Errors
+    /// When the request is not that of a client.
+    pub fn from_extensions<T>(request: &Request<T>) -> Result<&Actor, Status> {
+        request.extensions().get().ok_or_else(|| Status::internal("the gate has found no user for this call"))
+    }
+}
+
+/// Returns who a client is, and what it may do now.
+///
+/// # Errors
+/// When the caller is not a client, or has lost its access.
+pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Actor, Status> {
+    let mut actor = find_unconfined_actor(state, caller, now)?;
+    let delegated = caller.delegation().and_then(|delegation| delegation.preview.as_ref());
+    // A container of a preview may have got Docker's socket below feature level 7.
+    let find_own_preview = || {
+        let service = state.service(state.task(caller.container()?)?.service)?;
+        let stack = find_service_owner(&service.name, &service.spec);
+        state.find_source_of_preview(stack).map(|_| stack)
+    };
+    if let Some(stack) = delegated.map(|preview| preview.stack.as_str()).or_else(find_own_preview) {
+        actor.rights = actor.rights.confine_to(stack);
+    }
+    Ok(actor)
+}
+
+fn find_unconfined_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Actor, Status> {
+    let address = caller.remote_address().ip();
+    if let Some(task) = caller.container() {
+        return find_container(state, task, address);
+    }
+    // Checked on each call, so that the streams of a page end with its login.
+    if caller.browser_session().is_some_and(|hash| state.console_session(hash, now).is_none()) {
+        return Err(Status::unauthenticated("your login has ended; load the page again"));
+    }
+    let identity = caller
+        .identity()
+        .ok_or_else(|| Status::unauthenticated("this call needs a certificate of this cluster"))?;
+    match identity.role {
+        Role::Admin => {
+            check_not_revoked(state, identity)?;
+            Ok(Actor { name: identity.to_string().into(), account: None, rights: Rights::ADMIN, address })
+        }
+        Role::User => {
+            let (name, account) = state.account(&identity.id).ok_or_else(|| {
+                Status::unauthenticated("your account was removed or reset; ask an admin for new access")
+            })?;
+            // People log in only when they need to. Delegated work continues between their logins.
+            let outlasts_login = account.kind == AccountKind::Login && caller.delegation().is_some();
+            if account.expires.is_some_and(|end| end <= now) && !outlasts_login {
+                let advice = if account.kind == AccountKind::Login {
+                    "run: wharf auth login"
+                } else {
+                    "ask an admin for new access"
+                };
+                return Err(Status::unauthenticated(format!(
+                    "{} {name} has expired; {advice}",
+                    account.kind
+                )));
+            }
+            Ok(Actor {
+                name: name.clone(),
+                account: Some(account.id.clone()),
+                rights: Rights::of_account(state, account),
+                address,
+            })
+        }
+        Role::Controller | Role::Agent | Role::Registry => Err(Status::permission_denied(format!(
+            "{identity} may not make this call: it needs the certificate of a user"
+        ))),
+    }
+}
+
+fn find_container(state: &State, id: TaskId, address: IpAddr) -> Result<Actor, Status> {
+    let find = || {
+        let task = state.task(id).filter(|task| !task.is_final())?;
+        let container = &state.template_of(task)?.container;
+        let rights = find_socket_rights(state, container)?;
+        let account = container.socket_account.as_deref().map(Arc::from);
+        Some(Actor { name: format!("container {}", state.task_name(task)).into(), account, rights, address })
+    };
+    let actor = find().ok_or_else(|| {
+        Status::unauthenticated("this container has ended, or has not mounted Docker's socket")
+    })?;
+    if actor.account.as_ref().is_some_and(|id| state.account(id).is_none()) {
+        return Err(Status::unauthenticated(
+            "the account that has created this container was removed: apply its stack again",
+        ));
+    }
+    Ok(actor)
+}

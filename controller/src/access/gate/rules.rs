@@ -1,0 +1,217 @@
+//! Access rules of the gRPC methods: the roles that may call them and the controller that handles them.
+
+use wharf_identity::Role;
+
+/// Controller that handles a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handler {
+    /// The controller that received the call.
+    ThisController,
+    /// The leader. Another controller forwards the call, and repeats it if the leader changes.
+    Leader,
+    /// The leader. Another controller forwards the caller's stream as it arrives, and cannot repeat it.
+    LeaderStream,
+}
+
+/// Callers that may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Callers {
+    /// Everybody, also without a certificate.
+    Everybody,
+    /// Holders of a certificate with one of these roles.
+    Certificates(&'static [Role]),
+    /// All clients. The handler decides by the request and the client's roles.
+    Users,
+    /// Clients with the role admin.
+    Admins,
+}
+
+/// Methods of the leader whose handlers decide by the stack that a request concerns.
+const STACK_METHODS: &[&str] = &[
+    "ApplyService",
+    "ApplyStack",
+    "CancelRuns",
+    "ConnectTask",
+    "CreateContainer",
+    "CreateNetwork",
+    "CreateVolume",
+    "DisconnectTask",
+    "LabelFile",
+    "Logs",
+    "MoveTask",
+    "MoveVolume",
+    "NodeImages",
+    "PromoteRollout",
+    "RemoveFile",
+    "RemoveNetwork",
+    "RemoveService",
+    "RemoveStack",
+    "RemoveVolume",
+    "RenameContainer",
+    "RestartService",
+    "RestartTasks",
+    "RunVolumeJob",
+    "ScaleServices",
+    "StartRun",
+    "StoreFile",
+    "UndoRollout",
+    "UseVolume",
+];
+
+/// Access rule of a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccessRule {
+    /// Callers that may call the method.
+    pub callers: Callers,
+    /// Controller that handles the method.
+    pub handler: Handler,
+}
+
+/// Returns the rule for a method's path, `/package.Service/Method`. Only admins may call a method that is not listed,
+/// and the leader handles it.
+#[must_use]
+pub fn find_access_rule(path: &str) -> AccessRule {
+    let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
+    match (service, method) {
+        ("wharf.v1.IdentityApi", "Join" | "Authenticate" | "ListProviders") => {
+            AccessRule { callers: Callers::Everybody, handler: Handler::Leader }
+        }
+        ("wharf.v1.IdentityApi", "ShareVault") => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
+        ("wharf.v1.IdentityApi", _) => {
+            AccessRule { callers: Callers::Certificates(&Role::ALL), handler: Handler::ThisController }
+        }
+        ("wharf.v1.CertificateApi", "ConfirmAuthority") => {
+            AccessRule { callers: Callers::Certificates(&Role::ALL), handler: Handler::Leader }
+        }
+        ("wharf.v1.AuditApi", "CommitRecord") => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
+        ("wharf.v1.AuditApi", "ReadAudit") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
+        }
+        ("wharf.v1.NotifyApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
+        // Sessions are not forwarded: the service redirects an agent to the leader. Its other calls use the same connection.
+        ("wharf.v1.AgentApi" | "wharf.v1.NeighbourApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
+        }
+        // The service limits the calls to the node of the caller.
+        ("wharf.v1.NodeApi", "Get" | "Watch") => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
+        }
+        // Connections of containers to the controllers' Docker API. The service checks whether a container on the caller's
+        // node has mounted the socket for them.
+        ("wharf.v1.EngineApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
+        }
+        // Requests for the console's host name. The leader stores the logins.
+        ("wharf.v1.ConsoleApi", "TunnelPublic") => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::LeaderStream }
+        }
+        ("wharf.v1.ConsoleApi", "CreateLink") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
+        ("wharf.v1.GatewayApi", "TunnelRegistry") => {
+            AccessRule { callers: Callers::Users, handler: Handler::ThisController }
+        }
+        ("wharf.v1.GatewayApi", "AddControllerNames") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
+        }
+        ("wharf.v1.NodeApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::Leader }
+        }
+        ("wharf.v1.RaftApi" | "wharf.v1.MetricsApi", _) => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
+        // `GetRegistries` returns logins for other registries, which are encrypted in the state. The leader creates the key and
+        // sends it to the other controllers, which may not have received it yet.
+        ("wharf.v1.RegistryApi", _) => {
+            AccessRule { callers: Callers::Certificates(&[Role::Registry]), handler: Handler::Leader }
+        }
+        // Any controller handles reads. If it needs data from the leader, it requests them itself.
+        ("wharf.v1.ControlApi", "Get" | "Watch" | "PlanStack" | "ListAccess" | "GetRights")
+        | ("wharf.v1.ProblemApi", "ListProblems")
+        | ("wharf.v1.ConsoleApi", "Tunnel") => {
+            AccessRule { callers: Callers::Users, handler: Handler::ThisController }
+        }
+        ("wharf.v1.ProjectApi", "ReadTaskFiles") => {
+            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
+        }
+        ("wharf.v1.ProjectApi", "UploadProject" | "ReadProject" | "LocateDirectory") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
+        ("wharf.v1.ProjectApi", "UploadDirectory") => {
+            AccessRule { callers: Callers::Users, handler: Handler::LeaderStream }
+        }
+        // The plan must include the moves that the leader has just completed.
+        ("wharf.v1.ControlApi", "PlanDrain") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::Leader }
+        }
+        ("wharf.v1.ControlApi", "ShowToken" | "Backup") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
+        }
+        // Only a new cluster can be replaced by a restored one. It has a single controller, so the stream is not
+        // forwarded.
+        ("wharf.v1.ControlApi", "Restore") => {
+            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
+        }
+        ("wharf.v1.ControlApi", "GetRecipient" | "UnlockFile") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
+        ("wharf.v1.HistoryApi", "ReadUsage" | "ListNodeUse" | "ListRemovedLogs") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
+        ("wharf.v1.ControlApi", "Interact") => {
+            AccessRule { callers: Callers::Users, handler: Handler::LeaderStream }
+        }
+        ("wharf.v1.ControlApi", method) if STACK_METHODS.contains(&method) => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
+        ("wharf.v1.SourceApi", "WakeSource") => AccessRule {
+            callers: Callers::Certificates(&[Role::Controller]),
+            handler: Handler::ThisController,
+        },
+        ("wharf.v1.SourceApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
+        ("wharf.v1.ProxyApi", "ListRoutes" | "ListSiteCertificates") => {
+            AccessRule { callers: Callers::Users, handler: Handler::Leader }
+        }
+        _ => AccessRule { callers: Callers::Admins, handler: Handler::Leader },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leader_handles_writes_and_joining_needs_no_certificate() {
+        assert_eq!(find_access_rule("/wharf.v1.ControlApi/ApplyStack").handler, Handler::Leader);
+        assert_eq!(find_access_rule("/wharf.v1.ControlApi/Get").handler, Handler::ThisController);
+        assert_eq!(
+            find_access_rule("/wharf.v1.AgentApi/Session").callers,
+            Callers::Certificates(&[Role::Agent])
+        );
+        assert_eq!(find_access_rule("/wharf.v1.NodeApi/Get").handler, Handler::ThisController);
+        let create = find_access_rule("/wharf.v1.NodeApi/CreateContainer");
+        assert_eq!(
+            (create.callers, create.handler),
+            (Callers::Certificates(&[Role::Agent]), Handler::Leader)
+        );
+        assert_eq!(find_access_rule("/wharf.v1.IdentityApi/Join").callers, Callers::Everybody);
+        assert_eq!(
+            find_access_rule("/wharf.v1.IdentityApi/ShareVault").callers,
+            Callers::Certificates(&[Role::Controller])
+        );
+        assert_eq!(
+            find_access_rule("/wharf.v1.RegistryApi/GetRegistries").callers,
+            Callers::Certificates(&[Role::Registry])
+        );
+        for path in ["", "/", "/wharf.v1.Other/Thing", "/wharf.v1.ControlApi/", "nonsense"] {
+            assert_eq!(find_access_rule(path).callers, Callers::Admins, "{path}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Holders of certificates: refuses revoked ones, and records who uses the certificate of an admin or a registry.
+
+use tonic::Status;
+
+use crate::{
+    access::{
+        audit::{self, AuditQueue},
+        gate::Caller,
+    },
+    base::clock,
+    core::Core,
+};
+use wharf_cluster::{command::Command, model::HolderRole, state::State};
+use wharf_identity::{Identity, Role};
+
+/// Milliseconds after which another use is recorded: from the same address, and from another one.
+const USE_INTERVAL: u64 = 3600 * 1000;
+const NEW_ADDRESS_INTERVAL: u64 = 60 * 1000;
+
+/// Admin id of the clients of the Docker socket in the controller's data directory.
+pub(crate) const SOCKET_ADMIN_ID: &str = "docker";
+
+/// Converts a role in certificates to that of the state.
+pub(crate) fn to_holder_role(role: Role) -> HolderRole {
+    match role {
+        Role::Controller => HolderRole::Controller,
+        Role::Agent => HolderRole::Agent,
+        Role::Registry => HolderRole::Registry,
+        Role::Admin => HolderRole::Admin,
+        Role::User => HolderRole::User,
+    }
+}
+
+/// Refuses a revoked identity.
+pub(crate) fn check_not_revoked(state: &State, identity: &Identity) -> Result<(), Status> {
+    if !state.is_revoked(to_holder_role(identity.role), &identity.id) {
+        return Ok(());
+    }
+    let advice = if identity.role == Role::Admin {
+        "add the file admin.json of a controller again (wharf context add, and for docker: wharf context docker)"
+    } else {
+        "remove its directory `identity`, and join again with a token"
+    };
+    Err(Status::unauthenticated(format!("the certificate of {identity} was revoked; {advice}")))
+}
+
+/// Has the use of an admin's or a registry's certificate recorded, unless a recent one is.
+pub(crate) fn note_use(core: &Core, caller: &Caller) {
+    let has_certificate = caller.container().is_none() && caller.delegation().is_none();
+    let Some(identity) = caller.identity().filter(|_| has_certificate) else { return };
+    let role = to_holder_role(identity.role);
+    if !role.is_revocable() || (role == HolderRole::Admin && identity.id == SOCKET_ADMIN_ID) {
+        return;
+    }
+    let state = core.published.state();
+    let address = || caller.remote_address().ip().to_canonical().to_string();
+    let used = state.certificate_holder(role, &identity.id).and_then(|holder| holder.used.as_ref());
+    let is_recent = used.is_some_and(|(at, from)| {
+        let age = clock::now().millis_since(*at);
+        age < NEW_ADDRESS_INTERVAL || (age < USE_INTERVAL && *from == address())
+    });
+    if !is_recent && audit::is_enabled(&state) {
+        core.extension::<AuditQueue>().add_certificate(role, &identity.id, Some(address()));
+    }
+}
+
+/// Records that an identity has a certificate of the authority with this hash, if that is the new one of a rotation.
+pub(crate) async fn record_new_authority(
+    core: &Core,
+    role: HolderRole,
+    id: &str,
+    hash: &str,
+) -> Result<(), Status> {
+    let state = core.published.state();
+    let is_new = state.rotation().is_some_and(|rotation| rotation.authority.hash == hash);
+    if is_new && state.certificate_holder(role, id).is_none_or(|holder| !holder.has_new_authority) {
+        let (id, authority) = (id.to_owned(), Some(hash.to_owned()));
+        core.proposer
+            .propose(None, Command::RecordCertificate { role, id, address: None, authority })
+            .await?;
+    }
+    Ok(())
+}

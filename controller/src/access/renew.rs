@@ -1,0 +1,218 @@
+//! Renews this controller's certificate, and the one in the admin's context in its data directory. Each controller has such
+//! a context, so that an admin whose own certificate has expired finds another one. If a certificate expired while the
+//! controller was off, or the cluster's certificate authority changes, the controller signs a new one itself.
+
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Result, anyhow};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    access::{
+        audit::{self, AuditQueue},
+        holders::check_not_revoked,
+    },
+    base::data_dir::DataDir,
+    core::{
+        Core,
+        authority::{CONTEXT_NAME, SHARED_ADMIN_ID, load_authority, renew_certificate},
+        credentials::issue_admin_credentials,
+    },
+};
+use wharf_cluster::{
+    event::Event,
+    model::{AuditEntry, HolderRole},
+    state::State,
+};
+use wharf_identity::{
+    CaHash, ClientContext, Credentials, CredentialsCell, Dialer, KeyAndRequest, Leaf, SubjectName,
+    spawn_renewal,
+};
+
+/// Interval at which the controller checks whether the admin's context has to be renewed.
+const CONTEXT_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Largest number of names in a controller's certificate: its current and earlier addresses, and those that clients use.
+pub(crate) const MAX_NAMES: usize = 32;
+
+/// Renews the certificates whenever necessary, for ever. `name` is that of this controller.
+pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir: DataDir, name: String) {
+    let mut changes = core.published.subscribe_to(concerns_certificates);
+    // After a start, the certificate authority is unknown until the replica has applied its log.
+    while core.published.state().cluster().is_none() {
+        if changes.next().await.is_none() {
+            return;
+        }
+    }
+    update_own_certificate(&core, &[]);
+    let dialer = Dialer::new(list_controller_addresses(&core), credentials.clone());
+    let _renewal =
+        AbortOnDropHandle::new(spawn_renewal(credentials.clone(), data_dir.identity(), dialer.clone()));
+    let mut context_check = tokio::time::interval(CONTEXT_CHECK_INTERVAL);
+    let mut renewals = credentials.subscribe();
+    loop {
+        tokio::select! {
+            change = changes.next() => match change {
+                None => return,
+                Some(_) => dialer.set_addresses(list_controller_addresses(&core)),
+            },
+            _ = context_check.tick() => {}
+            // The response to a renewal can be older than the latest step of a rotation.
+            _ = renewals.changed() => {}
+        }
+        update_own_certificate(&core, &[]);
+        let path = data_dir.admin_context();
+        if let Err(error) = update_admin_context(&core, &credentials.get(), &path, &name) {
+            tracing::warn!(%error, path = %path.display(), "cannot write the admin's context");
+        }
+    }
+}
+
+fn concerns_certificates(event: &Event) -> bool {
+    match event {
+        Event::HolderRecorded { holder } => holder.revoked.is_some(),
+        event => matches!(
+            event,
+            Event::ClusterInitialized { .. }
+                | Event::ControllerRecorded { .. }
+                | Event::ControllerRemoved { .. }
+                | Event::LevelRaised { .. }
+                | Event::RotationStarted { .. }
+                | Event::RotationFinished
+        ),
+    }
+}
+
+/// Returns the addresses of all controllers. Each of them can renew a certificate, this one too.
+fn list_controller_addresses(core: &Core) -> Vec<String> {
+    let state = core.published.state();
+    let others = state.controllers().filter(|controller| controller.id != core.id);
+    std::iter::once(core.advertise.clone())
+        .chain(others.map(|controller| controller.address.clone()))
+        .collect()
+}
+
+/// Signs a new certificate for this controller if a rotation has begun or ended, or its own has expired or lacks its address
+/// or one of `added_names`. Other members reject an expired one, and this controller has the certificate authority's key.
+pub(crate) fn update_own_certificate(core: &Core, added_names: &[SubjectName]) {
+    let (credentials, directory) = (&core.own_certificate.cell, core.own_certificate.directory.lock());
+    let (current, state) = (credentials.get(), core.published.state());
+    // `load_authority` has logged the cause.
+    let Ok(authorities) = load_authority(&state).map(|authority| authority.hashes()) else { return };
+    let mut leaf = current.leaf().clone();
+    // Clients of Docker and Prometheus compare the address with the certificate. Some may still use an earlier address.
+    let advertised = SubjectName::from_address(&core.advertise).ok();
+    add_names(&mut leaf.names, &[advertised.as_slice(), added_names].concat());
+    let is_outdated = !current.is_issued_by(&authorities)
+        || current.is_expired(SystemTime::now())
+        || leaf != *current.leaf();
+    if !is_outdated || is_state_behind(&authorities, current.ca_hashes()) {
+        return;
+    }
+    match issue_certificate(core, &state, &leaf) {
+        Ok(renewed) => {
+            tracing::info!(authority = %renewed.ca_hash(), "signed a new certificate for this controller");
+            if let Err(error) = directory.save(&renewed) {
+                tracing::warn!(%error, "cannot save the new certificate; using it without saving");
+            }
+            credentials.set(renewed);
+        }
+        Err(error) => tracing::error!(%error, "this controller needs a new certificate, and cannot sign it"),
+    }
+}
+
+/// Adds the `wanted` names if any is missing. The oldest other names make room for them.
+fn add_names(names: &mut Vec<SubjectName>, wanted: &[SubjectName]) {
+    if wanted.iter().all(|name| names.contains(name)) {
+        return;
+    }
+    for name in wanted.iter().rev() {
+        names.retain(|other| other != name);
+        names.insert(0, name.clone());
+    }
+    names.truncate(MAX_NAMES);
+}
+
+/// Returns whether the state's authorities are older than those of the credentials. That is so while a controller applies its log
+/// after a start, and it must not return to a replaced authority then. Both lists begin with their oldest authority.
+fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
+    in_state != in_credentials && in_state.first() != in_credentials.last()
+}
+
+/// Renews the admin's context if more than half of its lifetime has passed, and in a rotation. Users copy this file to new machines,
+/// also after years, or when their own certificate has expired. Writes one with a new identity if the file is missing, belongs to a
+/// cluster that this one has replaced, shares its identity with those of other controllers, or is revoked. So root on a controller
+/// can always become an admin.
+fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller: &str) -> Result<()> {
+    let state = core.published.state();
+    let authority = load_authority(&state).map_err(keep_message)?;
+    if !own.is_issued_by(&authority.hashes()) {
+        return Ok(());
+    }
+    let stored = if path.exists() { Some(ClientContext::load(path)?) } else { None };
+    let usable = stored.as_ref().map(ClientContext::credentials).transpose()?.filter(|current| {
+        let identity = current.identity();
+        identity.cluster == authority.cluster()
+            && identity.id != SHARED_ADMIN_ID
+            && check_not_revoked(&state, identity).is_ok()
+    });
+    let (credentials, is_new) = match usable {
+        Some(current)
+            if current.is_past_half_life(SystemTime::now()) || !current.is_issued_by(&authority.hashes()) =>
+        {
+            (issue_certificate(core, &state, current.leaf())?, true)
+        }
+        Some(current) => (current, false),
+        None => (issue_admin_credentials(&authority, controller)?, true),
+    };
+    let id = &credentials.identity().id;
+    // The context is of no use after all of its addresses have changed.
+    let has_moved = stored.as_ref().is_some_and(|context| !context.addresses.contains(&core.advertise));
+    if is_new || has_moved {
+        let name = stored.map_or_else(|| CONTEXT_NAME.to_owned(), |context| context.name);
+        ClientContext::new(name, list_controller_addresses(core), &credentials).save(path)?;
+    }
+    if is_new {
+        tracing::info!(path = %path.display(), admin = id, "wrote the admin's context");
+        let entry = audit::describe("certificate.issue", credentials.identity().to_string());
+        audit::record_later(core, AuditEntry { user: own.identity().to_string(), ..entry });
+    }
+    if audit::is_enabled(&state) && state.certificate_holder(HolderRole::Admin, id).is_none() {
+        core.extension::<AuditQueue>().add_certificate(HolderRole::Admin, id, None);
+    }
+    Ok(())
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "the argument of `map_err`")]
+fn keep_message(status: tonic::Status) -> anyhow::Error {
+    anyhow!("{}", status.message())
+}
+
+/// Signs a certificate with the same identity and names as `leaf`, for a new key.
+fn issue_certificate(core: &Core, state: &State, leaf: &Leaf) -> Result<Credentials> {
+    let authority = load_authority(state).map_err(keep_message)?;
+    let key = KeyAndRequest::generate()?;
+    let certificate =
+        renew_certificate(&authority, &core.timings, &key.csr_pem, leaf).map_err(keep_message)?;
+    Ok(Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_controller_follows_rotations_only_forward() {
+        let [a, b, c] = [1, 2, 3].map(|byte| CaHash([byte; 32]));
+        let steps: [&[CaHash]; 5] = [&[a], &[a, b], &[b], &[b, c], &[c]];
+        for (own, credentials) in steps.iter().enumerate() {
+            assert!(steps[..own].iter().all(|earlier| is_state_behind(earlier, credentials)), "{own}");
+            assert!(steps[own..].iter().take(2).all(|later| !is_state_behind(later, credentials)), "{own}");
+        }
+        // The end of one rotation and the start of the next can be in one batch.
+        assert!(!is_state_behind(&[b, c], &[a, b]));
+    }
+}

@@ -1,0 +1,179 @@
+//! Controllers, as clients read them, with their Raft states and the statuses that they report.
+
+use std::time::Instant;
+
+use super::{Affected, Filter, SortKey, View};
+use crate::{
+    base::clock,
+    core::Core,
+    peers::{
+        status::{ReceivedStatus, describe_clock_error},
+        transport::OWN_VERSION,
+    },
+    raft::Role,
+};
+use wharf_cluster::{
+    access::Rights,
+    event::Event,
+    ids::{NodeId, Timestamp},
+    model,
+    state::State,
+};
+use wharf_proto::v1;
+
+impl View for v1::Controller {
+    fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        let all = convert_controllers(core, state).into_iter();
+        all.filter(|controller| filter.selects_name_or_id(&controller.name, &controller.id)).map(
+            |controller| {
+                // The ids of nodes and controllers have the same text format.
+                let number = controller.id.parse::<NodeId>().map_or(0, |id| id.0);
+                (SortKey { number, ..SortKey::from_name(&controller.name) }, controller)
+            },
+        )
+    }
+
+    fn restrict(&mut self, _: &State, _: &Rights) -> bool {
+        true
+    }
+
+    fn add_affected(event: &Event, _: &State, affected: &mut Affected) {
+        affected.everything |= matches!(
+            event,
+            Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. } | Event::LevelRaised { .. }
+        );
+    }
+}
+
+/// Returns all controllers. Only the leader knows the log indexes and reachability of all others.
+pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Controller> {
+    let raft_status = core.raft.status().borrow().clone();
+    let (peer_infos, reports) = (core.peers.infos(), core.peer_statuses.latest());
+    let (now, own_time) = (Instant::now(), clock::now());
+    let cluster_time = core.peer_statuses.median_time(own_time, &raft_status, now);
+    let last_log_index = |id: u64| {
+        if id == raft_status.id {
+            return raft_status.last_index;
+        }
+        // The leader knows which entries its followers have on disk, once they have responded.
+        let match_index = raft_status.peers.get(&id).map(|peer| peer.matched).filter(|index| *index > 0);
+        let reported_index = reports.get(&id).map(|report| report.status.last_index);
+        match_index.or(reported_index).unwrap_or_default()
+    };
+    let latest_index = raft_status.leader.map_or(0, last_log_index).max(raft_status.last_index);
+    let controller_view = |controller: &model::Controller| {
+        let id = controller.id.0;
+        let is_own = controller.id == core.id;
+        let peer = raft_status.peers.get(&id);
+        let role = if raft_status.leader == Some(id) {
+            "leader"
+        } else if raft_status.voters.contains(&id) {
+            "voter"
+        } else {
+            "learner"
+        };
+        let (peer_info, report) = (peer_infos.get(&id), reports.get(&id));
+        let last_index = last_log_index(id);
+        let wrong_address = core.peer_search.describe_wrong_address(id, now);
+        // Raft counts a controller as active whenever a message of it arrives, even if none reaches it.
+        let answers = wrong_address.is_none() && peer.is_some_and(|peer| peer.active);
+        let message = if is_own {
+            let is_fresh = true;
+            describe_problems(raft_status.low_disk_free_bytes, is_fresh, Some(own_time), cluster_time)
+        } else if let Some(problem) = wrong_address {
+            problem
+        } else {
+            report.map_or_else(String::new, |report| describe_peer_problems(report, cluster_time, now))
+        };
+        let (free_bytes, controller_time) = match report {
+            _ if is_own => (raft_status.low_disk_free_bytes, Some(own_time)),
+            Some(report) => {
+                (report.status.short_of_space, report.clock(now).filter(|_| report.is_fresh(now)))
+            }
+            None => (None, None),
+        };
+        let clock_error =
+            controller_time.zip(cluster_time).and_then(|(own, all)| describe_clock_error(own, all));
+        v1::Controller {
+            id: controller.id.to_string(),
+            name: controller.name.clone(),
+            address: controller.address.clone(),
+            role: role.to_owned(),
+            // The leader knows which controllers respond. Another controller knows this only of the leader.
+            reachable: is_own
+                || answers
+                || (raft_status.role != Role::Leader && raft_status.leader == Some(id)),
+            // The message has the last known log index under this name.
+            matched: last_index,
+            joined: controller.joined.0,
+            version: if is_own {
+                OWN_VERSION.to_owned()
+            } else {
+                peer_info.map(|info| info.version.clone()).unwrap_or_default()
+            },
+            // The term of this controller, because others do not report theirs.
+            term: raft_status.term,
+            applied: if is_own {
+                raft_status.applied
+            } else {
+                report.map_or(0, |report| report.status.applied)
+            },
+            level: if is_own {
+                core.max_feature_level.0.into()
+            } else {
+                peer_info.map_or(0, |info| info.level.0.into())
+            },
+            cluster_level: state.level().0.into(),
+            demoted: !controller.votes,
+            behind: latest_index.saturating_sub(last_index),
+            message,
+            has_full_disk: free_bytes.is_some(),
+            has_wrong_clock: clock_error.is_some(),
+        }
+    };
+    state.controllers().map(controller_view).collect()
+}
+
+/// Describes the problems that another controller has reported. The clock in an old report is ignored.
+fn describe_peer_problems(report: &ReceivedStatus, cluster_time: Option<Timestamp>, now: Instant) -> String {
+    let is_fresh = report.is_fresh(now);
+    let controller_time = report.clock(now).filter(|_| is_fresh);
+    let low_disk_free_bytes = report.status.short_of_space;
+    describe_problems(low_disk_free_bytes, is_fresh, controller_time, cluster_time)
+}
+
+/// Describes the problems of a controller's machine. `low_disk_free_bytes` is set if its disk is nearly full.
+/// `is_fresh` is false if its last report is old, so that the problems may be over.
+fn describe_problems(
+    low_disk_free_bytes: Option<u64>,
+    is_fresh: bool,
+    controller_time: Option<Timestamp>,
+    cluster_time: Option<Timestamp>,
+) -> String {
+    let disk_problem = low_disk_free_bytes.map(|free| match is_fresh {
+        true => format!("its disk is nearly full ({} MiB free): free some space", free >> 20),
+        false => format!("its disk was nearly full ({} MiB free) when it last sent its status", free >> 20),
+    });
+    let clock_error = controller_time
+        .zip(cluster_time)
+        .and_then(|(controller_time, cluster_time)| describe_clock_error(controller_time, cluster_time));
+    disk_problem.into_iter().chain(clock_error).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problems_are_reported() {
+        let hour = Some(Timestamp(3_600_000));
+        assert_eq!(describe_problems(None, true, hour, hour), "");
+        assert_eq!(describe_problems(None, true, hour, None), "");
+        let all = describe_problems(Some(3 << 20), true, hour, Some(Timestamp(0)));
+        assert_eq!(
+            all,
+            "its disk is nearly full (3 MiB free): free some space; its clock is 1h ahead of the others'"
+        );
+        assert!(describe_problems(Some(3 << 20), false, None, hour).contains("was nearly full (3 MiB free)"));
+    }
+}

@@ -1,0 +1,311 @@
+//! Describes routes, certificates and proxies for clients.
+
+use std::collections::BTreeSet;
+
+use crate::leader::decide::dispatcher::has_floating_address;
+use wharf_cluster::{
+    access::{Action, Rights, find_service_owner},
+    ids::{ServiceId, Timestamp},
+    model::{Activity, Issuer, IssuerKey, Node, NodeState, Task, TaskState},
+    routing::{
+        RouteSource, Routing,
+        addresses::{list_managed_hosts, list_public_addresses},
+        certificates::{
+            FALLBACK_NAME, check_renewal, choose_challenge, expires_soon, lacks_certificate,
+            list_deprived_stacks, list_entrances, list_wanted,
+        },
+        describe_shadow, list_declaring_services, read_declarations, runs_proxy,
+    },
+    state::State,
+};
+use wharf_proto::v1::{self, ProxyNode, ProxyStatus, RouteHelper, RouteProblem, Routes, SiteCertificates};
+use wharf_routes::{
+    control::Entrance,
+    labels::split_reference,
+    table::{Route, RouteTarget},
+};
+
+/// Returns the routes of one stack, or with an empty name of all that the caller may see.
+pub(crate) fn list_routes(
+    state: &State,
+    routing: &Routing,
+    rights: &Rights,
+    stack: &str,
+    now: Timestamp,
+) -> Routes {
+    let is_selected =
+        |owner: &str| (stack.is_empty() || stack == owner) && rights.allows(Action::Read, owner);
+    let routes = describe_routes(state, routing, rights, stack, now);
+    let services = list_declaring_services(state)
+        .filter(|service| is_selected(find_service_owner(&service.name, &service.spec)));
+    let problems = services.flat_map(|service| {
+        let found = read_declarations(
+            &service.name.service,
+            &service.spec,
+            !state.proxy_settings().ignores_traefik_labels,
+        );
+        found
+            .unwrap_or_default()
+            .problems
+            .into_iter()
+            .map(|problem| RouteProblem { service: service.name.to_string(), text: problem.to_string() })
+    });
+    let mut helpers = Vec::new();
+    for (route, source) in routing.table.routes.iter().zip(&routing.sources) {
+        let show = |name: &String| {
+            if rights.allows(Action::Read, &route.stack) { name.clone() } else { String::new() }
+        };
+        let of_others =
+            source.helpers.iter().filter(|(stack, _)| *stack != route.stack && is_selected(stack));
+        helpers.extend(of_others.map(|(stack, service)| RouteHelper {
+            stack: stack.clone(),
+            service: service.to_string(),
+            route_stack: show(&route.stack),
+            route: show(&route.name),
+        }));
+    }
+    Routes { routes, problems: problems.collect(), helpers }
+}
+
+/// Describes the routes of one stack, or with an empty name of all that the caller may see.
+pub(crate) fn describe_routes(
+    state: &State,
+    routing: &Routing,
+    rights: &Rights,
+    stack: &str,
+    now: Timestamp,
+) -> Vec<v1::Route> {
+    let (entrances, mut broken) = (list_entrances(state, routing), BTreeSet::new());
+    let all = routing.table.routes.iter().zip(&routing.sources).zip(routing.find_shadows());
+    all.filter(|((route, _), _)| {
+        (stack.is_empty() || stack == route.stack) && rights.allows(Action::Read, &route.stack)
+    })
+    // A barrier can stand before several routes.
+    .filter(|((route, source), _)| {
+        !matches!(route.target, RouteTarget::Broken(_))
+            || broken.insert((&route.stack, &route.name, &source.router.rule_text))
+    })
+    .map(|((route, source), shadow)| {
+        let shadow = shadow.map(|shadow| describe_shadow(shadow, rights.allows(Action::Read, &shadow.stack)));
+        describe_route(state, &entrances, route, source, shadow, now)
+    })
+    .collect()
+}
+
+/// Describes one route. `shadow` says why another one gets its requests.
+pub(crate) fn describe_route(
+    state: &State,
+    entrances: &BTreeSet<Entrance>,
+    route: &Route,
+    source: &RouteSource,
+    shadow: Option<String>,
+    now: Timestamp,
+) -> v1::Route {
+    let options = &state.proxy_settings().options;
+    let choices = [
+        (route.serves_https, Entrance::Https, "https", options.https_port, 443),
+        (route.serves_http, Entrance::Http, "http", options.http_port, 80),
+    ];
+    let mut served: Vec<_> = choices
+        .into_iter()
+        .filter(|(serves, entrance, ..)| *serves && entrances.contains(entrance))
+        .collect();
+    // Without a request for HTTPS, the certificate is one that browsers do not trust.
+    served.sort_by_key(|(_, entrance, ..)| {
+        *entrance == Entrance::Https
+            && !source.router.redirects
+            && source.router.tls != wharf_routes::labels::Tls::Public
+    });
+    let urls = served.first().into_iter().flat_map(|(.., scheme, port, default)| {
+        let port = if port == default { String::new() } else { format!(":{port}") };
+        BTreeSet::from_iter(source.router.rule.list_hosts())
+            .into_iter()
+            .map(move |host| format!("{scheme}://{host}{port}"))
+    });
+    let (mut ports, mut asleep) = (Vec::new(), false);
+    if let RouteTarget::Tasks(backend) = &route.target {
+        let is_up = |task: &Task| {
+            task.node
+                .and_then(|node| state.node(node))
+                .is_some_and(|node| node.status.state != NodeState::Down)
+        };
+        let tasks = backend.pool.services.iter().flat_map(|id| state.tasks_of(ServiceId(*id)));
+        let tasks = tasks.filter(|task| {
+            task.is_wanted() && task.status.visible_state() == TaskState::Running && is_up(task)
+        });
+        ports.extend(tasks.map(|task| u32::from(backend.pool.port.choose(task.status.exposed_port))));
+        let mut services = backend.pool.services.iter().filter_map(|id| state.service(ServiceId(*id)));
+        asleep = ports.is_empty() && services.any(|service| state.activity(service) == Activity::Asleep);
+    }
+    let unusable = !served.is_empty() && (shadow.is_some() || matches!(route.target, RouteTarget::Broken(_)));
+    let problem = match &route.target {
+        RouteTarget::Broken(reason) => reason.clone(),
+        _ if served.is_empty() => "no proxy has its port; see: wharf proxy show".to_owned(),
+        _ if unusable => shadow.unwrap_or_default(),
+        RouteTarget::Tasks(_)
+            if ports.is_empty() && !asleep && route.stack != wharf_routes::table::CONSOLE_STACK =>
+        {
+            "no task is healthy".to_owned()
+        }
+        _ => (route.rule.list_hosts().into_iter())
+            .find(|host| route.serves_https && lacks_certificate(state, host, now))
+            .map(|host| format!("{host} has no certificate; see: wharf get certificates {host}"))
+            .unwrap_or_default(),
+    };
+    let records = source.router.rule.list_hosts().into_iter().filter_map(|host| state.host_records(host));
+    let addresses = BTreeSet::from_iter(records.flat_map(|records| &records.addresses));
+    v1::Route {
+        stack: route.stack.clone(),
+        name: route.name.clone(),
+        service: source.service.to_string(),
+        rule: source.router.rule_text.clone(),
+        urls: urls.collect(),
+        priority: source.router.priority,
+        middlewares: source
+            .router
+            .middlewares
+            .iter()
+            .map(|name| split_reference(name).0.to_owned())
+            .collect(),
+        tasks: u32::try_from(ports.len()).unwrap_or(u32::MAX),
+        ports: BTreeSet::from_iter(ports).into_iter().collect(),
+        problem,
+        unusable,
+        asleep,
+        dns_addresses: addresses.into_iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Returns the certificates that the caller may see, also those that were not requested yet.
+pub(crate) fn list_certificates(
+    state: &State,
+    routing: &Routing,
+    rights: &Rights,
+    now: Timestamp,
+) -> SiteCertificates {
+    let (wanted, entrances) = (list_wanted(state, routing, now), list_entrances(state, routing));
+    let mut all = wanted.clone();
+    for known in state.site_certificates() {
+        let stacks = all.entry((known.issuer, known.name.to_string())).or_default();
+        stacks.extend(list_deprived_stacks(state, &wanted, known, now));
+    }
+    let mut certificates = Vec::new();
+    for ((issuer, name), mut stacks) in all.into_iter().filter(|((_, name), _)| name != FALLBACK_NAME) {
+        stacks.retain(|stack| rights.allows(Action::Read, stack));
+        let known = state.site_certificate(issuer, &name);
+        let issued = known.and_then(|known| known.issued.as_ref());
+        if stacks.is_empty() && (!rights.is_admin() || issued.is_none()) {
+            continue;
+        }
+        let is_renewed = issuer != Issuer::User && !stacks.is_empty();
+        let obstacle = choose_challenge(state, &entrances, &name)
+            .err()
+            .or_else(|| check_renewal(state, known?, now).err())
+            .filter(|_| is_renewed && issuer == Issuer::Acme);
+        let problem =
+            obstacle.map(str::to_owned).or(known.map(|known| known.problem.clone())).unwrap_or_default();
+        let condition = match issued {
+            Some(issued) if issued.expires <= now => "expired",
+            Some(_) if stacks.is_empty() => "unused",
+            Some(_) => "valid",
+            None if problem.is_empty() => "pending",
+            None => "failed",
+        };
+        certificates.push(v1::SiteCertificate {
+            issuer: match issuer {
+                Issuer::Acme => "acme",
+                Issuer::Cluster => "cluster",
+                Issuer::User => "user",
+            }
+            .to_owned(),
+            state: condition.to_owned(),
+            hosts: issued.map_or_else(|| vec![name.clone()], |issued| issued.names.clone()),
+            name,
+            expires_soon: !stacks.is_empty() && known.is_some_and(|known| expires_soon(known, now)),
+            stacks: stacks.into_iter().collect(),
+            expires: issued.map(|issued| issued.expires.0),
+            renews: known.filter(|_| is_renewed && obstacle.is_none()).map(|known| known.due.0),
+            problem,
+            fingerprint: issued.map(|issued| issued.fingerprint.clone()).unwrap_or_default(),
+        });
+    }
+    certificates.sort_by(|one, other| one.name.cmp(&other.name));
+    SiteCertificates {
+        certificates,
+        authority: state.issuer_key(IssuerKey::AUTHORITY).map(|key| key.public.clone()).unwrap_or_default(),
+    }
+}
+
+/// Returns the A and AAAA records that the cluster keeps, also for names that were not checked yet.
+pub(crate) fn list_dns_records(state: &State, routing: &Routing) -> Vec<v1::DnsRecords> {
+    let ttl = state.proxy_settings().acme.dns.as_ref().map(|dns| dns.api.address_ttl()).unwrap_or_default();
+    let mut listed = Vec::new();
+    for host in list_managed_hosts(state, routing) {
+        let stored = state.host_records(&host.name);
+        listed.push(v1::DnsRecords {
+            host: host.name,
+            stack: host.stack.unwrap_or_default(),
+            addresses: stored.iter().flat_map(|stored| &stored.addresses).map(ToString::to_string).collect(),
+            ttl_seconds: ttl.as_secs(),
+            note: stored
+                .map_or_else(|| "it was not checked yet".to_owned(), |stored| stored.status.to_string()),
+        });
+    }
+    listed.sort_by(|one, other| one.host.cmp(&other.host));
+    listed
+}
+
+/// Describes the proxy of a node. `status` is what its agent has reported.
+pub(crate) fn describe_proxy(
+    state: &State,
+    routing: &Routing,
+    node: &Node,
+    status: Option<ProxyStatus>,
+) -> ProxyNode {
+    let options = &state.proxy_settings().options;
+    let mut problems = Vec::new();
+    if !runs_proxy(state, node) {
+        problems.push(
+            if node.description.is_rootless() {
+                "rootless agents run no proxy"
+            } else if node.description.host_network_only {
+                "agents that use only the host's network run no proxy"
+            } else if state.proxy_settings().node_label.is_empty() {
+                "it is not trusted (label wharf.trusted)"
+            } else {
+                "it lacks the label of --node-label"
+            }
+            .to_owned(),
+        );
+    } else if routing.table.routes.is_empty() {
+        problems.push("there are no routes".to_owned());
+    } else {
+        let owners = [options.http_port, options.https_port]
+            .into_iter()
+            .filter_map(|port| Some((port, routing.find_port_owner(port, node.id)?)));
+        problems.extend(owners.map(|(port, service)| format!("{service} has port {port}")));
+    }
+    if !routing.list_ports(state, node).is_empty() {
+        problems.extend(
+            routing
+                .list_missing_networks(state, node.id)
+                .map(|name| format!("it has no subnet of network {name}")),
+        );
+        problems.push(
+            status
+                .as_ref()
+                .map_or("its agent is not connected, or too old", |status| &status.problem)
+                .to_owned(),
+        );
+    }
+    problems.retain(|problem| !problem.is_empty());
+    ProxyNode {
+        name: node.name.clone(),
+        id: node.id.to_string(),
+        address: node.description.address.clone(),
+        public_addresses: list_public_addresses(state, node).iter().map(ToString::to_string).collect(),
+        ports: status.map(|status| status.ports).unwrap_or_default(),
+        problem: problems.join("; "),
+        has_floating_address: node.status.state != NodeState::Down && has_floating_address(state, node),
+    }
+}

@@ -1,0 +1,55 @@
+//! Routes and their certificates, as clients read them. Both come from the lists of `ProxyApi`, which apply the user's rights
+//! themselves, because the text of a problem also depends on these.
+
+use std::collections::BTreeMap;
+
+use super::{Filter, SortKey, View};
+use crate::{
+    access::views::listings::{describe_routes, list_certificates},
+    core::Core,
+};
+use wharf_cluster::{access::Rights, routing::Routing, state::State};
+use wharf_proto::{kinds::Described, v1};
+
+impl View for v1::Route {
+    const ALLOWS_STALE: bool = false;
+
+    fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        let (routing, rights) = (Routing::derive(state), filter.rights.clone().unwrap_or(Rights::ADMIN));
+        select_by_name(
+            filter,
+            describe_routes(state, &routing, &rights, &filter.stack, core.proposer.real_time()),
+        )
+        .into_iter()
+    }
+
+    fn restrict(&mut self, _: &State, _: &Rights) -> bool {
+        true
+    }
+}
+
+impl View for v1::SiteCertificate {
+    const ALLOWS_STALE: bool = false;
+
+    fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        let (routing, rights) = (Routing::derive(state), filter.rights.clone().unwrap_or(Rights::ADMIN));
+        let mut listed = list_certificates(state, &routing, &rights, core.proposer.real_time()).certificates;
+        listed.retain(|certificate| filter.stack.is_empty() || certificate.stacks.contains(&filter.stack));
+        select_by_name(filter, listed).into_iter()
+    }
+
+    fn restrict(&mut self, _: &State, _: &Rights) -> bool {
+        true
+    }
+}
+
+/// Returns the objects with the selected names. Objects with equal keys are numbered, so that none replaces another.
+fn select_by_name<T: Described>(filter: &Filter, listed: Vec<T>) -> Vec<(SortKey, T)> {
+    let mut counts = BTreeMap::<String, u64>::new();
+    let add_key = |object: T| {
+        let name = object.key().into_owned();
+        let number = *counts.entry(name.clone()).and_modify(|count| *count += 1).or_default();
+        (SortKey { name, number, id: None }, object)
+    };
+    listed.into_iter().filter(|object| filter.selects_name(&object.name())).map(add_key).collect()
+}

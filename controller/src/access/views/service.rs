@@ -1,0 +1,441 @@
+//! Services, as clients read them, with the numbers of their tasks.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use super::{
+    Affected, Filter, SortKey, View, brief,
+    visibility::{find_owner_by_id, mask_password_labels, redact_container},
+};
+use crate::{core::Core, leader::offload::map_in_parallel};
+use wharf_cluster::{
+    access::{Action, Rights, find_service_owner},
+    canary::awaits_promotion,
+    change::list_skipped_slots,
+    current_tasks::CurrentTasks,
+    dependency,
+    event::Event,
+    feasibility::{Candidate, check_placement_rules, find_eligible_slots},
+    ids::{ServiceId, TaskId, Timestamp},
+    image_updates::{Assessment, assess, find_policy},
+    model::{self, MASK, Mode, NodeState, RestartCondition, Slot, TaskState},
+    orchestrator::find_unreplaced_tasks,
+    scheduler::explain_no_eligible_node,
+    state::State,
+    timetable::Timetable,
+};
+use wharf_engine::redact_written_settings;
+use wharf_proto::v1;
+
+impl View for v1::Service {
+    fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+        let mut services: Vec<_> = match filter.parse_ids() {
+            Some(ids) => ids.into_iter().filter_map(|id| state.service(id)).collect(),
+            None => state.services().collect(),
+        };
+        services.retain(|service| filter.selects_service(service));
+        map_in_parallel(state.task_count(), &services, |service| select_service(filter, state, service))
+            .into_iter()
+            .flatten()
+    }
+
+    fn select_by_id(filter: &Filter, state: &State, id: u64) -> Option<(SortKey, Self)> {
+        select_service(filter, state, state.service(ServiceId(id))?)
+    }
+
+    fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
+        let stack = find_owner_by_id(state, &self.id);
+        if !rights.allows(Action::ReadValues, stack) {
+            redact_service(self, rights.allows_password_labels(stack));
+        }
+        rights.allows(Action::Read, stack)
+    }
+
+    fn add_affected(event: &Event, state: &State, affected: &mut Affected) {
+        match event {
+            Event::ServiceCreated { id, .. }
+            | Event::ServiceUpdated { id, .. }
+            | Event::ServiceScaled { id, .. }
+            | Event::ScalingExplained { id, .. }
+            | Event::ServiceRenamed { id, .. }
+            | Event::ServiceRemoving { id, .. }
+            | Event::ServiceRemoved { id }
+            | Event::RolloutChanged { id, .. }
+            | Event::RollbackAccepted { id }
+            | Event::ExecutionRecorded { id, .. }
+            | Event::ImageHistoryChanged { id, .. }
+            | Event::UnplacedExplained { id, .. }
+            | Event::TaskCreated { service: id, .. } => add_service(*id, state, affected),
+            Event::TaskPending { id }
+            | Event::TaskPlaced { id, .. }
+            | Event::TaskMoved { id, .. }
+            | Event::TaskDesired { id, .. }
+            | Event::TaskLost { id, .. }
+            | Event::TaskEnded { id, .. } => add_service_of(*id, state, affected),
+            Event::TaskReported { report } => add_service_of(report.task, state, affected),
+            // The service of a removed task is unknown. It matters only for jobs, which count their completed tasks. A
+            // run (the service of a single container, as of `wharf run`) keeps its only task until it is removed itself.
+            Event::TaskRemoved { .. } => {
+                let jobs = state.services().filter(|service| service.spec.mode.is_job());
+                affected
+                    .ids
+                    .extend(jobs.filter(|service| service.spec.run.is_none()).map(|service| service.id.0));
+            }
+            // Global services depend on the nodes.
+            Event::NodeRegistered { .. }
+            | Event::NodeRemoved { .. }
+            | Event::NodeRenamed { .. }
+            | Event::NodeDescribed { .. }
+            | Event::NodeStateChanged { .. }
+            | Event::AvailabilityChanged { .. }
+            | Event::NodeLabelled { .. } => affected.everything = true,
+            Event::ImageLabelsSet { .. } => affected.everything = true,
+            _ => {}
+        }
+    }
+}
+
+fn add_service_of(task: TaskId, state: &State, affected: &mut Affected) {
+    if let Some(task) = state.task(task) {
+        add_service(task.service, state, affected);
+    }
+}
+
+/// Adds a service and the services that wait for it.
+fn add_service(id: ServiceId, state: &State, affected: &mut Affected) {
+    affected.ids.insert(id.0);
+    if let Some(service) = state.service(id) {
+        affected.ids.extend(state.dependents_of(&service.name).map(|dependent| dependent.id.0));
+    }
+}
+
+fn select_service(
+    filter: &Filter,
+    state: &State,
+    service: &model::Service,
+) -> Option<(SortKey, v1::Service)> {
+    let name = service.name.to_string();
+    (filter.selects_service(service) && filter.selects_name_or_id(&name, &service.id)).then(|| {
+        let mut view =
+            if filter.is_brief { brief::convert_service(service) } else { convert_service(state, service) };
+        if filter.names.is_empty() {
+            omit_request(&mut view);
+        }
+        (SortKey { name, number: service.id.0, id: Some(Reverse(service.id.0)) }, view)
+    })
+}
+
+fn redact_service(service: &mut v1::Service, shows_hashes: bool) {
+    service.runs.iter_mut().flat_map(|run| run.values.values_mut()).for_each(|value| MASK.clone_into(value));
+    let mut current = None;
+    if let Some(spec) = &mut service.spec {
+        spec.posted = redact_written_settings(&spec.posted);
+        if !shows_hashes {
+            mask_password_labels(&mut spec.labels);
+        }
+        current = spec.template.as_mut();
+    }
+    let earlier = service.history.iter_mut().filter_map(|version| version.template.as_mut());
+    let containers = earlier.chain(current).filter_map(|template| template.container.as_mut());
+    containers.for_each(|container| redact_container(container, shows_hashes));
+}
+
+/// Numbers of a service's tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TaskCounts {
+    /// Tasks that run and do not have to stop.
+    pub running: u32,
+    /// Running tasks whose node does not answer.
+    pub unconfirmed: u32,
+    /// Desired number of tasks, or of completions for a job.
+    pub desired: u32,
+    /// Slots of a job that have completed. 0 for other services.
+    pub completed: u32,
+    /// Slots that need no other task, because theirs has completed and is not started again. Equal to `completed` for a
+    /// job.
+    pub finished: u32,
+    /// Running tasks that match the current specification.
+    pub up_to_date: u32,
+    /// Number of running tasks of each template version.
+    pub by_template: BTreeMap<u64, u32>,
+}
+
+/// Counts a service's tasks.
+#[must_use]
+pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts {
+    let mut counts = TaskCounts::default();
+    let mut completed: BTreeSet<Slot> = list_skipped_slots(state, service).into_iter().collect();
+    let current = CurrentTasks::new(state, service);
+    // A global service keeps its tasks on lost nodes, but nobody knows whether they run.
+    let is_on_lost_node = |task: &model::Task| {
+        let find_node = || task.node.and_then(|node| state.node(node));
+        matches!(task.slot, Slot::Node(_))
+            && find_node().is_none_or(|node| node.status.state == NodeState::Down)
+    };
+    let is_unconfirmed = |task: &model::Task| {
+        task.node
+            .and_then(|node| state.node(node))
+            .is_some_and(|node| node.status.state == NodeState::Unknown)
+    };
+    // Of a job with a schedule or with parameters, only the executions that have not ended count.
+    let has_runs = service.spec.has_runs();
+    let runs =
+        Vec::from_iter(service.executions.iter().filter(|run| !run.has_ended() && run.first_task.is_some()));
+    let is_counted = |task: &model::Task| !has_runs || runs.iter().any(|run| run.has_begun_for(task));
+    let counted_tasks = || state.tasks_of(service.id).filter(|task| is_counted(task));
+    for task in counted_tasks() {
+        let state = task.status.visible_state();
+        if state == TaskState::Complete && (has_runs || current.is_equivalent_version(task.template_version))
+        {
+            completed.insert(task.slot);
+        }
+        if state == TaskState::Running && task.is_wanted() && !is_on_lost_node(task) {
+            counts.running += 1;
+            counts.unconfirmed += u32::from(is_unconfirmed(task));
+            *counts.by_template.entry(task.template_version).or_insert(0) += 1;
+            counts.up_to_date += u32::from(current.contains(task));
+        }
+    }
+    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+    let always_restarts = service.spec.template.restart.condition == RestartCondition::Any;
+    if service.spec.mode.is_job() {
+        counts.completed = count(completed.len());
+        counts.finished = counts.completed;
+    } else if !always_restarts {
+        let has_successor = |slot: &Slot| state.slot_tasks(service.id, *slot).any(|task| task.is_wanted());
+        counts.finished = count(completed.iter().filter(|slot| !has_successor(slot)).count());
+    }
+    counts.desired = match service.spec.mode {
+        _ if service.removing => 0,
+        _ if has_runs => count(counted_tasks().map(|task| task.slot).collect::<BTreeSet<_>>().len()),
+        Mode::Replicated { replicas } => replicas,
+        Mode::ReplicatedJob { completions, .. } => completions,
+        Mode::Global => {
+            // A node that is cordoned or has a full disk gets no new task, but keeps its task.
+            let kept = state.tasks_of(service.id).filter(|task| task.is_wanted() && !is_on_lost_node(task));
+            let slots = find_eligible_slots(state, service).chain(kept.map(|task| task.slot));
+            count(slots.collect::<BTreeSet<_>>().len())
+        }
+        Mode::GlobalJob => {
+            // Slots that have completed count even if their nodes may no longer run the job.
+            count(find_eligible_slots(state, service).chain(completed).collect::<BTreeSet<_>>().len())
+        }
+    };
+    counts
+}
+
+/// Converts a service, with the numbers of its tasks.
+#[must_use]
+pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
+    let counts = count_tasks(state, service);
+    // The reason why no node runs a global service. It is temporary if a suitable node may become available.
+    let missing_node = explain_no_eligible_node(state, service);
+    let mut unplaced: BTreeMap<u64, String> =
+        service.unplaced.iter().map(|(version, reason)| (*version, reason.to_string())).collect();
+    if let Some(missing_node) = missing_node.as_ref().filter(|missing_node| !missing_node.is_temporary) {
+        unplaced.insert(service.template_version, missing_node.reason.to_string());
+    }
+    let awaits_dependency = service.waits.contains(&service.template_version)
+        && missing_node.as_ref().is_none_or(|missing_node| missing_node.is_temporary);
+    let describe_wait_for_node = || {
+        let missing_node = missing_node.as_ref().filter(|missing_node| missing_node.is_temporary)?;
+        Some(format!("waiting for a node: {}", missing_node.reason))
+    };
+    let is_unplaceable = match &missing_node {
+        Some(missing_node) => !missing_node.is_temporary,
+        None => {
+            service.unplaced.contains_key(&service.template_version) && !has_matching_node(state, service)
+        }
+    };
+    let has_too_few_tasks = counts.running.max(counts.completed) < counts.desired;
+    // Failed tasks that are not replaced, because the restart policy allows no other attempt.
+    let given_up = if has_too_few_tasks { find_unreplaced_tasks(state, service) } else { Vec::new() };
+    let describe_lost_attempt = || {
+        let tasks = has_too_few_tasks.then(|| state.tasks_of(service.id))?;
+        tasks.filter(|task| task.is_recoverable()).find_map(|task| state.explain_interruption(task))
+    };
+    // During a canary or a held update, slots still get tasks of the previous version.
+    let describe_previous_without_node = || {
+        let is_reported = service.unplaced.contains_key(&service.template_version);
+        let mut reasons = service.unplaced.iter().filter(|_| !is_reported);
+        let (version, reason) = reasons.find(|(version, _)| !service.waits.contains(version))?;
+        Some(format!("waiting for a node for version {version}: {reason}"))
+    };
+    let versions = service.templates.iter().map(|(version, template)| v1::TemplateVersion {
+        version: *version,
+        created: template.created.0,
+        // A standalone container has a single template, which is that of its spec.
+        template: (!service.is_standalone()).then(|| (&*template.spec).into()),
+        running: counts.by_template.get(version).copied().unwrap_or(0),
+    });
+    v1::Service {
+        id: service.id.to_string(),
+        stack: service.name.stack.to_string(),
+        owner: find_service_owner(&service.name, &service.spec).to_owned(),
+        name: service.name.to_string(),
+        version: service.version,
+        spec: Some((&*service.spec).into()),
+        template: service.template_version,
+        history: versions.collect(),
+        rollout: service.rollout.as_ref().map(|rollout| convert_rollout(state, service, rollout)),
+        unplaced,
+        removing: service.removing,
+        created: service.created.0,
+        updated: service.updated.0,
+        mode: mode_name(service.spec.mode).to_owned(),
+        running: counts.running,
+        desired: counts.desired,
+        completed: counts.completed,
+        up_to_date: counts.up_to_date,
+        waiting: find_unmet_dependency(state, service)
+            .or_else(describe_wait_for_node)
+            .or_else(describe_lost_attempt)
+            .or_else(describe_previous_without_node)
+            .unwrap_or_default(),
+        given_up: given_up.iter().map(ToString::to_string).collect(),
+        finished: counts.finished,
+        unconfirmed: counts.unconfirmed,
+        unplaceable: is_unplaceable,
+        scaling: service.spec.scale.is_some().then(|| Box::new(convert_scaling(&service.scaling))),
+        activity: state.activity(service).to_string(),
+        awaits_dependency,
+        preempted: state.count_preempted_slots(service),
+        image_update: describe_image_update(state, service).map(Box::new),
+        next_run: find_next_run(service).map_or(0, |time| time.0),
+        runs: convert_executions(state, service),
+    }
+}
+
+fn convert_scaling(history: &model::ScalingHistory) -> v1::Scaling {
+    let changes = history.changes.iter().map(|change| v1::ScalingChange {
+        at: change.at.0,
+        from: change.from,
+        to: change.to,
+        reason: change.reason.to_string(),
+    });
+    let obstacle = history.obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
+    v1::Scaling { changes: changes.collect(), obstacle, awake_reason: history.awake_reason.clone() }
+}
+
+fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::ImageUpdate> {
+    let policy = Some((&find_policy(state, &service.spec)?).into());
+    let Assessment { stage, image, message, remedy, since } =
+        assess(state, service, crate::base::clock::now())?;
+    let (checked, skipped) = (service.image_history.checked.0, service.image_history.skipped.clone());
+    Some(v1::ImageUpdate {
+        stage: stage.to_string(),
+        image,
+        message,
+        remedy,
+        since: since.0,
+        checked,
+        skipped,
+        policy,
+    })
+}
+
+/// Returns the first time of a job's schedule that is not handled. It has passed if the run waits for the previous one.
+fn find_next_run(service: &model::Service) -> Option<Timestamp> {
+    Timetable::parse(service.spec.active_schedule()?).ok()?.find_next(service.handled_until)
+}
+
+fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun> {
+    if service.executions.is_empty() {
+        return Vec::new();
+    }
+    let mut last_tasks: BTreeMap<u64, &model::Task> = BTreeMap::new();
+    for task in state.tasks_of(service.id).map(|task| &**task) {
+        let Some(execution) = service.find_execution(task) else { continue };
+        let last = last_tasks.entry(execution.number).or_insert(task);
+        if last.id < task.id {
+            *last = task;
+        }
+    }
+    let convert = |execution: &model::Execution| {
+        let last_task = last_tasks.get(&execution.number).copied();
+        let lost_node = last_task
+            .filter(|task| !execution.has_ended() && task.is_recoverable())
+            .and_then(|task| task.node);
+        v1::JobRun {
+            number: execution.number,
+            due: execution.due.map_or(0, |time| time.0),
+            started: execution.started.0,
+            since: execution.since.0,
+            state: execution.state.to_string(),
+            message: match lost_node {
+                Some(node) => {
+                    format!("node {} is down, and the program may still run there", state.node_name(node))
+                }
+                None => execution.message.to_string(),
+            },
+            last_task: Some(last_task.map(|task| task.id.to_string()).unwrap_or_default()),
+            task: execution.first_task.map(|task| task.to_string()).unwrap_or_default(),
+            interrupted: execution.state == model::ExecutionState::Failed
+                && last_task.is_some_and(|task| {
+                    task.status.node_trouble
+                        || !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+                }),
+            values: (*execution.values).clone(),
+        }
+    };
+    service.executions.iter().map(convert).collect()
+}
+
+/// Returns whether a node meets the placement rules of a service, or may join later because there is none yet.
+fn has_matching_node(state: &State, service: &model::Service) -> bool {
+    // Slot 1 stands for all slots: their tasks have the same rules.
+    let candidate =
+        Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) };
+    let mut nodes = state.nodes().peekable();
+    nodes.peek().is_none() || nodes.any(|node| check_placement_rules(candidate, node).is_ok())
+}
+
+/// Removes the request that created a standalone container, which only clients that ask for this container need.
+fn omit_request(service: &mut v1::Service) {
+    let template = service.spec.as_mut().and_then(|spec| spec.template.as_mut());
+    let container = template.and_then(|template| template.container.as_mut());
+    if let Some(lifecycle) = container.and_then(|container| container.lifecycle.as_mut()) {
+        lifecycle.request.clear();
+    }
+}
+
+/// Returns the dependency for which a service waits before its tasks start or its update continues.
+fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<String> {
+    let mut tasks = state.tasks_of(service.id);
+    let is_current = |version| service.has_equivalent_templates(version, service.template_version);
+    let has_started = tasks.any(|task| task.node.is_some() && is_current(task.template_version));
+    let is_between_runs = service.spec.has_runs() && service.running_execution().is_none();
+    let needs_no_start = has_started || is_between_runs || service.removing || service.spec.is_asleep();
+    if needs_no_start { None } else { dependency::find_unmet(state, service) }
+}
+
+fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rollout) -> v1::Rollout {
+    v1::Rollout {
+        state: rollout.state.to_string(),
+        from: rollout.from,
+        to: rollout.to,
+        started: rollout.started.0,
+        since: rollout.since.0,
+        message: rollout.message.to_string(),
+        automatic: rollout.is_automatic_rollback(),
+        canary: service.runs_canary(),
+        awaits_promotion: awaits_promotion(state, service),
+        failed_task: match &rollout.cause {
+            Some(model::RollbackCause::Task(task, _)) => task.to_string(),
+            _ => String::new(),
+        },
+        failed_service: rollout.find_failed_service().unwrap_or_default().to_owned(),
+        accepted: rollout.is_accepted,
+    }
+}
+
+fn mode_name(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Replicated { .. } => "replicated",
+        Mode::Global => "global",
+        Mode::ReplicatedJob { .. } => "replicated-job",
+        Mode::GlobalJob => "global-job",
+    }
+}

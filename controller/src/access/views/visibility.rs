@@ -1,0 +1,58 @@
+//! Rules for non-admin users that several kinds share: who owns an object, and which values the role view does not show.
+
+use std::collections::BTreeMap;
+use wharf_cluster::{
+    access::{Action, Rights, Subject, find_service_owner, is_password_label, is_permitted_for},
+    model::{MASK, RUN_STACK, mask_volume_options},
+    state::State,
+};
+use wharf_engine::redact_request;
+use wharf_proto::v1;
+
+/// Returns whether an object belongs to a stack that the user may read, or an admin shares it with such a stack.
+pub(crate) fn is_visible(state: &State, rights: &Rights, subject: Subject<'_>) -> bool {
+    rights.allows(Action::Read, subject.find_owner(state).unwrap_or(RUN_STACK))
+        || is_permitted_for(state, rights, Action::Read, &subject.to_privilege())
+}
+
+/// Returns whether the user may read the values of an object, such as the content of a config.
+pub(super) fn shows_values(state: &State, rights: &Rights, subject: Subject<'_>) -> bool {
+    subject.find_owner(state).is_some_and(|stack| rights.allows(Action::ReadValues, stack))
+}
+
+/// Returns the stack of the service with this id.
+pub(super) fn find_owner_by_id<'a>(state: &'a State, id: &str) -> &'a str {
+    let service = id.parse().ok().and_then(|id| state.service(id));
+    service.map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec))
+}
+
+/// Returns whether the user may read the service or slot with this full name.
+pub(super) fn may_read_service(state: &State, rights: &Rights, name: &str) -> bool {
+    let stack = match name.parse().ok().and_then(|name| state.service_named(&name)) {
+        Some(service) => find_service_owner(&service.name, &service.spec),
+        None => name.split_once('/').map_or(RUN_STACK, |(stack, _)| stack),
+    };
+    rights.allows(Action::Read, stack)
+}
+
+pub(super) fn mask_password_labels(labels: &mut BTreeMap<String, String>) {
+    labels
+        .iter_mut()
+        .filter(|(label, _)| is_password_label(label))
+        .for_each(|(_, value)| MASK.clone_into(value));
+}
+
+pub(super) fn redact_container(container: &mut v1::ContainerSpec, shows_hashes: bool) {
+    if !shows_hashes {
+        mask_password_labels(&mut container.labels);
+    }
+    let hooks =
+        container.hooks.iter_mut().flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop));
+    let variables =
+        hooks.flat_map(|hook| hook.environment.values_mut()).chain(container.environment.values_mut());
+    variables.for_each(|value| MASK.clone_into(value));
+    container.logging.iter_mut().for_each(|logging| mask_volume_options(&mut logging.options));
+    if let Some(lifecycle) = &mut container.lifecycle {
+        lifecycle.request = redact_request(&lifecycle.request, shows_hashes).into();
+    }
+}

@@ -1,0 +1,21 @@
+//! The ports of a controller, and the services that span several features. The service of a single feature
+//! is in the directory of that feature.
+//!
+//! * `server`: serves all ports, and puts the gate in front of the gRPC services
+//! * for clients: `control`, `certificates`, `gateway`, `engine` (Docker's API), `console`, `metrics`
+//! * for members of the cluster: `agent`, `registry`, `raft`
+//! * `identity`: joining and logging in
+//! * `tunnel`: carries a connection through a gRPC call
+
+mod agent;
+mod certificates;
+mod console;
+mod control;
+pub(crate) mod engine;
+mod gateway;
+mod identity;
+pub(crate) mod metrics;
+mod raft;
+mod registry;
+pub(crate) mod server;
+mod tunnel;

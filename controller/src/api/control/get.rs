@@ -1,0 +1,68 @@
+//! Handles requests to read objects, such as nodes and services.
+
+use http::HeaderMap;
+use tonic::{Request, Response, Status, metadata::MetadataMap, transport::Channel};
+
+use super::{
+    ApiResult,
+    selection::{Reader, Selection},
+};
+use crate::{
+    access::gate::{Actor, Caller},
+    core::{Core, no_leader_error},
+    replica::View,
+};
+use wharf_proto::v1::{GetRequest, GetResponse, Kind, control_api_client::ControlApiClient};
+
+pub(super) async fn get(core: &Core, request: Request<GetRequest>) -> ApiResult<GetResponse> {
+    if let Some((mut leader, request)) = prepare_leader_request(core, &request).await? {
+        return leader.get(request).await;
+    }
+    let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
+    read(core, request.into_inner(), reader).await
+}
+
+/// Returns the requested objects, as far as the reader may read them.
+pub(super) async fn read(core: &Core, mut request: GetRequest, reader: Reader) -> ApiResult<GetResponse> {
+    let View { index, state } =
+        if request.stale { core.published.view() } else { core.read_latest().await? };
+    if let Reader::Node(scope) = &reader {
+        scope.use_stored_names(&state, &mut request);
+    }
+    let selection = Selection::from_request(core, request, reader)?;
+    let found = selection.find_first_objects(core, &state);
+    selection.check_names(&state, &found)?;
+    Ok(Response::new(GetResponse { objects: found.into_values().collect(), index }))
+}
+
+/// Returns a client and a request for the leader if only the leader can answer: it alone knows the states of all
+/// controllers. Returns `None` if this controller is the leader, its own data is sufficient, or another controller has
+/// forwarded the request to it.
+pub(super) async fn prepare_leader_request(
+    core: &Core,
+    request: &Request<GetRequest>,
+) -> Result<Option<(ControlApiClient<Channel>, Request<GetRequest>)>, Status> {
+    let caller = Caller::from_extensions(request)?;
+    let requested = request.get_ref();
+    if requested.kind() != Kind::Controller || requested.stale || caller.is_forwarded() {
+        return Ok(None);
+    }
+    let mut leadership = core.leadership.clone();
+    // A controller that was just elected does not lead until it has applied what earlier leaders committed.
+    let usable_leader = leadership
+        .wait_for(|current| current.leading || current.leader.is_some_and(|leader| leader != core.id.0));
+    let current = match tokio::time::timeout_at(core.leader_timeout.deadline(), usable_leader).await {
+        Ok(Ok(current)) => *current,
+        _ => return Err(no_leader_error()),
+    };
+    let leader = match current.leader {
+        Some(leader) if !current.leading => leader,
+        _ => return Ok(None),
+    };
+    let channel = core.peers.channel(leader)?;
+    let mut headers = HeaderMap::new();
+    caller.set_forwarded_for(&mut headers);
+    let metadata = MetadataMap::from_headers(headers);
+    let forwarded = Request::from_parts(metadata, http::Extensions::new(), requested.clone());
+    Ok(Some((ControlApiClient::new(channel), forwarded)))
+}

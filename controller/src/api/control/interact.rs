@@ -1,0 +1,145 @@
+//! Interaction of clients with tasks and nodes: the leader requests a stream from the agent, and relays frames between
+//! the client and the agent.
+//!
+//! * `target`: the task that a client names; `node_choice`: the node for an interaction without a task
+//! * `decision`, `images`: whether the client may do it
+//! * `waking`: keeps a service that can sleep awake
+//! * `relay`: passes frames between client and agent
+//! * `run`: creates a run, which is the service with the task of `wharf run`
+//! * `abandoned`: removes a run whose client is gone
+
+mod abandoned;
+mod decision;
+mod images;
+mod node_choice;
+mod relay;
+mod run;
+mod target;
+mod waking;
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::sync::mpsc;
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
+use tonic::{Request, Status, Streaming};
+
+use super::service_or_task::ServiceOrTask;
+use crate::{
+    access::{
+        Call, ResponseStream,
+        audit::describe_interaction,
+        command_owners::name_owner,
+        gate::{Caller, RightsCheck},
+    },
+    core::Core,
+    leader::dispatcher::{Dispatcher, require_sessions},
+};
+use relay::{Attachment, Relay};
+use target::InteractionTarget;
+use wharf_cluster::{
+    access::{Action, find_service_owner},
+    state::State,
+};
+use wharf_proto::{
+    interact,
+    v1::{ClientFrame, Interaction, ServerFrame, client_frame, interaction, server_frame},
+};
+
+/// Capacity of the queue of frames to the client.
+const QUEUE_CAPACITY: usize = 8;
+/// Longest time until the client's first frame.
+const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Starts the interaction that the client's first frame requests. The returned stream contains the frames for the
+/// client.
+pub(super) async fn start_interaction(
+    core: &Arc<Core>,
+    request: Request<Streaming<ClientFrame>>,
+) -> Result<ResponseStream<ServerFrame>, Status> {
+    let caller = Caller::from_extensions(&request)?.clone();
+    let call = Call::from_request(core, &request)?;
+    let mut inbound = request.into_inner();
+    let interaction = receive_interaction(&mut inbound).await?;
+    if let Some(interaction::What::Run(run)) = interaction.what {
+        return run::run(&call, caller, run, inbound).await;
+    }
+    let visibility = decision::check_visibility(&core.published.state(), call.rights(), &interaction);
+    visibility.map_err(|status| match describe_interaction(&core.published.state(), None, &interaction) {
+        Some(entry) => call.record_failure(entry, status),
+        None => status,
+    })?;
+    let lease = match core.extension::<Dispatcher>().current_sessions() {
+        Some(sessions) => waking::keep_awake(&call, &sessions, &interaction).await,
+        None => None,
+    };
+    if interaction.what.as_ref().is_some_and(target::waits_for_start) {
+        target::wait_for_start(core, &interaction.target).await;
+    }
+    let sessions = require_sessions(core)?;
+    let state = core.published.state();
+    let target = choose_target(&state, &interaction)?;
+    let decision = decision::check_interaction(&state, call.rights(), &target, &interaction);
+    match describe_interaction(&state, target.task, &interaction) {
+        Some(entry) => call.record_decision(entry, decision).await?,
+        None => decision?,
+    }
+    if interaction.what.as_ref().is_some_and(target::starts_container) {
+        target::check_start(&state, &target)?;
+    }
+    let task = target.task.map(|task| task.to_string()).unwrap_or_default();
+    let task_name = target.task.and_then(|id| state.task(id)).map(|task| state.task_name(task));
+    // The task of an attached client continues when the connection ends.
+    let is_attachment = matches!(interaction.what, Some(interaction::What::Attach(_)));
+    let attachment = task_name.filter(|_| is_attachment).map(|task| Attachment { task, starts_task: false });
+    let owner = name_owner(&caller, &call.actor).unwrap_or_default();
+    let stream_request = images::create_request(&state, call.rights(), task, owner, interaction);
+    let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
+    let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
+    let lacks = |action| {
+        target
+            .task
+            .is_some_and(|task| ServiceOrTask::Task(task).check(&state, call.rights(), action).is_err())
+    };
+    let (is_read_only, hides_values) = (lacks(Action::Restart), lacks(Action::ReadValues));
+    let service = target.task.and_then(|task| state.service(state.task(task)?.service));
+    let shows_hashes = service.is_some_and(|service| {
+        call.rights().allows_password_labels(find_service_owner(&service.name, &service.spec))
+    });
+    let relay = Relay { core: core.clone(), target, client, attachment, is_read_only };
+    tokio::spawn(async move {
+        relay.run(inbound, agent_stream).await;
+        drop(lease);
+    });
+    let rights_check = RightsCheck::new(core.clone(), caller, call.rights().clone());
+    Ok(Box::pin(ReceiverStream::new(frames).map(move |frame| {
+        let frame = frame?;
+        // The node kills the commands of a client that has lost access, maybe before the gate's next check. An exit code would not
+        // tell the client why.
+        if matches!(frame.frame, Some(server_frame::Frame::Ended(_))) {
+            rights_check.check()?;
+        }
+        Ok(decision::restrict_frame(&call, hides_values, shows_hashes, frame))
+    })))
+}
+
+/// Returns the task or the node that handles the interaction.
+fn choose_target(state: &State, interaction: &Interaction) -> Result<InteractionTarget, Status> {
+    use interaction::What::{Build, DescribeNode, Image};
+    match &interaction.what {
+        Some(Build(_) | Image(_) | DescribeNode(_)) => node_choice::choose_node(state, interaction),
+        _ => target::find(state, &interaction.target),
+    }
+}
+
+/// Receives the first frame, which contains the requested interaction.
+async fn receive_interaction(inbound: &mut Streaming<ClientFrame>) -> Result<Interaction, Status> {
+    let frame = match tokio::time::timeout(FIRST_FRAME_TIMEOUT, inbound.message()).await {
+        Ok(frame) => frame?,
+        Err(_) => return Err(Status::deadline_exceeded("the first frame did not arrive in time")),
+    };
+    let Some(ClientFrame { frame: Some(client_frame::Frame::Begin(interaction)) }) = frame else {
+        return Err(Status::invalid_argument("the first frame must contain an interaction"));
+    };
+    interact::check_interaction(&interaction)?;
+    Ok(interaction)
+}

@@ -1,0 +1,119 @@
+//! Decides whether a client may have an interaction. Every kind is listed, so that a new one does not compile without a decision.
+
+use tonic::Status;
+
+use super::{
+    super::{service_or_task::ServiceOrTask, visibility},
+    images::check_image_interaction,
+    target::InteractionTarget,
+};
+use crate::access::{Call, refuse};
+use wharf_cluster::{
+    access::{
+        Action, Privilege, Rights, Subject, check_entry, check_new_limits, check_privilege,
+        find_service_owner,
+    },
+    model::{KernelSettings, Resources},
+    state::State,
+};
+use wharf_proto::v1::{Interaction, ServerFrame, interaction::What, server_frame::Frame};
+
+/// Refuses a task that the client may not see, before errors describe its state.
+pub(super) fn check_visibility(
+    state: &State,
+    rights: &Rights,
+    interaction: &Interaction,
+) -> Result<(), Status> {
+    match (&interaction.what, ServiceOrTask::find(state, &interaction.target)) {
+        (Some(What::Build(_) | What::Image(_) | What::DescribeNode(_)), _) | (_, Err(_)) => Ok(()),
+        (_, Ok(found)) => found.check(state, rights, Action::Read),
+    }
+}
+
+/// Checks an interaction with the task or node that will get it.
+pub(super) fn check_interaction(
+    state: &State,
+    rights: &Rights,
+    target: &InteractionTarget,
+    interaction: &Interaction,
+) -> Result<(), Status> {
+    let what = interaction.what.as_ref().ok_or_else(|| Status::invalid_argument("what: is missing"))?;
+    let find_task = || {
+        let task = state.task(target.task?)?;
+        Some((state.service(task.service)?, state.template_of(task)?))
+    };
+    let Some((service, template)) = find_task() else {
+        return match what {
+            What::Build(_) | What::Image(_) => check_image_interaction(state, rights, what),
+            What::DescribeNode(_) => rights.check_anywhere(Action::Read).map_err(refuse),
+            _ => rights.check_anywhere(Action::Manage).map_err(refuse),
+        };
+    };
+    let stack = find_service_owner(&service.name, &service.spec);
+    let enter = || check_entry(state, rights, service, &template.container);
+    let decision = match what {
+        What::Top(_) | What::Stats(_) | What::Inspect(_) | What::Wait(_) => rights.check(Action::Read, stack),
+        What::Checkpoint(request) if request.action.is_none() => rights.check(Action::Read, stack),
+        What::Attach(attach) if !attach.input && !attach.owner => rights.check(Action::Logs, stack),
+        What::Kill(_) | What::Pause(_) | What::Start(_) | What::Stop(_) => {
+            rights.check(Action::Restart, stack)
+        }
+        What::Exec(exec) if exec.privileged && !rights.is_admin() => enter()
+            .and_then(|()| check_privilege(state, stack, "the command", &Privilege::new("privileged", ""))),
+        What::Exec(_)
+        | What::Attach(_)
+        | What::Connect(_)
+        | What::Resize(_)
+        | What::CopyOut(_)
+        | What::CopyIn(_)
+        | What::StatPath(_)
+        | What::Diff(_)
+        | What::Export(_)
+        | What::Checkpoint(_) => enter(),
+        What::Commit(_) => {
+            check_image_interaction(state, rights, what)?;
+            enter()
+        }
+        What::Update(update) => {
+            let resources = update.resources.map(Resources::from);
+            let settings = update.kernel_settings.clone().map(KernelSettings::try_from).transpose()?;
+            let deploy = rights.check(Action::Deploy, stack).and_then(|()| enter());
+            deploy.and_then(|()| {
+                check_new_limits(state, rights, service, resources.as_ref(), settings.as_ref())
+            })
+        }
+        // These have no task as their target.
+        What::Run(_) | What::Build(_) | What::Image(_) | What::DescribeNode(_) => {
+            rights.check_anywhere(Action::Manage)
+        }
+    };
+    decision.map_err(refuse)
+}
+
+/// Removes the volumes and tasks of other stacks from the description of a node, and environment values from that of a container.
+pub(super) fn restrict_frame(
+    call: &Call,
+    hides_values: bool,
+    shows_hashes: bool,
+    mut frame: ServerFrame,
+) -> ServerFrame {
+    if let Some(Frame::Live(live)) = &mut frame.frame
+        && let Some(lifecycle) = live.changed.as_mut().and_then(|changed| changed.lifecycle.as_mut())
+        && hides_values
+    {
+        lifecycle.request = wharf_engine::redact_request(&lifecycle.request, shows_hashes).into();
+    }
+    if let Some(Frame::NodeDetails(details)) = &mut frame.frame
+        && !call.rights().is_admin()
+    {
+        let (state, rights) = (call.published.state(), call.rights());
+        let is_visible = |id: &str| {
+            id.parse().is_ok_and(|id| ServiceOrTask::Task(id).check(&state, rights, Action::Read).is_ok())
+        };
+        details.volumes.retain(|name, _| visibility::is_visible(&state, rights, Subject::Volume(name)));
+        details.standby_ages.retain(|name, _| visibility::is_visible(&state, rights, Subject::Volume(name)));
+        details.tasks.retain(|id, _| is_visible(id));
+        details.addresses.retain(|id, _| is_visible(id));
+    }
+    frame
+}

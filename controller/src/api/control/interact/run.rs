@@ -1,0 +1,266 @@
+//! Implementation of `wharf run`. One command for the cluster creates a service with a single task, and assigns the
+//! task to a node. The task waits for its client, so that the client gets the output from the first byte on.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use tokio::{sync::mpsc, time::timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::{
+    super::{run_owner::assign_owner, stack_spec},
+    QUEUE_CAPACITY, ResponseStream, abandoned,
+    relay::{self, Attachment, Relay, RelayEnd},
+    target::InteractionTarget,
+};
+use crate::{
+    access::{Call, gate::Caller, refuse},
+    core::{Core, propose::parse_request_id},
+    leader::{agent_errors, dispatcher::Dispatcher, offload},
+};
+use wharf_cluster::{
+    access::check_entry,
+    command::Command,
+    ids::{NodeId, ServiceId},
+    model::{self, Mode, RUN_STACK, RestartCondition, RestartPolicy, ServiceName, ServiceSpec, TaskTemplate},
+    scheduler::choose_container_node,
+    state::State,
+};
+use wharf_proto::v1::{
+    Attach, Begun, ClientFrame, Ended, Interaction, Run, ServerFrame, TaskInteraction, interaction,
+    open_stream::What, server_frame::Frame,
+};
+
+/// Longest time for which the client of an abandoned run waits for its removal, before it gets the error.
+const REMOVAL_WAIT: Duration = Duration::from_secs(2);
+
+/// Creates the task, and connects the client to it unless the task runs detached.
+pub(super) async fn run(
+    call: &Call,
+    caller: Caller,
+    run: Run,
+    inbound: Streaming<ClientFrame>,
+) -> Result<ResponseStream<ServerFrame>, Status> {
+    let (core, request) = (&call.core, parse_request_id(&run.request_id)?);
+    let (detach, input, resumable) = (run.detach, run.input, run.resumable);
+    let name = run.name.clone();
+    let mut spec = create_spec(run)?;
+    let state = core.published.state();
+    spec.lower_to(state.level());
+    state.qualify_image(&mut spec.template.container.image);
+    stack_spec::set_file_versions(&state, &mut spec.template.container.files)?;
+    stack_spec::check_local_volumes(&state, &spec.template.container)?;
+    assign_owner(call, request, &name, &mut spec).await?;
+    let spec = Arc::new(spec);
+    let node = choose_node(core.published.state(), name.clone(), spec.clone()).await;
+    let command = Command::Run { name: name.clone(), spec, node };
+    call.propose(request, command).await?;
+    let (service, state) = (ServiceName::new(RUN_STACK, &name), core.published.state());
+    let created = state.service_named(&service);
+    // A repeated request id is answered without a check of its command, which may name another user's run.
+    if let Some(created) = created {
+        check_entry(&state, call.rights(), created, &created.spec.template.container).map_err(refuse)?;
+    }
+    let service_id = created.map(|service| service.id);
+    let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
+    let owner = Owner { core: core.clone(), caller, service, service_id, resumable, client };
+    tokio::spawn(async move {
+        if detach {
+            owner.send_name().await;
+        } else {
+            owner.attach(input, inbound).await;
+        }
+    });
+    Ok(Box::pin(ReceiverStream::new(stream)))
+}
+
+fn create_spec(run: Run) -> Result<ServiceSpec, Status> {
+    let mut template: TaskTemplate = run.template.unwrap_or_default().try_into()?;
+    if template.container.lifecycle.is_some() {
+        return Err(Status::invalid_argument(
+            "template.container.lifecycle: is not possible here; call CreateContainer and start the container",
+        ));
+    }
+    template.restart = RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() };
+    template.container.terminal.awaits_client = !run.detach;
+    Ok(ServiceSpec {
+        mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
+        labels: run.labels,
+        template,
+        run: Some(model::Run { remove: run.remove, created_by_node_user: false }),
+        ..ServiceSpec::default()
+    })
+}
+
+/// Returns the best node for the task, or `None` if no node is suitable now. The task is then created without a node:
+/// the scheduler places it later, and sets the reason why it waits.
+async fn choose_node(state: Arc<State>, name: String, spec: Arc<ServiceSpec>) -> Option<NodeId> {
+    let copy = state.clone();
+    // `None`: the task does not have to be near other containers.
+    let decide = move || choose_container_node(&copy, &name, &spec, None).ok();
+    // If the state is large, the decision runs on another thread.
+    offload::run_decision(&state, decide).await.flatten()
+}
+
+/// Client that has created a run. It owns the task: the task's output waits for this client, and its input ends with
+/// the client.
+struct Owner {
+    core: Arc<Core>,
+    caller: Caller,
+    service: ServiceName,
+    /// `None` if the service was removed at once.
+    service_id: Option<ServiceId>,
+    /// The client continues with the next leader if this controller fails.
+    resumable: bool,
+    client: mpsc::Sender<Result<ServerFrame, Status>>,
+}
+
+/// State of the search for the task's node.
+enum PlacementStatus {
+    /// The task has a node. Contains the task with its node, and the task's name.
+    Placed(InteractionTarget, String),
+    /// No node was found for the task, for this reason.
+    Unplaced(String),
+    /// The task was removed, or ended without a node.
+    Gone,
+}
+
+impl Owner {
+    /// Sends only the task's name, because the task runs detached.
+    async fn send_name(self) {
+        // The service of a run has only one task, in slot 1.
+        let started = Begun { task: format!("{}.1", self.service), ..Begun::default() };
+        for frame in [Frame::Begun(started), Frame::Ended(Ended::default())] {
+            // Fails only if the client has disconnected.
+            let _ = self.client.send(Ok(frame.into())).await;
+        }
+    }
+
+    /// Attaches the client to the task. If the task does not start for this client, the run is removed, because no
+    /// other client may start it.
+    async fn attach(self, input: bool, inbound: Streaming<ClientFrame>) {
+        let mut leadership = self.core.leadership.clone();
+        let placement = tokio::select! {
+            placement = self.wait_for_node() => placement,
+            () = self.client.closed() => None,
+            // Only the leader can connect clients to agents.
+            _ = leadership.wait_for(|current| !current.leading) => None,
+            () = self.core.stopping.cancelled() => None,
+        };
+        let Some((target, task)) = placement else {
+            let error = if self.core.stopping.is_cancelled() {
+                Some(Status::unavailable("this controller is stopping; try again"))
+            } else {
+                (!self.core.is_leading()).then(agent_errors::not_leader_error)
+            };
+            return self.abandon(error).await;
+        };
+        let Some(sessions) = self.core.extension::<Dispatcher>().current_sessions() else {
+            return self.abandon(Some(agent_errors::not_leader_error())).await;
+        };
+        let attach = interaction::What::Attach(Attach { input, owner: true });
+        let interaction = Interaction { target: task.clone(), what: Some(attach) };
+        let what = What::Interaction(TaskInteraction {
+            task: target.task.map(|task| task.to_string()).unwrap_or_default(),
+            interaction: Some(interaction),
+            ..TaskInteraction::default()
+        });
+        match relay::open_stream(&sessions, &target, what).await {
+            Ok(agent_stream) => {
+                let (core, client) = (self.core.clone(), self.client.clone());
+                let relay = Relay {
+                    core,
+                    target,
+                    client,
+                    attachment: Some(Attachment { task, starts_task: true }),
+                    is_read_only: false,
+                };
+                match relay.relay_frames(inbound, agent_stream).await {
+                    RelayEnd { started: false, error } => self.abandon(error).await,
+                    RelayEnd { error: Some(status), .. } => self.send_error(status).await,
+                    RelayEnd { error: None, .. } => {}
+                }
+            }
+            Err(status) => self.abandon(Some(status)).await,
+        }
+    }
+
+    /// Removes the run and sends the error to the client. The removal usually comes first: a controller that is stopping
+    /// exits as soon as its clients have their responses. If the client continues with another controller, the run stays
+    /// for it.
+    async fn abandon(&self, error: Option<Status>) {
+        if self.resumable && (self.core.stopping.is_cancelled() || !self.core.is_leading()) {
+            if let Some(status) = error {
+                self.send_error(status).await;
+            }
+            return;
+        }
+        let mut removal = pin!(self.remove_run());
+        let is_removed = timeout(REMOVAL_WAIT, &mut removal).await.is_ok();
+        if let Some(status) = error {
+            self.send_error(status).await;
+        }
+        if !is_removed {
+            removal.await;
+        }
+    }
+
+    async fn send_error(&self, status: Status) {
+        // Fails only if the client has disconnected.
+        let _ = self.client.send(Err(status)).await;
+    }
+
+    /// Waits until the task has a node, and sends the client the reason while there is none. Returns the task and its
+    /// name, or `None` if the task or the client is gone.
+    async fn wait_for_node(&self) -> Option<(InteractionTarget, String)> {
+        let mut changes = self.core.published.subscribe();
+        let mut sent_reason = String::new();
+        loop {
+            match self.find_placement(&self.core.published.state()) {
+                PlacementStatus::Placed(target, task) => return Some((target, task)),
+                PlacementStatus::Unplaced(reason) if reason != sent_reason && !reason.is_empty() => {
+                    let note = format!("{} waits for a node: {reason}", self.service);
+                    if self.client.send(Ok(Frame::Note(note).into())).await.is_err() {
+                        return None;
+                    }
+                    sent_reason = reason;
+                }
+                PlacementStatus::Unplaced(_) => {}
+                PlacementStatus::Gone => {
+                    let reason = format!("{} was removed before it started", self.service);
+                    self.send_error(Status::aborted(reason)).await;
+                    return None;
+                }
+            }
+            changes.next().await?;
+        }
+    }
+
+    fn find_placement(&self, state: &State) -> PlacementStatus {
+        let Some(service) = state.service_named(&self.service) else { return PlacementStatus::Gone };
+        let Some(task) = state.tasks_of(service.id).next() else { return PlacementStatus::Gone };
+        let Some(node) = task.node else {
+            let reason = service.unplaced.get(&task.template_version).map(ToString::to_string);
+            return if task.is_final() {
+                PlacementStatus::Gone
+            } else {
+                PlacementStatus::Unplaced(reason.unwrap_or_default())
+            };
+        };
+        let node_name = state.node_name(node);
+        PlacementStatus::Placed(
+            InteractionTarget { task: Some(task.id), node, node_name },
+            state.task_name(task),
+        )
+    }
+
+    async fn remove_run(&self) {
+        let Some(id) = self.service_id else { return };
+        let mut leadership = self.core.leadership.clone();
+        tokio::select! {
+            () = abandoned::remove_run(&self.core, &self.caller, &self.service, id) => {}
+            // The client may have continued with the next leader.
+            _ = leadership.wait_for(|current| !current.leading), if self.resumable => {}
+        }
+    }
+}

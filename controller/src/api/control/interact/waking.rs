@@ -1,0 +1,58 @@
+//! Wakes the service of an interaction, and keeps it awake.
+
+use std::sync::Arc;
+
+use super::super::{
+    service_or_task::{ServiceOrTask, has_container},
+    task_start,
+};
+use crate::{access::Call, features::scaling::Lease, leader::dispatcher::Sessions};
+use wharf_cluster::{
+    access::check_entry, model::Service, scaling::Purpose, sleep::is_about_to_run, state::State,
+};
+use wharf_proto::v1::{Interaction, interaction::What};
+
+/// Returns a lease if an interaction works in a service that can sleep, and the client may enter that service. A sleeping service is
+/// healthy afterwards, unless its start fails or takes too long.
+pub(super) async fn keep_awake(call: &Call, sessions: &Sessions, interaction: &Interaction) -> Option<Lease> {
+    interaction.what.as_ref().filter(|what| needs_container(what))?;
+    let id = {
+        let state = call.published.state();
+        let service = find_service(&state, &interaction.target).filter(|service| service.spec.can_sleep())?;
+        check_entry(&state, call.rights(), service, &service.spec.template.container).ok()?;
+        service.id
+    };
+    let lease = Lease::take(sessions, id, Purpose::Command).await;
+    // A user may want to find out why a container that runs is not healthy.
+    let has_task = call.published.state().tasks_of(id).any(|task| task.is_wanted() && has_container(task));
+    if !has_task {
+        task_start::wait_while(&call.core, |state| is_about_to_run(state, id)).await;
+    }
+    Some(lease)
+}
+
+/// Returns whether an interaction uses a container. Interactions that only watch or stop it keep no service awake.
+fn needs_container(what: &What) -> bool {
+    match what {
+        What::Attach(attach) => attach.input,
+        _ => matches!(
+            what,
+            What::Exec(_)
+                | What::Connect(_)
+                | What::CopyOut(_)
+                | What::CopyIn(_)
+                | What::StatPath(_)
+                | What::Export(_)
+                | What::Commit(_)
+        ),
+    }
+}
+
+/// Returns the service that `text` names, or whose task it names. The first slot of a sleeping service has no task.
+fn find_service<'a>(state: &'a State, text: &str) -> Option<&'a Arc<Service>> {
+    match ServiceOrTask::find(state, text) {
+        Ok(ServiceOrTask::Service(id)) => state.service(id),
+        Ok(ServiceOrTask::Task(id)) => state.service(state.task(id)?.service),
+        Err(_) => state.service_named(&text.strip_suffix(".1")?.parse().ok()?),
+    }
+}

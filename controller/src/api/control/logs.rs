@@ -1,0 +1,232 @@
+//! Logs of a task, or of all tasks of a service, which are read from the agents that store them. `target` decides which
+//! logs a request gets, `removed` adds those of removed tasks, `task` reads one of them, and `merge` sorts the lines of several.
+
+mod merge;
+mod removed;
+mod target;
+mod task;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use tokio::{sync::mpsc, task::JoinSet};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::{
+    service_or_task::{ServiceOrTask, find_tasks},
+    task_start,
+};
+use crate::{
+    access::{Call, ResponseStream},
+    core::Core,
+    leader::{
+        agent_errors,
+        dispatcher::{Sessions, require_sessions},
+    },
+    replica::Changes,
+};
+use task::TaskLog;
+use wharf_cluster::{access::Action, ids::TaskId, state::State};
+use wharf_proto::v1::{LogEntry, LogsRequest, RemovedLog, RemovedLogs};
+
+/// Capacity of the queue of lines to the client.
+const QUEUE_CAPACITY: usize = 256;
+
+/// Queue of lines to the client. Sending fails only if the client has disconnected.
+type Client = mpsc::Sender<Result<LogEntry, Status>>;
+
+/// Sends the requested lines, and also new ones if the client follows the log.
+pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<ResponseStream<LogEntry>, Status> {
+    let core = &call.core;
+    let sessions = require_sessions(core)?;
+    let changes = core.published.subscribe();
+    let state = core.published.state();
+    let (target, removed) = find_logs(call, &sessions, &state, &request).await?;
+    let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
+    let reader = Reader { core: core.clone(), sessions, removed, request };
+    tokio::spawn(async move {
+        let mut leadership = reader.core.leadership.clone();
+        let stopping = reader.core.stopping.clone();
+        let final_status = tokio::select! {
+            () = reader.run(target, changes, &client) => return,
+            () = client.closed() => return,
+            _ = leadership.wait_for(|current| !current.leading) => agent_errors::not_leader_error(),
+            () = stopping.cancelled() => Status::unavailable("this controller is stopping; try another one"),
+        };
+        // Fails only if the client has disconnected.
+        let _ = client.send(Err(final_status)).await;
+    });
+    Ok(Box::pin(ReceiverStream::new(stream)))
+}
+
+/// Returns the service or task that a request names, unless it is gone, and the requested logs of removed tasks.
+async fn find_logs(
+    call: &Call,
+    sessions: &Sessions,
+    state: &State,
+    request: &LogsRequest,
+) -> Result<(Option<ServiceOrTask>, RemovedLogs), Status> {
+    let find_removed = || removed::find_logs(sessions, state, call.rights(), &request.target);
+    match ServiceOrTask::find(state, &request.target) {
+        Ok(target) => {
+            target.check(state, call.rights(), Action::Logs)?;
+            // An id names only this one task. All tasks of a sleeping service are removed.
+            let adds_removed = request.all && request.target.contains('/') || target.is_asleep(state);
+            Ok((Some(target), if adds_removed { find_removed().await? } else { RemovedLogs::default() }))
+        }
+        Err(missing) if request.finds_removed => {
+            let found = find_removed().await?;
+            match removed::describe_gap(&found) {
+                _ if !found.logs.is_empty() => Ok((None, found)),
+                Some(gap) => {
+                    let message = format!("{}; {gap}", missing.message());
+                    Err(Status::with_metadata(missing.code(), message, missing.metadata().clone()))
+                }
+                None => Err(missing),
+            }
+        }
+        Err(missing) => Err(missing),
+    }
+}
+
+/// Reads the logs for one request.
+struct Reader {
+    core: Arc<Core>,
+    sessions: Arc<Sessions>,
+    removed: RemovedLogs,
+    request: LogsRequest,
+}
+
+impl Reader {
+    async fn run(&self, target: Option<ServiceOrTask>, changes: Changes, client: &Client) {
+        // If sending fails, the client has disconnected, and `send_logs` ends this reader.
+        if let Some(gap) = removed::describe_gap(&self.removed) {
+            let _ = client.send(Ok(task::note(&self.request.target, "", &gap))).await;
+        }
+        let mut logs = self.open_removed_logs();
+        let Some(target) = target else { return merge::merge(logs, client).await };
+        // A client that follows the log gets the lines of later tasks anyway.
+        if !self.request.follow && !self.request.no_wait {
+            task_start::wait_while(&self.core, |state| target.is_waiting_for_first_task(state)).await;
+        }
+        let state = &self.core.published.state();
+        let tasks = self.list_tasks(target, state);
+        if let Some(note) = target.explain_empty(state, &tasks) {
+            let _ = client.send(Ok(note)).await;
+        }
+        if self.request.follow {
+            merge::merge(logs, client).await;
+            self.follow(target, tasks, changes, client).await;
+        } else {
+            logs.extend(
+                tasks.into_iter().map(|task| vec![self.open_log(task, select_lines(&self.request, task))]),
+            );
+            merge::merge(logs, client).await;
+        }
+    }
+
+    /// Returns the tasks with logs. With `all`, the name of a task means all tasks of its slot.
+    fn list_tasks(&self, target: ServiceOrTask, state: &State) -> Vec<TaskId> {
+        if !self.request.all || matches!(target, ServiceOrTask::Service(_)) {
+            return target.tasks_with_logs(state);
+        }
+        let named = find_tasks(state, &self.request.target).into_iter();
+        named.flat_map(|task| ServiceOrTask::Task(task.id).tasks_with_logs(state)).collect()
+    }
+
+    fn open_removed_logs(&self) -> Vec<Vec<TaskLog>> {
+        let open = |log: &RemovedLog| {
+            let task = log.task_id.parse().ok()?;
+            let request = LogsRequest { follow: false, ..select_lines(&self.request, task) };
+            Some(self.open_log(task, request).with_removed(log.task.clone(), log.node_id.parse().ok()?))
+        };
+        let groups = removed::group_logs(&self.removed.logs, &self.request);
+        groups.into_iter().map(|group| group.into_iter().filter_map(open).collect()).collect()
+    }
+
+    /// Sends lines as they arrive, also from tasks that start later.
+    async fn follow(&self, target: ServiceOrTask, tasks: Vec<TaskId>, mut changes: Changes, client: &Client) {
+        let mut streams = JoinSet::new();
+        let mut known_tasks: BTreeSet<TaskId> = BTreeSet::new();
+        let start = |log: TaskLog, streams: &mut JoinSet<()>| {
+            let client = client.clone();
+            streams.spawn(async move { log.follow(&client).await });
+        };
+        for task in tasks {
+            known_tasks.insert(task);
+            start(self.open_log(task, select_lines(&self.request, task)), &mut streams);
+        }
+        // The log of a task that starts after the request is sent from its first line on.
+        let complete = LogsRequest { tail: None, since: 0, continuation: None, ..self.request.clone() };
+        if streams.is_empty() && target.has_ended(&self.core.published.state()) {
+            return;
+        }
+        loop {
+            tokio::select! {
+                change = changes.next() => {
+                    if change.is_none() {
+                        return;
+                    }
+                    let state = self.core.published.state();
+                    for task in target.tasks_with_logs(&state) {
+                        if known_tasks.insert(task) {
+                            start(self.open_log(task, complete.clone()), &mut streams);
+                        }
+                    }
+                    known_tasks.retain(|task| state.task(*task).is_some());
+                    if streams.is_empty() && target.has_ended(&state) {
+                        return;
+                    }
+                }
+                Some(_) = streams.join_next() => {
+                    if streams.is_empty() && target.has_ended(&self.core.published.state()) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the part of a task's log that `request` selects.
+    fn open_log(&self, task: TaskId, request: LogsRequest) -> TaskLog {
+        TaskLog::new(self.core.clone(), self.sessions.clone(), task, request)
+    }
+}
+
+/// Returns the request for the log of a single task. If the client continues a broken stream, the result selects the lines
+/// from the last one that the client has received of this task. The `tail` and `since` of such a `request` are ignored: they
+/// are for older controllers, which do not know `continuation`.
+fn select_lines(request: &LogsRequest, task: TaskId) -> LogsRequest {
+    let mut request = request.clone();
+    if let Some(continuation) = request.continuation.take() {
+        (request.tail, request.since) = match continuation.last_received.get(&task.to_string()) {
+            // From nanoseconds to milliseconds. The client skips the lines of this millisecond that it has.
+            Some(last) => (None, continuation.since.max(last / 1_000_000)),
+            None => (continuation.tail, continuation.since),
+        };
+    }
+    request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_proto::v1::LogsContinuation;
+
+    #[test]
+    fn a_continued_stream_starts_at_the_last_line_of_each_task() {
+        let select = |request: &LogsRequest, task| {
+            let selected = select_lines(request, TaskId(task));
+            (selected.tail, selected.since)
+        };
+        let first = LogsRequest { tail: Some(5), since: 7, ..LogsRequest::default() };
+        assert_eq!(select(&first, 1), (Some(5), 7));
+        let continuation = Some(LogsContinuation {
+            last_received: [(TaskId(1).to_string(), 9_500_000), (TaskId(2).to_string(), 3_000_000)].into(),
+            tail: Some(5),
+            since: 7,
+        });
+        let continued = LogsRequest { since: 8, continuation, ..LogsRequest::default() };
+        assert_eq!([1, 2, 3].map(|task| select(&continued, task)), [(None, 9), (None, 7), (Some(5), 7)]);
+    }
+}

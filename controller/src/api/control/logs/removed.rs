@@ -1,0 +1,87 @@
+//! Selects the logs of removed tasks for a request, and the order in which they are read.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+
+use crate::{
+    features::history::{list_removed_logs, select_named_logs},
+    leader::dispatcher::Sessions,
+};
+use wharf_cluster::{
+    access::{Action, Rights},
+    state::State,
+};
+use wharf_proto::{
+    history::describe_missing_nodes,
+    v1::{LogsRequest, RemovedLog, RemovedLogs},
+};
+
+/// Largest number of these logs that are read from one node at the same time. An agent allows 64 streams.
+const MAX_STREAMS: usize = 16;
+/// Longest name in bytes for which the nodes are asked.
+const MAX_NAME_LENGTH: usize = 1024;
+
+/// Returns the logs that a name means, as far as the user may read them.
+pub(super) async fn find_logs(
+    sessions: &Sessions,
+    state: &State,
+    rights: &Rights,
+    name: &str,
+) -> Result<RemovedLogs, Status> {
+    if name.is_empty() || name.len() > MAX_NAME_LENGTH || rights.check_anywhere(Action::Logs).is_err() {
+        return Ok(RemovedLogs::default());
+    }
+    let mut found = list_removed_logs(sessions, state, rights, name).await;
+    select_named_logs(&mut found.logs, name)?;
+    Ok(found)
+}
+
+/// Says which nodes may have further logs.
+pub(super) fn describe_gap(found: &RemovedLogs) -> Option<String> {
+    describe_missing_nodes(&found.missing_nodes, "logs of removed tasks")
+}
+
+/// Returns the logs that may have requested lines, in groups that are read one log after the other. The tasks of a slot have run
+/// one after the other, too. `logs` are in the order of their tasks.
+pub(super) fn group_logs<'a>(logs: &'a [RemovedLog], request: &LogsRequest) -> Vec<Vec<&'a RemovedLog>> {
+    let (tail, since) = request
+        .continuation
+        .as_ref()
+        .map_or((request.tail, request.since), |first| (first.tail, first.since));
+    let mut slots: BTreeMap<(&str, &str), Vec<&RemovedLog>> = BTreeMap::new();
+    for log in logs.iter().filter(|log| log.removed >= since) {
+        slots.entry((&log.node_id, &log.task)).or_default().push(log);
+    }
+    let mut groups: BTreeMap<(&str, usize), Vec<&RemovedLog>> = BTreeMap::new();
+    for (number, ((node, _), logs)) in slots.into_iter().enumerate() {
+        // Each log has at least one line, unless it is after the requested time.
+        let wanted = tail.filter(|_| request.until == 0).and_then(|tail| usize::try_from(tail).ok());
+        let skipped = logs.len().saturating_sub(wanted.unwrap_or(usize::MAX));
+        groups.entry((node, number % MAX_STREAMS)).or_default().extend(&logs[skipped..]);
+    }
+    groups.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hundreds_of_logs_need_few_streams_and_only_requested_ones_are_read() {
+        let create = |number: u64, slots: u64| RemovedLog {
+            task: format!("shop/web.{}", number % slots),
+            removed: number,
+            ..RemovedLog::default()
+        };
+        let group = |count, slots, request: &LogsRequest| -> Vec<Vec<u64>> {
+            let logs: Vec<_> = (0..count).map(|number| create(number, slots)).collect();
+            let groups = group_logs(&logs, request);
+            groups.iter().map(|group| group.iter().map(|log| log.removed).collect()).collect()
+        };
+        let all = group(500, 100, &LogsRequest::default());
+        assert_eq!((all.len(), all.concat().len()), (MAX_STREAMS, 500));
+        assert_eq!(group(6, 2, &LogsRequest { since: 2, ..LogsRequest::default() }), [[2, 4], [3, 5]]);
+        assert_eq!(group(6, 2, &LogsRequest { tail: Some(1), ..LogsRequest::default() }), [[4], [5]]);
+    }
+}

@@ -1,0 +1,177 @@
+//! Log of one task, read from its node's agent.
+
+use std::{sync::Arc, time::Duration};
+
+use super::Client;
+use crate::{
+    base::clock,
+    core::Core,
+    leader::{agent_errors, dispatcher::Sessions},
+};
+use wharf_cluster::{
+    ids::{NodeId, TaskId},
+    state::State,
+};
+use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs, open_stream::What, stream_data::Data};
+
+/// Delay before the log is requested again after an interruption.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Log of one task, or the part of it that `request` selects.
+pub(super) struct TaskLog {
+    core: Arc<Core>,
+    /// Connections of the agents.
+    sessions: Arc<Sessions>,
+    task: TaskId,
+    /// Name and node of a task that has no record any more.
+    removed: Option<(String, NodeId)>,
+    request: LogsRequest,
+}
+
+/// Result of reading a stream.
+enum StreamResult {
+    /// The log is complete.
+    Complete,
+    /// The client has disconnected.
+    ClientGone,
+    /// The stream was interrupted, for this reason.
+    Interrupted(String),
+}
+
+impl TaskLog {
+    pub(super) fn new(core: Arc<Core>, sessions: Arc<Sessions>, task: TaskId, request: LogsRequest) -> Self {
+        TaskLog { core, sessions, task, removed: None, request }
+    }
+
+    /// Names the task and its node, because the state no longer has them.
+    pub(super) fn with_removed(self, name: String, node: NodeId) -> Self {
+        TaskLog { removed: Some((name, node)), ..self }
+    }
+
+    /// Sends the existing lines.
+    pub(super) async fn read(&self, client: &Client) {
+        // No line was sent before, so none is skipped.
+        let mut last_sent = 0;
+        if let StreamResult::Interrupted(reason) =
+            self.read_stream(self.request.clone(), &mut last_sent, client).await
+        {
+            self.send_note(client, &reason).await;
+        }
+    }
+
+    /// Sends the existing and all new lines, and reconnects when the agent restarts.
+    pub(super) async fn follow(&self, client: &Client) {
+        let mut request = self.request.clone();
+        let mut last_sent = 0;
+        let mut has_noted = false;
+        loop {
+            let (previous, node) = (last_sent, self.find_node());
+            let result = self.read_stream(request.clone(), &mut last_sent, client).await;
+            if last_sent > previous {
+                has_noted = false;
+                // Continues after the last line that was sent. `since` is in milliseconds, the timestamps of lines are in
+                // nanoseconds.
+                (request.tail, request.since) = (None, last_sent / 1_000_000);
+            }
+            match result {
+                // The log has moved with the task.
+                StreamResult::Complete if self.find_node() != node => {}
+                StreamResult::Complete | StreamResult::ClientGone => return,
+                StreamResult::Interrupted(reason) => {
+                    // Further attempts that bring no new line do not repeat the note.
+                    if !std::mem::replace(&mut has_noted, true) {
+                        self.send_note(client, &reason).await;
+                    }
+                }
+            }
+            if self.core.published.state().task(self.task).is_none_or(|task| task.is_final()) {
+                return;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns the node of the task.
+    fn find_node(&self) -> Option<NodeId> {
+        self.core.published.state().task(self.task)?.node
+    }
+
+    /// Reads one stream from the agent. `last_sent` is the timestamp of the last line that was sent. Lines that are not
+    /// newer are skipped.
+    async fn read_stream(
+        &self,
+        mut request: LogsRequest,
+        last_sent: &mut u64,
+        client: &Client,
+    ) -> StreamResult {
+        let state = self.core.published.state();
+        let kept_at = self.removed.as_ref().map(|(_, node)| *node);
+        let Some(node) = kept_at.or_else(|| state.task(self.task)?.node) else {
+            return StreamResult::Interrupted("the task was removed".to_owned());
+        };
+        let (name, node_name) = self.names(&state);
+        request.target.clone_from(&name);
+        let what = What::Logs(TaskLogs { task: self.task.to_string(), options: Some(request) });
+        let mut stream = match self.sessions.open_stream(node, what).await {
+            Ok(stream) => stream,
+            Err(error) => return StreamResult::Interrupted(error.to_string()),
+        };
+        let skip_until = *last_sent;
+        let task_id = self.task.to_string();
+        loop {
+            match stream.inbound.message().await {
+                Ok(Some(StreamData { data: Some(Data::Log(entry)) })) => {
+                    if skip_until > 0 && entry.at <= skip_until {
+                        continue;
+                    }
+                    *last_sent = (*last_sent).max(entry.at);
+                    let (task, task_id, node) = (name.clone(), task_id.clone(), node_name.clone());
+                    let entry = LogEntry { task, task_id, node, ..entry };
+                    if client.send(Ok(entry)).await.is_err() {
+                        return StreamResult::ClientGone;
+                    }
+                }
+                Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => {
+                    return StreamResult::Interrupted(reason);
+                }
+                // A newer agent may send messages that this version does not know.
+                Ok(Some(_)) => {}
+                Ok(None) => return StreamResult::Complete,
+                Err(status) => {
+                    return StreamResult::Interrupted(agent_errors::describe_interruption(&status));
+                }
+            }
+        }
+    }
+
+    /// Returns the names of the task and its node.
+    fn names(&self, state: &State) -> (String, String) {
+        if let Some((name, node)) = &self.removed {
+            return (name.clone(), state.node_name(*node));
+        }
+        let task = state.task(self.task);
+        let name = task.map_or_else(|| self.task.to_string(), |task| state.task_name(task));
+        let node = task.and_then(|task| task.node);
+        (name, node.map(|id| state.node_name(id)).unwrap_or_default())
+    }
+
+    async fn send_note(&self, client: &Client, reason: &str) {
+        let (name, node) = self.names(&self.core.published.state());
+        let note = note(&name, &node, &format!("cannot read the log: {reason}"));
+        // Fails only if the client has disconnected.
+        let _ = client.send(Ok(LogEntry { unreadable: true, ..note })).await;
+    }
+}
+
+/// Creates a note of the controller that is shown between the lines.
+pub(super) fn note(task: &str, node: &str, text: &str) -> LogEntry {
+    LogEntry {
+        task: task.to_owned(),
+        node: node.to_owned(),
+        stream: "wharf".to_owned(),
+        // From milliseconds to nanoseconds.
+        at: clock::now().0.saturating_mul(1_000_000),
+        line: text.to_owned().into(),
+        ..LogEntry::default()
+    }
+}

@@ -1,0 +1,150 @@
+//! Lists, pulls and deletes images on nodes. All selected nodes get the request at once. Also resolves tags for clients.
+
+use std::sync::Arc;
+
+use anyhow::{anyhow, bail};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::{
+    access::{Call, ResponseStream, refuse},
+    core::Core,
+    features::registry_lookup::{LeaderRegistries, NamedBy, choose_nodes},
+    leader::{
+        agent_errors,
+        dispatcher::{Sessions, require_sessions},
+    },
+};
+use wharf_cluster::{
+    access::Action,
+    ids::NodeId,
+    model::{Node, NodeState},
+};
+use wharf_proto::missing_error;
+use wharf_proto::v1::{
+    NodeImagesReply, NodeImagesRequest, StreamData, node_images_reply::Reply, node_images_request::What,
+    open_stream, stream_data::Data,
+};
+
+/// Capacity of the queue of replies to the client.
+const QUEUE_CAPACITY: usize = 64;
+
+type Client = mpsc::Sender<Result<NodeImagesReply, Status>>;
+
+/// Sends the request to the selected nodes. The returned stream contains the replies of all of them.
+pub(super) async fn send_to_nodes(
+    call: &Call,
+    request: &NodeImagesRequest,
+) -> Result<ResponseStream<NodeImagesReply>, Status> {
+    let action = match request.what {
+        Some(What::List(_)) => Action::Read,
+        Some(What::Pull(_) | What::Resolve(_)) => Action::Deploy,
+        Some(What::Prune(_) | What::Refill(_)) => Action::Manage,
+        Some(What::Probe(_) | What::Copy(_)) => {
+            return Err(Status::permission_denied("only the leader sends this request to nodes"));
+        }
+        None => {
+            return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
+        }
+    };
+    let decision = call.rights().check_anywhere(action).map_err(refuse);
+    match crate::access::audit::describe_node_images(request) {
+        Some(entry) => call.record_decision(entry, decision).await?,
+        None => decision?,
+    }
+    let core = &call.core;
+    let sessions = require_sessions(core)?;
+    if let Some(What::Refill(refill)) = &request.what {
+        return super::registry_refill::refill(core.clone(), sessions, refill);
+    }
+    let mut nodes = select_nodes(core, &request.nodes)?;
+    if let Some(What::Resolve(image)) = &request.what {
+        if request.nodes.is_empty() {
+            let named_by = if call.rights().is_admin() { NamedBy::Admin } else { NamedBy::User };
+            if let Some(digest) =
+                sessions.extension::<LeaderRegistries>().resolve(core, &image.name, named_by).await
+            {
+                let reply =
+                    NodeImagesReply { reply: Some(Reply::Resolved(digest)), ..NodeImagesReply::default() };
+                return Ok(Box::pin(tokio_stream::once(Ok(reply))));
+            }
+            let state = core.published.state();
+            nodes =
+                choose_nodes(&state, None).into_iter().map(|node| (node, state.node_name(node))).collect();
+        }
+        // The result of resolving an image name is the same on all nodes, so one node is enough.
+        nodes.truncate(1);
+    }
+    let (client, replies) = mpsc::channel(QUEUE_CAPACITY);
+    for (node, name) in nodes {
+        let (sessions, client) = (sessions.clone(), client.clone());
+        // Only the controller needs the list of nodes.
+        let request = NodeImagesRequest { nodes: Vec::new(), ..request.clone() };
+        let (mut leadership, stopping) = (core.leadership.clone(), core.stopping.clone());
+        tokio::spawn(async move {
+            let error = tokio::select! {
+                result = relay_replies(&sessions, node, &name, request, &client) => result.err().map(|error| error.to_string()),
+                () = client.closed() => return,
+                _ = leadership.wait_for(|current| !current.leading) => Some("the leader has changed; try again".to_owned()),
+                () = stopping.cancelled() => Some("this controller is stopping; try again".to_owned()),
+            };
+            if let Some(error) = error {
+                // Only an agent can report that a registry does not have the image, so `missing` and `denied` stay false.
+                let reply = NodeImagesReply {
+                    node: name,
+                    reply: Some(Reply::Error(error)),
+                    ..NodeImagesReply::default()
+                };
+                // Fails only if the client has disconnected.
+                let _ = client.send(Ok(reply)).await;
+            }
+        });
+    }
+    Ok(Box::pin(ReceiverStream::new(replies)))
+}
+
+/// Returns the named nodes, or all ready ones if `names` is empty.
+fn select_nodes(core: &Core, names: &[String]) -> Result<Vec<(NodeId, String)>, Status> {
+    let state = core.published.state();
+    let id_and_name = |node: &Arc<Node>| (node.id, node.name.clone());
+    if names.is_empty() {
+        let ready = state.nodes().filter(|node| node.status.state == NodeState::Ready);
+        return Ok(ready.map(id_and_name).collect());
+    }
+    let find = |name: &String| {
+        let node = crate::access::write_request::find_node(core, name)?;
+        state.node(node).map(id_and_name).ok_or_else(|| missing_error("node", name))
+    };
+    names.iter().map(find).collect()
+}
+
+/// Relays the replies of one node until it has sent all of them.
+async fn relay_replies(
+    sessions: &Sessions,
+    node: NodeId,
+    name: &str,
+    request: NodeImagesRequest,
+    client: &Client,
+) -> anyhow::Result<()> {
+    let mut stream = sessions.open_stream(node, open_stream::What::Images(request)).await?;
+    loop {
+        let message = stream
+            .inbound
+            .message()
+            .await
+            .map_err(|status| anyhow!(agent_errors::describe_interruption(&status)))?;
+        match message {
+            Some(StreamData { data: Some(Data::Images(reply)) }) => {
+                let reply = NodeImagesReply { node: name.to_owned(), ..reply };
+                if client.send(Ok(reply)).await.is_err() {
+                    return Ok(());
+                }
+            }
+            Some(StreamData { data: Some(Data::Error(reason)) }) => bail!(reason),
+            // A newer agent may send messages that this version does not know.
+            Some(_) => {}
+            None => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Preview of the changes that applying a stack would make.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+
+use super::stack_spec;
+use crate::{access::Call, core::propose::WriteError, features::projects::StagedProject};
+use wharf_cluster::{
+    access::Rights,
+    command::Command,
+    exposure::list_opened_ports,
+    ids::Timestamp,
+    image_updates::keep_followed_images,
+    model::{Mode, PortMode, ServiceName, Slot, StackSpec},
+    preview::{Action, DisplacedTask, PlannedTask, Preview, preview},
+    state::{Rejection, State},
+    timetable::format_next_times,
+};
+use wharf_proto::v1::{
+    Cause, PlanStackRequest, PlanStackResponse, PlannedChange, PlannedFailure, PlannedNote, PlannedObject,
+    PlannedPlacement,
+};
+
+/// Returns what applying the requested specification would change, without changing anything. The request has either the
+/// whole `spec` of a stack, or only `changes` of some services.
+pub(super) async fn plan_stack(
+    call: &Call,
+    mut request: PlanStackRequest,
+) -> Result<PlanStackResponse, Status> {
+    let state = call.read_latest().await?.state;
+    let project = StagedProject::take(call, &state, request.spec.as_mut())?;
+    // The changes are planned for the current version of the stack, whatever it is.
+    let expected_version = None;
+    let is_whole = request.spec.is_some();
+    let mut spec =
+        stack_spec::build_requested_spec(call, &state, request.spec, request.changes, expected_version)?;
+    // The stored state has image names with a registry, and encoded secrets and configs. Only the same form of the
+    // specification can be compared with it.
+    state.qualify_images(&mut spec);
+    let kept_images = if is_whole { keep_followed_images(&state, &mut spec) } else { Vec::new() };
+    wharf_cluster::scaling::keep_scaled_numbers(&state, &mut spec);
+    call.vault.encode_stack_contents(&state, &mut spec)?;
+    project.set_version(&mut spec);
+    let state = project.simulate_upload(call, &state)?;
+    // Users learn of a missing permit or a full quota before they confirm.
+    call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
+    crate::features::projects::check_stack_files(call, &state, &spec)?;
+    // The time of the state is that of the last change.
+    let now = call.proposer.now();
+    let rights = call.rights().clone();
+    let planned = tokio::task::spawn_blocking(move || {
+        let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
+        planned.notes.extend(describe_next_runs(&spec, now));
+        planned.notes.extend(kept_images);
+        planned.notes.extend(describe_displaced(&planned.displaced, &rights));
+        let mut response = create_response(&state, &spec, &planned);
+        response.notes.extend(describe_ports(&state, &spec));
+        project.add_to_plan(&state, &mut response);
+        Ok(response)
+    });
+    planned.await.map_err(|error| Status::internal(format!("the plan failed: {error}")))?
+}
+
+/// Returns the error for a stack that cannot be applied. Its cause names an external volume that does not exist.
+fn convert_rejection(rejection: Rejection, spec: &StackSpec) -> Status {
+    let missing = spec.volumes.keys().find(|name| rejection == Rejection::missing_external_volume(name));
+    let cause = missing.map(|name| Cause::missing("volume", name));
+    cause.unwrap_or_default().attach(WriteError::Rejected(rejection).into())
+}
+
+/// Returns a note with the next runs of each job, so that users see how its schedule is read.
+fn describe_next_runs(spec: &StackSpec, now: Timestamp) -> impl Iterator<Item = (ServiceName, String)> {
+    const SHOWN_RUNS: usize = 3;
+    spec.services.iter().filter_map(move |(name, service)| {
+        let times = format_next_times(service.active_schedule()?, now, SHOWN_RUNS).join(", ");
+        Some((ServiceName::new(&spec.name, name), format!("next runs: {times}")))
+    })
+}
+
+/// Returns notes about the ports that the change opens to everybody, and about limited ports that old agents do not publish.
+fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
+    let mut notes = Vec::new();
+    for (name, wanted) in &spec.services {
+        let name = ServiceName::new(&spec.name, name);
+        let mut add_note =
+            |text, is_warning| notes.push(PlannedNote { service: name.to_string(), text, is_warning });
+        for port in list_opened_ports(state.service_named(&name).map(|known| &*known.spec), wanted) {
+            match port.write_warning(&name) {
+                Some(warning) => add_note(warning, true),
+                None => add_note(port.to_string(), false),
+            }
+        }
+        if !wanted.allowed_sources.is_empty()
+            && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress)
+            && state.nodes().any(|node| !node.description.limits_sources)
+        {
+            let text =
+                "nodes whose agent is too old for x-wharf-allow do not publish its ports (wharf upgrade)";
+            add_note(text.to_owned(), false);
+        }
+    }
+    notes
+}
+
+/// Returns notes that name the tasks which each service displaces. Tasks that the caller may not see are only counted.
+fn describe_displaced(displaced: &[DisplacedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
+    const MAX_NAMED_TASKS: usize = 20;
+    let is_visible =
+        |service: &ServiceName| rights.allows(wharf_cluster::access::Action::Read, &service.stack);
+    let mut by_service: BTreeMap<&ServiceName, Vec<&DisplacedTask>> = BTreeMap::new();
+    for task in displaced.iter().filter(|task| is_visible(&task.by)) {
+        by_service.entry(&task.by).or_default().push(task);
+    }
+    let mut notes = Vec::new();
+    for (by, tasks) in by_service {
+        let mut unnamed = tasks.len();
+        for task in tasks.iter().filter(|task| is_visible(&task.service)).take(MAX_NAMED_TASKS) {
+            let fate =
+                task.new_node.as_ref().map_or("has no node".to_owned(), |node| format!("starts on {node}"));
+            notes.push((
+                by.clone(),
+                format!("it displaces {} on {}, which then {fate}", task.task, task.node),
+            ));
+            unnamed -= 1;
+        }
+        if unnamed > 0 {
+            let (more, plural) =
+                (if unnamed < tasks.len() { " more" } else { "" }, if unnamed == 1 { "" } else { "s" });
+            notes.push((
+                by.clone(),
+                format!("it displaces {unnamed}{more} task{plural} with a lower priority"),
+            ));
+        }
+    }
+    notes
+}
+
+fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanStackResponse {
+    let mut placement_counts: BTreeMap<&ServiceName, u32> = BTreeMap::new();
+    for task in &planned.placements {
+        *placement_counts.entry(&task.service).or_insert(0) += 1;
+    }
+    let count_placed = |service: &ServiceName| placement_counts.get(service).copied().unwrap_or(0);
+    PlanStackResponse {
+        version: planned.version,
+        uploads: Vec::new(),
+        changes: planned
+            .changes
+            .iter()
+            .map(|change| PlannedChange {
+                service: change.service.to_string(),
+                action: describe_action(change.action).to_owned(),
+                differences: change.fields.iter().map(ToString::to_string).collect(),
+                tasks: match change.action {
+                    Action::Remove => count_wanted_tasks(state, &change.service),
+                    Action::Scale => {
+                        let desired = count_desired_tasks(spec, &change.service).unwrap_or(0);
+                        desired.abs_diff(count_wanted_tasks(state, &change.service))
+                    }
+                    Action::Create => {
+                        // A global service gets one task on each node that can run it.
+                        count_desired_tasks(spec, &change.service)
+                            .unwrap_or_else(|| count_placed(&change.service))
+                    }
+                    // Counts only tasks with a placement: the others are unchanged, or no node can run them.
+                    Action::Update => count_placed(&change.service),
+                    Action::Configure | Action::Unchanged => 0,
+                },
+            })
+            .collect(),
+        placements: planned.placements.iter().map(convert_placement).collect(),
+        unplaced: planned
+            .unplaced
+            .iter()
+            .map(|unplaced| PlannedFailure {
+                service: unplaced.service.to_string(),
+                tasks: u32::try_from(unplaced.tasks).unwrap_or(u32::MAX),
+                reason: unplaced.reason.clone(),
+                awaits_dependency: unplaced.is_wait,
+            })
+            .collect(),
+        notes: planned
+            .notes
+            .iter()
+            .map(|(service, text)| PlannedNote {
+                service: service.to_string(),
+                text: text.clone(),
+                is_warning: false,
+            })
+            .collect(),
+        objects: planned
+            .objects
+            .iter()
+            .map(|change| PlannedObject {
+                kind: change.kind.to_owned(),
+                name: change.name.to_string(),
+                action: describe_action(change.action).to_owned(),
+            })
+            .collect(),
+    }
+}
+
+fn describe_action(action: Action) -> &'static str {
+    match action {
+        Action::Create => "create",
+        // `Configure` keeps the tasks. The response contains the changed settings in both cases.
+        Action::Update | Action::Configure => "update",
+        Action::Scale => "scale",
+        Action::Remove => "remove",
+        Action::Unchanged => "unchanged",
+    }
+}
+
+fn convert_placement(task: &PlannedTask) -> PlannedPlacement {
+    let name = match task.slot {
+        Slot::Replica(number) => format!("{}.{number}", task.service),
+        Slot::Node(_) => format!("{}.{}", task.service, task.node_name),
+    };
+    PlannedPlacement { service: task.service.to_string(), task: name, node: task.node_name.clone() }
+}
+
+/// Returns the number of a service's tasks that do not have to stop.
+fn count_wanted_tasks(state: &State, name: &ServiceName) -> u32 {
+    let Some(service) = state.service_named(name) else { return 0 };
+    u32::try_from(state.tasks_of(service.id).filter(|task| task.is_wanted()).count()).unwrap_or(u32::MAX)
+}
+
+/// Returns the number of tasks that should run at the same time, if the mode defines one.
+fn count_desired_tasks(spec: &StackSpec, name: &ServiceName) -> Option<u32> {
+    match spec.services.get(&*name.service).filter(|service| !service.has_runs())?.mode {
+        Mode::Replicated { replicas } => Some(replicas),
+        Mode::ReplicatedJob { completions, concurrent } => Some(completions.min(concurrent)),
+        Mode::Global | Mode::GlobalJob => None,
+    }
+}

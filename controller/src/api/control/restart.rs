@@ -1,0 +1,85 @@
+//! Restarts single tasks: stops each one, so that the orchestrator replaces it. Standalone containers keep their task, so
+//! their node restarts them instead.
+
+use tonic::Status;
+
+use super::service_or_task::ServiceOrTask;
+use crate::access::{
+    Call,
+    write_request::{Lookup, look_up, write},
+};
+use wharf_cluster::{
+    command::Command,
+    ids::TaskId,
+    model::{DesiredState, Service},
+    scheduler::check_successor_placement,
+    state::State,
+};
+use wharf_proto::missing_error;
+use wharf_proto::v1::{RestartTasksRequest, WriteResponse};
+
+/// Largest number of tasks in one request.
+const MAX_TASKS: usize = 1000;
+
+pub(super) async fn restart_tasks(
+    call: &Call,
+    request: RestartTasksRequest,
+) -> Result<WriteResponse, Status> {
+    if request.tasks.is_empty() || request.tasks.len() > MAX_TASKS {
+        return Err(Status::invalid_argument(format!("tasks: must name 1 to {MAX_TASKS}")));
+    }
+    let find = |state: &State| {
+        request.tasks.iter().map(|text| find_replaceable_task(state, text)).collect::<Result<Vec<_>, _>>()
+    };
+    let tasks = match look_up(call, &request.request_id, find)? {
+        Lookup::Found(tasks) => tasks,
+        Lookup::AlreadyExecuted(response) => return Ok(response),
+    };
+    write(call, &request.request_id, Command::SetDesired { tasks }).await
+}
+
+/// Rejects a standalone container, which gets no other task. Its node restarts it, at the request of a client.
+pub(super) fn check_not_a_container(service: &Service) -> Result<(), Status> {
+    if !service.is_standalone() {
+        return Ok(());
+    }
+    let name = &service.name;
+    Err(Status::failed_precondition(format!(
+        "{name} is a container of `docker run`, which has no tasks to replace: restart it with wharf restart {name} (older \
+         versions of wharf cannot), or with docker restart {}",
+        name.service
+    )))
+}
+
+/// Returns the task with this name or id, and the desired state that has it replaced. Fails if no other task would replace
+/// it.
+fn find_replaceable_task(state: &State, text: &str) -> Result<(TaskId, DesiredState), Status> {
+    let ServiceOrTask::Task(id) = ServiceOrTask::find(state, text)? else {
+        return Err(Status::invalid_argument(format!("{text} is a service; name one of its tasks")));
+    };
+    let task = state.task(id).ok_or_else(|| missing_error("task", text))?;
+    let name = state.task_name(task);
+    let is_interrupted = state.is_interrupted(task);
+    if !task.is_wanted() && !is_interrupted {
+        return Err(Status::failed_precondition(format!(
+            "task {name} has ended or is ending; to see its replacement, run: wharf get tasks"
+        )));
+    }
+    let service = state.service(task.service);
+    service.map_or(Ok(()), |service| check_not_a_container(service))?;
+    if service.is_some_and(|service| service.is_run()) {
+        return Err(Status::failed_precondition(format!(
+            "{name} was started by `wharf run` and cannot be restarted: delete it with its files (wharf rm service {}) and run it again",
+            name.rsplit_once('.').map_or(name.as_str(), |(service, _)| service)
+        )));
+    }
+    check_successor_placement(state, task).map_err(|reason| {
+        Status::failed_precondition(format!(
+            "task {name} was not restarted, because there is no node for its replacement ({reason})"
+        ))
+    })?;
+    // The record of a last attempt is what keeps its slot empty.
+    let is_job = state.service(task.service).is_some_and(|service| service.spec.mode.is_job());
+    let must_be_removed = is_interrupted || is_job && state.is_last_attempt(task);
+    Ok((id, if must_be_removed { DesiredState::Remove } else { DesiredState::Shutdown }))
+}

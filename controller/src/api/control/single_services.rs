@@ -1,0 +1,71 @@
+//! Creates and changes single services, without the rest of their stacks.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+
+use super::{
+    legacy_clients::keep_allowed_sources, stack_spec::check_local_volumes, stacks::parse_service_name,
+    visibility::convert_written_service,
+};
+use crate::{access::Call, core::propose::parse_request_id};
+use wharf_cluster::{
+    access::{SocketUpdate, find_operation},
+    command::Command,
+    model::{ServiceName, ServiceSpec},
+    state::{Reply, State},
+};
+use wharf_proto::{
+    convert::check_service_name,
+    v1::{ApplyServiceRequest, ApplyServiceResponse},
+};
+
+/// Creates a service, or changes it if it exists.
+pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<ApplyServiceResponse, Status> {
+    let id = parse_request_id(&request.request_id)?;
+    let service = parse_service_name(&request.service)?;
+    // Parsing has only split the name into stack and service.
+    check_service_name(&service)?;
+    let spec = request.spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
+    let mut spec: ServiceSpec = spec.try_into()?;
+    let state = call.published.state();
+    if let Some(known) = state.service_named(&service) {
+        keep_allowed_sources(&mut spec, &known.spec);
+    }
+    spec.lower_to(state.level());
+    check_dependencies(&state, &service, &spec)?;
+    check_local_volumes(&state, &spec.template.container)?;
+    // With the registry in the name, a later change of the default registry does not affect the service.
+    state.qualify_image(&mut spec.template.container.image);
+    // The stored spec also keeps the settings as a client wrote them, and changing them needs the role `deploy`.
+    match find_operation(&state, &service, &spec).filter(|_| !call.rights().is_admin()) {
+        Some(operation) => spec = operation,
+        None => {
+            call.prepare_spec(&state, Some(&service), &mut spec, &BTreeMap::new(), SocketUpdate::Partial)?;
+        }
+    }
+    crate::features::projects::check_service_files(call, &state, &service, &spec)?;
+    let command =
+        Command::ApplyService { service, spec: spec.into(), expected_version: request.expected_version };
+    let committed = call.propose(id, command).await?;
+    let state = call.published.state();
+    let service = match committed.reply {
+        Reply::Service(id) => state.service(id),
+        Reply::Done | Reply::Version(_) | Reply::Node(_) | Reply::Controller(_) | Reply::Run(_) => None,
+    };
+    let service = service.ok_or_else(|| Status::not_found("the service was removed meanwhile"))?;
+    Ok(ApplyServiceResponse { service: Some(convert_written_service(&state, call.rights(), service)?) })
+}
+
+/// Rejects changes of a service's dependencies on others, which can only be checked together with the whole stack.
+fn check_dependencies(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Status> {
+    let known = state.service_named(name).map(|service| service.spec.clone()).unwrap_or_default();
+    let has_same_namespaces =
+        spec.template.container.shared_namespaces == known.template.container.shared_namespaces;
+    if has_same_namespaces && spec.depends_on == known.depends_on {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(
+        "spec: a service cannot depend on other services or use their namespaces here; apply its whole stack",
+    ))
+}

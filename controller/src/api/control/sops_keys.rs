@@ -1,0 +1,128 @@
+//! The keys of stacks for files that SOPS has encrypted with age.
+//!
+//! A key is a secret, so it is sealed, backed up, listed and removed like one. Its name has a slash, which requests cannot
+//! have in the names of secrets: no container gets it, and no other stack can take the name. It never leaves the controllers.
+//! Callers only get the data keys of single files. They may deploy the stack, so its containers could tell them the values.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+
+use crate::access::{Call, refuse, write_request::write};
+use wharf_cluster::{
+    access::{Action, STACK_LABEL},
+    command::Command,
+    model::{AuditEntry, FileKind},
+    state::State,
+};
+use wharf_proto::{
+    convert::check_file_name,
+    v1::{GetRecipientRequest, GetRecipientResponse, SopsKey, UnlockFileRequest, UnlockFileResponse},
+};
+use wharf_sops::Identity;
+
+/// Largest number of identities in an imported key.
+const MAX_IDENTITIES: usize = 16;
+
+/// Returns the recipients of a key, after it has generated or imported a missing one.
+pub(super) async fn get_recipient(
+    call: &Call,
+    request: GetRecipientRequest,
+) -> Result<GetRecipientResponse, Status> {
+    let key = request.key.unwrap_or_default();
+    let name = authorize(call, &key)?;
+    let imported = Identity::parse_all(&request.identities);
+    if !request.identities.is_empty() && !(1..=MAX_IDENTITIES).contains(&imported.len()) {
+        return Err(Status::invalid_argument(format!(
+            "identities: expected 1 to {MAX_IDENTITIES} lines with AGE-SECRET-KEY-1…, as age-keygen writes them"
+        )));
+    }
+    let wanted = list_recipients(&imported);
+    let state = call.read_latest().await?.state;
+    if state.file(FileKind::Secret, &name).is_none() {
+        let command = create_command(call, &state, (&name, &key.stack), imported)?;
+        let written = write(call, &request.request_id, command).await;
+        // Another request may have been faster.
+        if call.published.state().file(FileKind::Secret, &name).is_none() {
+            written?;
+        }
+    }
+    let recipients = list_recipients(&read_identities(call, &call.read_latest().await?.state, &name)?);
+    if !wanted.is_empty() && wanted != recipients {
+        return Err(Status::already_exists(format!(
+            "stack {} has a key already; when no file needs it any more, remove it with: wharf secret rm {name}",
+            key.stack
+        )));
+    }
+    Ok(GetRecipientResponse { recipients })
+}
+
+/// Returns the data key of a file that is encrypted for a key.
+pub(super) async fn unlock_file(
+    call: &Call,
+    request: UnlockFileRequest,
+) -> Result<UnlockFileResponse, Status> {
+    let key = request.key.unwrap_or_default();
+    let name = authorize(call, &key)?;
+    let identities = read_identities(call, &call.read_latest().await?.state, &name)?;
+    let unlocked = wharf_sops::unlock(&identities, &request.encrypted_keys);
+    let Some(data_key) = unlocked.map_err(|error| Status::invalid_argument(error.to_string()))? else {
+        return Ok(UnlockFileResponse::default());
+    };
+    let entry = AuditEntry::new("secret.decrypt", request.file);
+    call.record_decision(AuditEntry { stack: key.stack, detail: format!("with {name}"), ..entry }, Ok(()))
+        .await?;
+    Ok(UnlockFileResponse { data_key: data_key.to_vec().into() })
+}
+
+/// Returns the name of a key's secret, if the caller may use it.
+fn authorize(call: &Call, key: &SopsKey) -> Result<String, Status> {
+    // Stacks and secrets have the same rules for names.
+    if check_file_name(FileKind::Secret, &key.stack).is_err() {
+        return Err(Status::invalid_argument(format!("{:.80?} is not a valid name for a stack", key.stack)));
+    }
+    // A preview has no role in the main stack, which has the key for previews.
+    let preview = call.find_delegation().and_then(|delegation| delegation.preview.as_ref());
+    let preview = preview.filter(|preview| key.previews && *preview.source == *key.stack);
+    let stack = preview.map_or(&key.stack, |preview| &preview.stack);
+    call.rights().check(Action::Deploy, stack).map_err(refuse)?;
+    Ok(format!("{}/{}", key.stack, if key.previews { "sops-previews-key" } else { "sops-key" }))
+}
+
+/// Returns the command that stores these identities, or a new one if there are none.
+fn create_command(
+    call: &Call,
+    state: &State,
+    (name, stack): (&str, &str),
+    mut identities: Vec<Identity>,
+) -> Result<Command, Status> {
+    if identities.is_empty() {
+        identities.push(Identity::generate().map_err(|error| Status::internal(error.to_string()))?);
+    }
+    let text: String = identities.iter().map(|identity| identity.format_secret() + "\n").collect();
+    let kind = FileKind::Secret;
+    let version = call.vault.content_version(state, kind, name, text.as_bytes())?;
+    Ok(Command::StoreFile {
+        kind,
+        name: name.to_owned(),
+        // The stack does not declare the secret, so it stays like a volume when the stack is removed.
+        labels: BTreeMap::from([(STACK_LABEL.to_owned(), stack.to_owned())]),
+        data: call.vault.encode_content(state, kind, name, &version, text.as_bytes())?,
+        size: text.len() as u64,
+        replace: false,
+        version,
+    })
+}
+
+/// Returns the identities of a key. A missing key has none.
+fn read_identities(call: &Call, state: &State, name: &str) -> Result<Vec<Identity>, Status> {
+    if state.file(FileKind::Secret, name).is_none() {
+        return Ok(Vec::new());
+    }
+    let text = call.vault.read_secret(state, name).map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok(Identity::parse_all(&String::from_utf8_lossy(&text)))
+}
+
+fn list_recipients(identities: &[Identity]) -> Vec<String> {
+    identities.iter().map(Identity::recipient).collect()
+}

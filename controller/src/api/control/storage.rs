@@ -1,0 +1,178 @@
+//! Changes of secrets, configs and volumes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tonic::Status;
+
+use crate::{
+    access::{
+        Call, refuse,
+        write_request::{find_node, write},
+    },
+    core::Core,
+};
+use wharf_cluster::{
+    access::{STACK_LABEL, Subject, find_labelled_stack, label_with_stack},
+    command::Command,
+    model::{RUN_STACK, ServiceName},
+    state::State,
+};
+use wharf_proto::{
+    convert::{
+        check_content, check_file_name, check_labels, check_stored_volume_name, convert_volume_spec,
+        parse_file_kind,
+    },
+    v1::{
+        CreateVolumeRequest, LabelFileRequest, RemoveFileRequest, RemoveVolumeRequest, StoreFileRequest,
+        UseVolumeRequest, WriteResponse,
+    },
+};
+
+/// Largest number of labels of a secret or config.
+const MAX_LABELS: usize = 256;
+/// Time for plugins to remove a volume whose name is used again. Docker's clients do not wait for that.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn store_file(call: &Call, request: StoreFileRequest) -> Result<WriteResponse, Status> {
+    let kind = parse_file_kind(&request.kind)?;
+    let name = request.name;
+    check_file_name(kind, &name)?;
+    check_content(kind, &request.data)?;
+    check_file_labels(&request.labels)?;
+    let state = call.published.state();
+    // The version is a digest of the content.
+    let version = call.vault.content_version(&state, kind, &name, &request.data)?;
+    let command = Command::StoreFile {
+        kind,
+        labels: add_file_stack(call, &state, Subject::File(kind, &name), &name, request.labels),
+        data: call.vault.encode_content(&state, kind, &name, &version, &request.data)?,
+        size: request.data.len() as u64,
+        replace: request.replace,
+        version,
+        name,
+    };
+    write(call, &request.request_id, command).await
+}
+
+/// Replaces the labels of a secret or config. Rejects the request if it contains other content than the stored one.
+pub(super) async fn label_file(call: &Call, request: LabelFileRequest) -> Result<WriteResponse, Status> {
+    let LabelFileRequest { request_id, kind, name, labels, data } = request;
+    let kind = parse_file_kind(&kind)?;
+    check_file_labels(&labels)?;
+    let state = call.published.state();
+    // The comparison below would let anybody guess a secret.
+    Subject::File(kind, &name).check_change(&state, call.rights()).map_err(refuse)?;
+    let labels = add_file_stack(call, &state, Subject::File(kind, &name), &name, labels);
+    if let (Some(data), Some(known)) = (&data, state.file(kind, &name)) {
+        check_content(kind, data)?;
+        if *call.vault.content_version(&state, kind, &name, data)? != *known.current {
+            return Err(Status::invalid_argument(format!(
+                "data: only the labels of {kind} {name} can change"
+            )));
+        }
+    }
+    write(call, &request_id, Command::LabelFile { kind, name, labels }).await
+}
+
+/// Returns the new labels of a secret or config, with its stack. An existing one stays in its stack unless the labels name another.
+fn add_file_stack(
+    call: &Call,
+    state: &State,
+    file: Subject<'_>,
+    name: &str,
+    mut labels: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let known =
+        file.find_owner(state).filter(|stack| *stack != RUN_STACK && find_labelled_stack(&labels).is_none());
+    labels.extend(known.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())));
+    label_with_stack(call.rights(), name, &mut labels);
+    labels
+}
+
+fn check_file_labels(labels: &BTreeMap<String, String>) -> Result<(), Status> {
+    if labels.len() > MAX_LABELS {
+        return Err(Status::invalid_argument(format!("labels: more than {MAX_LABELS}")));
+    }
+    Ok(check_labels(labels)?)
+}
+
+pub(super) async fn remove_file(call: &Call, request: RemoveFileRequest) -> Result<WriteResponse, Status> {
+    let command = Command::RemoveFile { kind: parse_file_kind(&request.kind)?, name: request.name };
+    write(call, &request.request_id, command).await
+}
+
+pub(super) async fn create_volume(
+    call: &Call,
+    request: CreateVolumeRequest,
+) -> Result<WriteResponse, Status> {
+    check_stored_volume_name(&request.name)?;
+    let mut spec = convert_volume_spec(request.spec.unwrap_or_default())?;
+    label_with_stack(call.rights(), &request.name, &mut spec.labels);
+    let node = if request.node.is_empty() { None } else { Some(find_node(call, &request.node)?) };
+    if spec.backup.is_some() {
+        return Err(Status::invalid_argument("backup: only stacks can declare backups"));
+    }
+    // Users of a node could otherwise send any secret to a driver.
+    if spec.csi.is_some() {
+        return Err(Status::invalid_argument("csi: only stacks can declare these settings"));
+    }
+    if !spec.driver.is_empty() {
+        // After the timeout, the rejection of the command names the node.
+        let _ = tokio::time::timeout(REMOVAL_TIMEOUT, wait_for_removal(call, &request.name)).await;
+    }
+    write(call, &request.request_id, Command::CreateVolume { name: request.name, spec, node }).await
+}
+
+/// Waits until no node or CSI driver has to delete an earlier volume of this name.
+async fn wait_for_removal(core: &Core, name: &str) {
+    let mut changes = core.published.subscribe();
+    let is_pending = || {
+        let state = core.published.state();
+        state.volume(name).is_some_and(|volume| volume.removing && volume.csi.is_some())
+            || state.nodes().any(|node| node.volumes.to_delete.contains_key(name))
+    };
+    while is_pending() && changes.next().await.is_some() {}
+}
+
+/// Removes a volume, or the record of which node has the directories of a slot. If the request names a node, removes only the data that this node has under the volume's name, while the
+/// volume is on another node.
+pub(super) async fn remove_volume(
+    call: &Call,
+    request: RemoveVolumeRequest,
+) -> Result<WriteResponse, Status> {
+    if let Some(slot) = parse_slot_name(&request.name) {
+        let (service, slot) = slot?;
+        let command = Command::UseDirectories { service, slot, node: None };
+        return write(call, &request.request_id, command).await;
+    }
+    let command = if request.node.is_empty() {
+        Command::RemoveVolume { name: request.name, force: request.force }
+    } else {
+        Command::RemoveVolumeCopy { name: request.name, node: find_node(call, &request.node)? }
+    };
+    write(call, &request.request_id, command).await
+}
+
+/// Sets the node of a volume, if several nodes may have data of it, or the node of a slot's directories.
+pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result<WriteResponse, Status> {
+    if let Some(slot) = parse_slot_name(&request.name) {
+        let (service, slot) = slot?;
+        let node = Some(find_node(call, &request.node)?);
+        return write(call, &request.request_id, Command::UseDirectories { service, slot, node }).await;
+    }
+    check_stored_volume_name(&request.name)?;
+    let node = find_node(call, &request.node)?;
+    write(call, &request.request_id, Command::UseVolume { name: request.name, node }).await
+}
+
+/// Parses the name of a slot, such as `shop/db.1`. Returns `None` for the name of a volume, which has no slash.
+fn parse_slot_name(name: &str) -> Option<Result<(ServiceName, u32), Status>> {
+    if !name.contains('/') {
+        return None;
+    }
+    let slot =
+        name.rsplit_once('.').and_then(|(service, slot)| Some((service.parse().ok()?, slot.parse().ok()?)));
+    Some(slot.ok_or_else(|| {
+        Status::invalid_argument(format!("name: {name:?} is neither a volume nor a task such as shop/db.1"))
+    }))
+}

@@ -1,0 +1,65 @@
+//! Sets the cluster's time back to that of the controllers' clocks.
+
+use std::time::Duration;
+
+use tonic::Status;
+
+use crate::{
+    access::{Call, write_request::write},
+    base::clock::millis,
+    leader::LoopControl,
+};
+use wharf_cluster::{command::Command, ids::Timestamp};
+use wharf_proto::v1::{ResetTimeRequest, ResetTimeResponse};
+
+/// Smallest lead of the cluster's time that is taken back. A smaller lead disappears within minutes.
+const MIN_LEAD: Duration = Duration::from_secs(60);
+/// Largest difference between the clocks of the controllers and of the client.
+const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
+
+pub(super) async fn reset(call: &Call, request: ResetTimeRequest) -> Result<ResetTimeResponse, Status> {
+    let state = call.read_latest().await?.state;
+    let clocks = read_clocks(call)?;
+    // Clocks that are behind look the same from within the cluster.
+    let difference = clocks.0.abs_diff(request.clock);
+    if difference > millis(MAX_CLOCK_DIFFERENCE) {
+        return Err(Status::failed_precondition(format!(
+            "the clocks of the controllers and of this computer differ by {}; correct them first, for example with: \
+             timedatectl set-ntp true",
+            humantime::format_duration(Duration::from_secs(difference / 1000))
+        )));
+    }
+    let lead = call.proposer.now().max(state.now()).millis_since(clocks);
+    if lead < millis(MIN_LEAD) {
+        return Ok(ResetTimeResponse::default());
+    }
+    // A client that disconnects must not leave the leader's clock and the state at different times.
+    let call = call.clone();
+    let change = tokio::spawn(async move { set_back(&call, &request.request_id, lead).await });
+    change.await.map_err(|error| Status::internal(format!("the request failed: {error}")))??;
+    Ok(ResetTimeResponse { lead })
+}
+
+/// The leader's loops remember times, and a single command with the previous time would undo the change. So they stop first.
+async fn set_back(call: &Call, request_id: &[u8], lead: u64) -> Result<(), Status> {
+    let _pause = call.extension::<LoopControl>().pause().await;
+    // Another request may have come first.
+    let to = read_clocks(call)?;
+    if call.published.state().now() <= to {
+        return Ok(());
+    }
+    call.proposer.start_clock(to);
+    let change = async {
+        // Commands that already have their time get into the log meanwhile.
+        call.read_latest().await?;
+        write(call, request_id, Command::SetTimeBack { from: to.plus(lead), to }).await
+    };
+    let result = change.await;
+    call.proposer.stop_clock();
+    result.map(drop)
+}
+
+fn read_clocks(call: &Call) -> Result<Timestamp, Status> {
+    let unknown = || Status::unavailable("the leader does not know the clocks of the other controllers yet");
+    call.proposer.read_clocks().ok_or_else(unknown)
+}

@@ -1,0 +1,153 @@
+//! Serves a connection of Docker's API with the rights of its client. The engine makes no decisions about access: it calls this
+//! controller's gRPC API in the client's name, and its calls pass the gate like those of `wharf`.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::Instant,
+};
+use tonic::{Code, transport::Channel};
+
+use crate::{
+    access::{
+        gate::{Actor, Caller, CheckedConnection, RightsCheck, find_actor, identify_client},
+        holders::SOCKET_ADMIN_ID,
+    },
+    base::clock,
+    core::Core,
+};
+use wharf_cluster::{access::Rights, docker_socket::CLUSTER_SOCKET, ids::TaskId};
+use wharf_engine::{Engine, Scope, refuse_connection, serve_connection};
+use wharf_identity::{CredentialsCell, Identity, IdentityError, Peer, Role};
+
+/// Time without a connection after which the commands and events of a client are forgotten.
+const IDLE_TIME: Duration = Duration::from_secs(10 * 60);
+/// Interval at which the clients' rights are read again. An engine repeats a refused watch only after a longer time.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Endpoint of Docker's API for the whole cluster.
+pub(crate) struct Endpoint {
+    core: Arc<Core>,
+    channel: Channel,
+    admin: Identity,
+    /// An engine remembers events, commands and builds. All admins share this one.
+    admins: Arc<Engine>,
+    /// Engines of all other clients, so that none sees what belongs to another.
+    users: Mutex<HashMap<ClientKey, UserEngine>>,
+}
+
+/// Account, container and rights of a client.
+type ClientKey = (Option<Arc<str>>, Option<TaskId>, Rights);
+
+struct UserEngine {
+    /// Each open connection holds a reference.
+    engine: Arc<Engine>,
+    /// Client in whose name the engine watches the cluster.
+    caller: Caller,
+    used: Instant,
+}
+
+impl Endpoint {
+    /// Creates the endpoint. `channel` leads to the gate of this controller.
+    ///
+    /// # Errors
+    /// When the cluster's id is invalid.
+    pub(crate) fn new(
+        core: Arc<Core>,
+        channel: Channel,
+        cell: &CredentialsCell,
+    ) -> Result<Self, IdentityError> {
+        let admin = Identity::new(&cell.get().identity().cluster, Role::Admin, SOCKET_ADMIN_ID)?;
+        let admins = create_engine(&channel, &Caller::from_peer(Peer::local(admin.clone())));
+        Ok(Endpoint { core, channel, admin, admins, users: Mutex::default() })
+    }
+
+    /// Returns the caller for the controller's own socket, which only root can open.
+    pub(super) fn local_admin(&self) -> Caller {
+        Caller::from_peer(Peer::local(self.admin.clone()))
+    }
+
+    /// Returns the identity with which a container's calls are forwarded. A leader of an older version knows neither containers nor
+    /// users: it gives an admin all rights, and refuses a user.
+    pub(super) fn choose_container_identity(&self, rights: &Rights) -> Identity {
+        Identity { role: if rights.is_admin() { Role::Admin } else { Role::User }, ..self.admin.clone() }
+    }
+
+    /// Answers the requests of a connection until it ends, or the client loses rights.
+    pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+        &self,
+        caller: Caller,
+        stream: S,
+    ) {
+        let identified = identify_client(&self.core, &caller).await;
+        let actor = match identified.map_err(|status| {
+            crate::access::audit::record_refused_call(&self.core, &caller, None, "Docker", status)
+        }) {
+            Ok(actor) => actor,
+            Err(status) if status.code() == Code::Unavailable => {
+                return refuse_connection(stream, StatusCode::SERVICE_UNAVAILABLE, status.message()).await;
+            }
+            Err(_)
+                if caller
+                    .identity()
+                    .is_none_or(|identity| !matches!(identity.role, Role::Admin | Role::User)) =>
+            {
+                let message = "this endpoint needs the certificate of an admin or a user of the cluster; to create a context of docker \
+                               with it, run: wharf context docker";
+                return refuse_connection(stream, StatusCode::FORBIDDEN, message).await;
+            }
+            Err(status) => return refuse_connection(stream, StatusCode::FORBIDDEN, status.message()).await,
+        };
+        let shared = self.find_engine(&caller, &actor);
+        let engine = shared.with_headers(create_headers(&caller));
+        let check = RightsCheck::new(self.core.clone(), caller, actor.rights);
+        serve_connection(engine, CheckedConnection::new(stream, check)).await;
+        drop(shared);
+    }
+
+    fn find_engine(&self, caller: &Caller, actor: &Actor) -> Arc<Engine> {
+        if actor.rights.is_admin() {
+            return self.admins.clone();
+        }
+        let (mut users, used) = (self.users.lock(), Instant::now());
+        let key = (actor.account.clone(), caller.container(), actor.rights.clone());
+        let entry = users.entry(key).or_insert_with(|| UserEngine {
+            engine: create_engine(&self.channel, caller),
+            caller: caller.clone(),
+            used,
+        });
+        entry.used = used;
+        entry.engine.clone()
+    }
+
+    /// Drops the engines of clients that are gone or have lost rights, for ever. Each engine watches the cluster.
+    pub(super) async fn forget_idle_clients(&self) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let mut users = self.users.lock();
+            // An older state could lack the account of a client that has just been added.
+            let state = self.core.published.state();
+            users.retain(|(_, _, rights), user| {
+                if Arc::strong_count(&user.engine) > 1 {
+                    user.used = Instant::now();
+                }
+                user.used.elapsed() < IDLE_TIME
+                    && find_actor(&state, &user.caller, clock::now())
+                        .is_ok_and(|actor| actor.rights.includes(rights))
+            });
+        }
+    }
+}
+
+fn create_engine(channel: &Channel, caller: &Caller) -> Arc<Engine> {
+    Engine::for_client(channel.clone(), create_headers(caller), Scope::Cluster, CLUSTER_SOCKET)
+}
+
+fn create_headers(caller: &Caller) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    caller.set_forwarded_for(&mut headers);
+    headers
+}

@@ -1,0 +1,133 @@
+//! Series of the proxies and their certificates, with the names that dashboards for Traefik expect.
+
+use std::{cell::LazyCell, collections::BTreeMap};
+
+use wharf_cluster::{
+    access::{Action, Rights},
+    ids::Timestamp,
+    model::Issuer,
+    routing::{
+        Routing,
+        certificates::{expires_soon, list_wanted},
+    },
+    state::State,
+};
+use wharf_metrics::{Labels, Page};
+use wharf_routes::control::{Counters, DURATION_BUCKETS, RequestCounts, RequestKind};
+
+use crate::access::views::listings::describe_routes;
+
+/// Adds the series of a node's proxy. `counters` is what its agent has sent.
+pub(super) fn add_proxy(page: &mut Page, node: &Labels, rights: &Rights, counters: &[u8]) {
+    let Ok(counters) = serde_json::from_slice::<Counters>(counters) else { return };
+    // Sums by the kind of object, its name, and the labels of the requests.
+    let mut sums: BTreeMap<(&str, String, u16, &str, &str), RequestCounts> = BTreeMap::new();
+    for route in
+        counters.routes.iter().filter(|route| rights.is_admin() || rights.allows(Action::Read, &route.stack))
+    {
+        let name_object = |name: &str| (!name.is_empty()).then(|| format!("{name}@{}", route.stack));
+        for (RequestKind { code, entrance, method, protocol }, counts) in &route.requests {
+            let objects = [
+                ("entrypoint", Some(entrance.name().to_owned())),
+                ("router", name_object(&route.route)),
+                ("service", name_object(&route.backend)),
+            ];
+            for (kind, name) in objects.into_iter().filter_map(|(kind, name)| Some((kind, name?))) {
+                sums.entry((kind, name, *code, method, protocol)).or_default().add(counts);
+            }
+        }
+    }
+    for ((kind, name, code, method, protocol), counts) in sums {
+        let labels = node
+            .with(kind, &name)
+            .with("code", &code.to_string())
+            .with("method", method)
+            .with("protocol", protocol);
+        add_requests(page, &format!("traefik_{kind}"), &labels, &counts);
+    }
+    for (entrance, count) in counters.connections {
+        let labels = node.with("entrypoint", entrance.name()).with("protocol", "TCP");
+        page.add("traefik_open_connections", "Open connections of clients.", &labels, count);
+    }
+    page.add("traefik_config_reloads_total", "Changes of the routes.", node, counters.reloads);
+    page.add(
+        "traefik_config_last_reload_success",
+        "Time of the last change of the routes.",
+        node,
+        counters.reloaded,
+    );
+}
+
+fn add_requests(page: &mut Page, prefix: &str, labels: &Labels, counts: &RequestCounts) {
+    page.add(&format!("{prefix}_requests_total"), "Requests.", labels, counts.count);
+    page.add(
+        &format!("{prefix}_requests_bytes_total"),
+        "Bytes in the bodies of requests.",
+        labels,
+        counts.request_bytes,
+    );
+    page.add(
+        &format!("{prefix}_responses_bytes_total"),
+        "Bytes in the bodies of responses.",
+        labels,
+        counts.response_bytes,
+    );
+    let buckets: Vec<(f64, u64)> = DURATION_BUCKETS.into_iter().zip(counts.buckets).collect();
+    page.add_histogram(
+        &format!("{prefix}_request_duration_seconds"),
+        "Duration of requests.",
+        labels,
+        &buckets,
+        (counts.count, counts.seconds),
+    );
+}
+
+/// Adds a series for each route that the reader may see.
+pub(super) fn add_routes(page: &mut Page, state: &State, rights: &Rights, now: Timestamp) {
+    // Several services of a stack can have routers with the same name.
+    let mut routes: BTreeMap<(String, String), bool> = BTreeMap::new();
+    for route in describe_routes(state, &Routing::derive(state), rights, "", now) {
+        *routes.entry((route.stack, route.name)).or_default() |= route.unusable;
+    }
+    for ((stack, name), is_unusable) in routes {
+        let labels = Labels::default().with("stack", &stack).with("route", &name);
+        let help = "1 if the route has an invalid label, or another one gets its requests.";
+        page.add("wharf_route_unusable", help, &labels, u32::from(is_unusable));
+    }
+}
+
+/// Adds the series of the certificates for host names. They name hosts of all stacks.
+pub(super) fn add_certificates(page: &mut Page, state: &State, rights: &Rights, now: Timestamp) {
+    let wanted = LazyCell::new(|| list_wanted(state, &Routing::derive(state), now));
+    let certificates = state
+        .site_certificates()
+        .filter(|known| known.issuer != Issuer::Cluster && rights.allows(Action::Read, "*"));
+    for known in certificates {
+        let labels = Labels::default().with("cn", &known.name);
+        if known.issuer == Issuer::Acme {
+            page.add(
+                "wharf_site_certificate_failures",
+                "Failed requests for a certificate since the last success.",
+                &labels,
+                known.failures,
+            );
+        }
+        if let Some(issued) = &known.issued {
+            let is_urgent =
+                expires_soon(known, now) && wanted.contains_key(&(known.issuer, known.name.to_string()));
+            page.add(
+                "wharf_site_certificate_expires_soon",
+                "1 if a used certificate ends within 21 days, and is not renewed without a person.",
+                &labels.with("serial", &issued.fingerprint),
+                u8::from(is_urgent),
+            );
+            let labels = labels.with("sans", &issued.names.join(",")).with("serial", &issued.fingerprint);
+            page.add(
+                "traefik_tls_certs_not_after",
+                "End of a certificate's validity.",
+                &labels,
+                issued.expires.0 / 1000,
+            );
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Serves all gRPC services on one port, over TLS with client certificates. The gate in front of them checks each call and
+//! selects the controller that handles it. Also serves the Docker Engine API, the metrics and the console.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use futures::{StreamExt, TryFutureExt};
+use tokio::net::TcpListener;
+use tonic::{body::Body, service::Routes, transport::Channel};
+use tower::ServiceExt;
+
+use crate::{
+    access::gate::{Gate, OwnEndpoint},
+    api::{
+        agent::AgentService,
+        certificates::CertificateService,
+        console::{Console, ConsoleService},
+        control::{ControlService, NodeService},
+        engine::{self, EngineService},
+        identity::IdentityService,
+        metrics::{self, Collector, MetricsService},
+        raft::RaftService,
+        registry::RegistryService,
+    },
+    core::Core,
+    features,
+};
+use wharf_identity::{
+    CredentialsCell, Protocols, ServerStream, anonymous_grpc_server, grpc_server, server_config,
+    tls_incoming_of_member,
+};
+use wharf_proto::v1::{
+    agent_api_server::AgentApiServer, certificate_api_server::CertificateApiServer,
+    console_api_server::ConsoleApiServer, engine_api_server::EngineApiServer,
+    metrics_api_server::MetricsApiServer, registry_api_server::RegistryApiServer,
+};
+
+/// Serves until the controller stops and all connections are closed. `docker` are the listeners of the Docker
+/// Engine API.
+///
+/// # Errors
+/// When TLS cannot be configured or the server fails.
+pub(crate) async fn serve(
+    core: Arc<Core>,
+    listener: TcpListener,
+    docker: engine::Listeners,
+    (collector, metrics_port): (Arc<Collector>, Option<TcpListener>),
+    credentials: CredentialsCell,
+) -> Result<()> {
+    let protocols = if docker.uses_grpc_port { Protocols::All } else { Protocols::Http2AndRaft };
+    let config = server_config(&credentials, protocols)?;
+    let own_api = open_own_api(&core, &credentials);
+    let engine = engine::Endpoint::new(core.clone(), own_api.clone(), &credentials);
+    let engine = Arc::new(engine.context("cannot create the endpoint of the Docker Engine API")?);
+    let console = Console::new(core.clone(), own_api, credentials.clone());
+    let routes = features::ALL
+        .iter()
+        .fold(list_client_services(&core), |routes, feature| feature.add_agent_service(routes, &core))
+        .add_service(IdentityService::server(core.clone()))
+        .add_service(CertificateApiServer::new(CertificateService { core: core.clone() }))
+        .add_service(AgentApiServer::new(AgentService { core: core.clone() }))
+        .add_service(NodeService::server(core.clone()))
+        .add_service(RaftService::server(core.clone()))
+        .add_service(RegistryApiServer::new(RegistryService { core: core.clone() }))
+        .add_service(EngineApiServer::new(EngineService { core: core.clone(), endpoint: engine.clone() }))
+        .add_service(crate::api::gateway::GatewayService::server(core.clone()))
+        .add_service(MetricsApiServer::new(MetricsService(collector.clone())))
+        .add_service(ConsoleApiServer::new(ConsoleService::new(console.clone())))
+        .prepare();
+    let stopping = core.stopping.clone();
+    let gate = Gate::new(routes, core.clone());
+    let incoming = tls_incoming_of_member(listener, config, Some(credentials.clone()));
+    let (members, strangers) = incoming.split(|stream| stream.peer().leaf().is_some());
+    let (peers, members) = members.split(ServerStream::is_for_raft);
+    // Clients of gRPC choose HTTP/2 in the handshake. Docker's clients choose HTTP/1.1 or nothing.
+    let is_for_docker: fn(&ServerStream) -> bool =
+        if docker.uses_grpc_port { |stream| !stream.is_http2() } else { |_| false };
+    let (docker_clients, members) = members.split(is_for_docker);
+    let stopped = || core.stopping.clone().cancelled_owned();
+    // The replica's thread reads its own messages. Behind the sessions of thousands of nodes they would wait for longer
+    // than an election takes. This server ends with the replica at the latest.
+    let peers = peers.map(|stream| stream.and_then(ServerStream::move_to_current_runtime));
+    core.raft.runtime.spawn(grpc_server().serve_with_incoming_shutdown(gate.clone(), peers, stopped()));
+    let members = grpc_server().serve_with_incoming_shutdown(gate.clone(), members, stopped());
+    let strangers = anonymous_grpc_server().serve_with_incoming_shutdown(gate, strangers, stopped());
+    let grpc = async { tokio::try_join!(members, strangers).context("the server failed") };
+    let endpoint = engine::serve(engine, docker, docker_clients, &credentials, stopping).err_into();
+    let metrics = metrics::serve(collector, console, metrics_port).err_into();
+    tokio::try_join!(grpc, endpoint, metrics)?;
+    Ok(())
+}
+
+/// Returns the channel through which Docker's API and the console call this controller. Their calls name a client, and pass the gate.
+fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
+    let marker = OwnEndpoint { cluster: credentials.get().identity().cluster.as_str().into() };
+    wharf_engine::local_channel(Gate::new(list_own_services(core), core.clone()).map_request(
+        move |mut request: http::Request<Body>| {
+            request.extensions_mut().insert(marker.clone());
+            request
+        },
+    ))
+}
+
+/// Returns the services that parts of this controller call in the name of a client.
+pub(crate) fn list_own_services(core: &Arc<Core>) -> Routes {
+    list_client_services(core).prepare()
+}
+
+/// Returns the control API, and the services that features have for clients.
+fn list_client_services(core: &Arc<Core>) -> Routes {
+    let routes = Routes::new(ControlService::server(core.clone()));
+    features::ALL.iter().fold(routes, |routes, feature| feature.add_client_service(routes, core))
+}

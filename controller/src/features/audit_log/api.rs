@@ -1,0 +1,205 @@
+//! gRPC service of the audit log.
+
+use std::{fmt::Write, sync::Arc, time::Duration};
+
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::{
+    DeliveryError,
+    delivery::{ENCRYPTION_CONTEXT, check_settings},
+};
+use crate::{
+    access::{Call, audit::is_enabled, write},
+    base::clock,
+    core::{Core, propose::WriteError},
+};
+use wharf_cluster::{
+    command::Command,
+    level::Level,
+    model::{AuditRecord, AuditServer, Blob},
+    state::State,
+};
+use wharf_codec::decode_command;
+use wharf_proto::v1::{
+    AuditEntries, AuditEntry, AuditServerStatus, CommitRecordRequest, GetAuditServerRequest,
+    ReadAuditRequest, SetAuditServerRequest, WriteResponse,
+    audit_api_server::{AuditApi, AuditApiServer},
+};
+
+/// Largest number of entries in a message. The largest entries then still fit into one.
+const ENTRIES_PER_MESSAGE: usize = 256;
+/// Interval at which a client that follows gets new entries.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Handles requests about the audit log.
+pub(crate) struct AuditService {
+    core: Arc<Core>,
+}
+
+impl AuditService {
+    /// Creates the gRPC service.
+    pub(crate) fn server(core: Arc<Core>) -> AuditApiServer<Self> {
+        AuditApiServer::new(AuditService { core }).max_decoding_message_size(32 << 20)
+    }
+}
+
+pub(super) fn convert_record(state: &State, record: &AuditRecord) -> AuditEntry {
+    let entry = record.entry.clone();
+    let mut time = String::new();
+    // The time stays empty after the year 9999.
+    let _ = write!(time, "{}", humantime::format_rfc3339_millis(clock::to_system_time(record.at)));
+    AuditEntry {
+        sequence: record.sequence,
+        time,
+        user: entry.user,
+        address: entry.address,
+        action: entry.action,
+        stack: entry.stack,
+        object: entry.object,
+        detail: entry.detail,
+        result: entry.result.to_string(),
+        count: entry.repeated.saturating_add(1),
+        cluster: state.cluster().map(|info| info.id.clone()).unwrap_or_default(),
+    }
+}
+
+fn is_selected(request: &ReadAuditRequest, AuditRecord { at, entry, .. }: &AuditRecord) -> bool {
+    // `admin c1-0a1b2c3d` and `node a1` also match their second word.
+    let is_user = entry.user == request.user
+        || entry.user.split_once(' ').is_some_and(|(_, name)| name == request.user);
+    (request.user.is_empty() || is_user)
+        && (request.stack.is_empty() || entry.stack.split(',').any(|stack| stack == request.stack))
+        && request.since.is_none_or(|since| at.0 >= since)
+        && request.until.is_none_or(|until| at.0 <= until)
+}
+
+/// Returns the messages with the selected entries of a state, which are at least one.
+fn select_entries(state: &State, request: &ReadAuditRequest) -> Vec<AuditEntries> {
+    let newest_first =
+        state.audit_records_after(request.after).rev().filter(|record| is_selected(request, record));
+    let mut records: Vec<_> =
+        newest_first.take(request.tail.map_or(usize::MAX, |tail| tail as usize)).collect();
+    records.reverse();
+    let create_message = |records: &[Arc<AuditRecord>]| AuditEntries {
+        entries: records.iter().map(|record| convert_record(state, record)).collect(),
+        position: records.last().map_or(0, |last| last.sequence),
+    };
+    let mut messages: Vec<_> = records.chunks(ENTRIES_PER_MESSAGE).map(create_message).collect();
+    let last = messages.pop().unwrap_or_default();
+    messages.push(AuditEntries { position: state.last_audit_sequence().max(request.after), ..last });
+    messages
+}
+
+/// Sends stored entries, and then new ones if the client follows. Returns `None` when the client is gone.
+async fn send_entries(
+    core: &Core,
+    mut request: ReadAuditRequest,
+    client: &mpsc::Sender<Result<AuditEntries, Status>>,
+) -> Option<()> {
+    loop {
+        let messages = select_entries(&core.published.state(), &request);
+        for message in messages {
+            request.after = message.position;
+            client.send(Ok(message)).await.ok()?;
+        }
+        request.tail = None;
+        while core.published.state().last_audit_sequence() <= request.after || !request.follow {
+            if !request.follow
+                || request.until.is_some_and(|until| clock::now().0 > until)
+                || client.is_closed()
+            {
+                return Some(());
+            }
+            if core.stopping.is_cancelled() || core.leadership.borrow().leader.is_none() {
+                return client
+                    .send(Err(Status::unavailable("this controller gets no new entries; try another one")))
+                    .await
+                    .ok();
+            }
+            tokio::time::sleep(FOLLOW_INTERVAL).await;
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl AuditApi for AuditService {
+    type ReadAuditStream = ReceiverStream<Result<AuditEntries, Status>>;
+
+    async fn read_audit(
+        &self,
+        request: Request<ReadAuditRequest>,
+    ) -> Result<Response<Self::ReadAuditStream>, Status> {
+        let state = self.core.read_latest().await?.state;
+        if !is_enabled(&state) {
+            return Err(WriteError::Level { needed: Level::FIFTH, cluster: state.level() }.into());
+        }
+        let ((client, stream), core) = (mpsc::channel(2), self.core.clone());
+        tokio::spawn(async move { send_entries(&core, request.into_inner(), &client).await });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn set_audit_server(
+        &self,
+        request: Request<SetAuditServerRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let call = Call::from_request(&self.core, &request)?;
+        let SetAuditServerRequest { request_id, url, ca_pem, authorization } = request.into_inner();
+        let encrypt = || {
+            let key = call.vault.key_for_new_data(&call.published.state())?;
+            let encrypted = key.encrypt(ENCRYPTION_CONTEXT, authorization.as_bytes());
+            encrypted
+                .map(Blob::from)
+                .map_err(|error| Status::internal(format!("cannot encrypt the authorization: {error}")))
+        };
+        let server = if url.is_empty() {
+            None
+        } else {
+            check_settings(&url, &ca_pem, &authorization)
+                .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
+            Some(AuditServer {
+                url,
+                ca_pem,
+                authorization: (!authorization.is_empty()).then(encrypt).transpose()?,
+                delivered: 0,
+            })
+        };
+        let response = write(&call, &request_id, Command::SetAuditServer { server }).await?;
+        self.core.extension::<DeliveryError>().0.lock().take();
+        Ok(Response::new(response))
+    }
+
+    async fn get_audit_server(
+        &self,
+        _: Request<GetAuditServerRequest>,
+    ) -> Result<Response<AuditServerStatus>, Status> {
+        let state = self.core.read_latest().await?.state;
+        let status = state.audit_server().map(|server| AuditServerStatus {
+            url: server.url.clone(),
+            waiting: state.audit_records_after(server.delivered).count() as u64,
+            problem: self.core.extension::<DeliveryError>().0.lock().clone().unwrap_or_default(),
+        });
+        Ok(Response::new(status.unwrap_or_default()))
+    }
+
+    async fn commit_record(
+        &self,
+        request: Request<CommitRecordRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let caller = crate::access::gate::Caller::from_extensions(&request)?;
+        let sender = caller.identity().and_then(|identity| identity.id.parse().ok());
+        if sender.is_none_or(|id| self.core.published.state().controller(id).is_none()) {
+            return Err(Status::permission_denied(
+                "only a controller of this cluster can write to its audit log",
+            ));
+        }
+        let command = decode_command(&request.get_ref().command, self.core.max_feature_level)
+            .map(|envelope| envelope.command);
+        let Ok(command @ (Command::RecordAudit { .. } | Command::RecordCertificate { .. })) = command else {
+            return Err(Status::invalid_argument("command: must be RecordAudit or RecordCertificate"));
+        };
+        let index = self.core.proposer.propose(None, command).await?.index;
+        Ok(Response::new(WriteResponse { index, ..WriteResponse::default() }))
+    }
+}

@@ -1,0 +1,102 @@
+//! Loop that collects the figures of canaries, and proposes the verdicts of [`wharf_cluster::canary`]. The proxies keep the figures,
+//! so the next leader reads the same figures.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use crate::{
+    core::Core,
+    leader::{
+        Feature, LoopResult, Loops, agent_queries::ask_agents, decide::dispatcher::list_proxy_nodes,
+        dispatcher::Sessions,
+    },
+};
+use wharf_cluster::{
+    canary::{Measurements, judge},
+    command::Command,
+    ids::{NodeId, ServiceId, Timestamp},
+    model::{CanaryVerdict, Service},
+    state::State,
+};
+use wharf_proto::v1::{GetMetricsRequest, open_stream::What, stream_data::Data};
+use wharf_routes::control::Counters;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Additional pause for each node that was asked, so that a canary costs a large cluster no more in each second.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
+/// The figures in the state are renewed when the update has become older by this part.
+const RENEWAL_DIVISOR: u64 = 10;
+/// A canary is promoted only if at most one of this many nodes has not answered.
+const MISSING_DIVISOR: usize = 10;
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
+        loops.spawn(run(core.clone(), sessions.clone()));
+    }
+}
+
+async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
+    let mut renewed: BTreeMap<ServiceId, Timestamp> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let state = core.published.state();
+        let services: Vec<&Arc<Service>> =
+            state.services().filter(|service| service.runs_canary() && !service.is_paused()).collect();
+        renewed.retain(|id, _| services.iter().any(|service| service.id == *id));
+        if services.is_empty() {
+            continue;
+        }
+        let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
+        let nodes: Vec<NodeId> = list_proxy_nodes(&state, &routing).collect();
+        let pause = PAUSE_PER_NODE * u32::try_from(nodes.len()).unwrap_or(u32::MAX);
+        let figures = collect_figures(&sessions, &state, nodes, &services).await;
+        let (now, mut commands) = (core.proposer.now(), Vec::new());
+        for (service, measured) in services.into_iter().zip(figures) {
+            let (Some(command), Some(rollout)) = (judge(&state, service, &measured, now), &service.rollout)
+            else {
+                continue;
+            };
+            // A canary may wait for days, and each command is written to the disks of all controllers.
+            if let Command::JudgeCanary { verdict: CanaryVerdict::Open, message, .. } = &command {
+                let interval = now.millis_since(rollout.started) / RENEWAL_DIVISOR;
+                let is_due = renewed.get(&service.id).is_none_or(|last| last.plus(interval) <= now);
+                if !is_due || *message == rollout.message {
+                    continue;
+                }
+                renewed.insert(service.id, now);
+            }
+            commands.push(command);
+        }
+        core.proposer.propose_all(commands).await?;
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Returns the sums of the proxies on `nodes` for each of the services, in their order.
+async fn collect_figures(
+    sessions: &Sessions,
+    state: &State,
+    nodes: Vec<NodeId>,
+    services: &[&Arc<Service>],
+) -> Vec<Measurements> {
+    let find_key =
+        |service: &Service| (service.id.0, service.rollout.as_ref().map(|rollout| rollout.started.0));
+    let mut sums: BTreeMap<_, _> =
+        services.iter().map(|service| (find_key(service), Measurements::default())).collect();
+    let (question, asked) = (What::Usage(GetMetricsRequest { only_proxy: true }), nodes.len());
+    let mut add_node = |_: NodeId, answer: Data| {
+        let Data::Usage(usage) = answer else { return };
+        // A node whose proxy does not run sends nothing.
+        for counted in serde_json::from_slice::<Counters>(&usage.proxy).unwrap_or_default().canaries {
+            if let Some(sum) = sums.get_mut(&(counted.service, Some(counted.update))) {
+                sum.new.add(&counted.new);
+                sum.old.add(&counted.old);
+            }
+        }
+    };
+    let missing = ask_agents(sessions, state, nodes, &question, &mut add_node).await;
+    let is_partial = missing.len() > asked / MISSING_DIVISOR;
+    let find_sum = |service: &Service| sums.get(&find_key(service)).copied().unwrap_or_default();
+    services.iter().map(|service| Measurements { is_partial, ..find_sum(service) }).collect()
+}

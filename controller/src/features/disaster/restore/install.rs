@@ -1,0 +1,124 @@
+//! Replaces the contents of a data directory with a staged backup.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use super::{RestoreError, VerifiedBackup};
+use crate::{
+    access::audit,
+    base::{
+        clock,
+        data_dir::DataDir,
+        settings::{Settings, StartMode},
+    },
+    core::{
+        authority::{CONTEXT_NAME, parse_authority},
+        credentials::{issue_admin_credentials, issue_controller_credentials},
+    },
+    raft::{LogStore, choose_recovery_term, replace_log, storage::LogPosition},
+};
+use wharf_cluster::{
+    command::{Command, Envelope},
+    state::RecoveryController,
+};
+use wharf_codec::encode_snapshot;
+use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
+
+/// Replaces the contents of the data directory with those of a new controller of the restored cluster.
+/// Returns its credentials.
+pub(super) fn install(
+    settings: &Settings,
+    data_dir: &DataDir,
+    store: &LogStore,
+    staged: VerifiedBackup,
+) -> Result<Credentials> {
+    let VerifiedBackup { backup, mut state } = staged;
+    let no_cluster = || RestoreError::NoCluster(data_dir.staged_backup().path().to_owned());
+    let info = state.cluster().ok_or_else(no_cluster)?;
+    let authority = parse_authority(info).map_err(RestoreError::Authority)?;
+    // Before the credentials are replaced: they show to which cluster the existing contexts belong.
+    write_contexts(settings, data_dir, &authority)?;
+
+    let now = clock::now();
+    // This controller is the only member, so the cluster can use the highest feature level that it supports.
+    // Raise the level before `recover_with`: from level 4 on, that makes nodes report their existing volumes
+    // before they get tasks. Otherwise a task could start with an empty volume although its data exists.
+    let raise = Command::RaiseLevel { to: settings.max_feature_level };
+    // The command is rejected if the cluster already has this level.
+    let _ = state.execute(&Envelope { at: now, request: None, command: raise, audit: None });
+    if audit::is_enabled(&state) {
+        let command = Command::RecordAudit { entries: vec![audit::describe("cluster.restore", "")] };
+        // This command is never rejected.
+        let _ = state.execute(&Envelope { at: now, request: None, command, audit: None });
+    }
+    let recovery_controller =
+        RecoveryController::New { name: settings.name.clone(), address: settings.advertise.clone() };
+    let id = state.recover_with(&recovery_controller, now).ok_or_else(no_cluster)?;
+    // The next index: `recover_with` has changed the state, so it is no longer that of the backup's log index.
+    // The new term: higher than any that a controller of the old cluster can have reached.
+    let position =
+        LogPosition { index: backup.header.index + 1, term: choose_recovery_term(backup.header.term, now.0) };
+    replace_log(store, id.0, position, |to| encode_snapshot(&state, to))?;
+
+    let credentials = issue_controller_credentials(&authority, id, settings)?;
+    data_dir.identity().save(&credentials)?;
+    // The key is empty if the cluster had none yet.
+    if !backup.vault.0.is_empty() {
+        let saved = VaultKey::from_bytes(&backup.vault.0).and_then(|key| key.save(&data_dir.vault_key()));
+        saved.context("cannot save the key that encrypts secrets")?;
+    }
+    // These files mark an interrupted bootstrap or join, which the restore replaces.
+    data_dir.init_command_file().remove()?;
+    data_dir.join_marker().remove()?;
+    // If the controller is started again with the same `--restore FILE`, the checksum shows that this backup was restored.
+    data_dir.restored_checksum().write(&backup.checksum)?;
+    // Deleted last: after a crash, this file makes the next start repeat the restore.
+    data_dir.staged_backup().remove()?;
+    tracing::warn!(
+        cluster = authority.cluster(),
+        controller = %id,
+        taken = %humantime::format_rfc3339_seconds(clock::to_system_time(wharf_cluster::ids::Timestamp(backup.header.taken_at))),
+        index = backup.header.index,
+        "restored the cluster from a backup; changes after that time are lost"
+    );
+    Ok(credentials)
+}
+
+/// Writes an admin's context of the restored cluster to the files in the settings. The file in the data
+/// directory is always overwritten. Another file is overwritten only if its context belongs to the restored
+/// cluster, or to the cluster that the backup replaces. If a file is kept, the context is also written to the
+/// data directory.
+fn write_contexts(settings: &Settings, data_dir: &DataDir, authority: &Authority) -> Result<()> {
+    let default_path = data_dir.admin_context();
+    let mut paths: Vec<PathBuf> = match &settings.start {
+        StartMode::Bootstrap { contexts } | StartMode::Restore { contexts, .. } => contexts.clone(),
+        // These modes name no files. The backup comes from `wharf restore`, which works in every mode.
+        StartMode::Join { .. } | StartMode::Existing { .. } => vec![default_path.clone()],
+    };
+    // Credentials in the cluster that the backup replaces, if there is one.
+    let previous_credentials = data_dir.identity().load().ok().flatten();
+    let is_replaceable = |path: &Path| {
+        // A file that is not a readable context is kept.
+        let Ok(existing) = ClientContext::load(path) else { return !path.exists() };
+        let previous_cluster =
+            previous_credentials.as_ref().map(|previous| previous.identity().cluster.as_str());
+        existing.credentials().is_ok_and(|existing| {
+            let cluster = existing.identity().cluster.as_str();
+            cluster == authority.cluster() || Some(cluster) == previous_cluster
+        })
+    };
+    let credentials = issue_admin_credentials(authority, &settings.name)?;
+    let context = ClientContext::new(CONTEXT_NAME, vec![settings.advertise.clone()], &credentials);
+    let path_count = paths.len();
+    paths.retain(|path| *path == default_path || is_replaceable(path));
+    if paths.len() < path_count {
+        tracing::warn!("kept a context of another cluster; run `wharf context add` to add the new one");
+        paths.push(default_path.clone());
+    }
+    for path in paths {
+        context.save(&path)?;
+        tracing::info!(path = %path.display(), "wrote an admin's context of the restored cluster");
+    }
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! Measurements and logs of the past. The agents store them, and the leader merges them for each request.
+//!
+//! * `api`: the gRPC service; `readable`: the part of the past that a user may read
+//! * `reported`: what agents send without being asked
+//! * `usage`: the steps of a graph, and the sum of the nodes' answers; `removed_logs`: finds the logs of removed tasks
+
+mod api;
+mod readable;
+mod removed_logs;
+mod reported;
+mod usage;
+
+pub(crate) use removed_logs::{list_removed_logs, select_named_logs};
+pub use reported::{Recent, Reported};
+
+use std::sync::Arc;
+
+use tonic::service::Routes;
+
+use crate::{
+    core::Core,
+    leader::{Feature, decide::dispatcher::SessionKey, dispatcher::Sessions},
+};
+use wharf_proto::v1::agent_message::Message;
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn add_client_service(&self, routes: Routes, core: &Arc<Core>) -> Routes {
+        routes.add_service(api::HistoryService::server(core.clone()))
+    }
+
+    fn intercept_message(&self, sessions: &Sessions, key: SessionKey, message: Message) -> Option<Message> {
+        let reported = || sessions.extension::<Reported>();
+        match message {
+            Message::RecentUsage(usage) => {
+                reported().set_usage(key.node, usage, sessions.core.proposer.read_clocks());
+            }
+            Message::StoredNames(names) => reported().set_names(key.node, names),
+            other => return Some(other),
+        }
+        None
+    }
+}

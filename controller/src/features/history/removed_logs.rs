@@ -1,0 +1,89 @@
+//! Finds the logs that nodes have kept of removed tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tonic::Status;
+
+use super::{Reported, readable::list_readable_stacks};
+use crate::leader::{agent_queries::ask_agents, dispatcher::Sessions};
+use wharf_cluster::{
+    access::{Action, Rights},
+    ids::{NodeId, TaskId},
+    state::State,
+};
+use wharf_proto::v1::{RemovedLog, RemovedLogs, RemovedLogsRequest, open_stream::What, stream_data::Data};
+
+/// Largest number of logs in a list. The logs of the newest tasks are kept.
+const MAX_LOGS: usize = 5000;
+
+/// Returns the logs that have this name and that the user may read, in the order of their tasks. An empty name means all.
+pub(crate) async fn list_removed_logs(
+    sessions: &Sessions,
+    state: &State,
+    rights: &Rights,
+    name: &str,
+) -> RemovedLogs {
+    let readable = list_readable_stacks(state, rights, Action::Logs);
+    let names = Vec::from_iter((!name.is_empty()).then(|| name.to_owned()));
+    let nodes = sessions.extension::<Reported>().select_nodes(state, &names);
+    let mut logs: BTreeMap<TaskId, RemovedLog> = BTreeMap::new();
+    let mut take = |node: NodeId, answer: Data| {
+        let Data::RemovedLogs(answer) = answer else { return };
+        for log in answer.logs.into_iter().filter(|log| readable.allows(&log.stack, log.service_created)) {
+            if let Some(id) = log.task_id.parse().ok().filter(|id| state.task(*id).is_none()) {
+                logs.insert(id, RemovedLog { node_id: node.to_string(), ..log });
+            }
+            if logs.len() > MAX_LOGS {
+                logs.pop_first();
+            }
+        }
+    };
+    let question = What::RemovedLogs(RemovedLogsRequest { name: name.to_owned() });
+    let missing_nodes = ask_agents(sessions, state, nodes, &question, &mut take).await;
+    RemovedLogs { logs: logs.into_values().collect(), missing_nodes }
+}
+
+/// Keeps the logs that a name means. As for objects that exist, a service has precedence over a stack.
+///
+/// # Errors
+/// If it is the name of services in several stacks.
+pub(crate) fn select_named_logs(logs: &mut Vec<RemovedLog>, name: &str) -> Result<(), Status> {
+    let rank = |log: &RemovedLog| log.list_names().iter().position(|known| *known == name);
+    let best = logs.iter().filter_map(rank).min();
+    logs.retain(|log| best.is_some() && rank(log) == best);
+    let services: BTreeSet<&str> =
+        logs.iter().filter(|log| log.stack != name).map(|log| log.service.as_str()).collect();
+    if services.len() > 1 && !name.contains('/') {
+        let choices = Vec::from_iter(services).join(" or ");
+        return Err(Status::invalid_argument(format!("the service name {name} is ambiguous; use {choices}")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_means_a_task_a_service_or_a_stack() {
+        let select = |name: &str| {
+            let create = |(id, service): (&str, &str)| RemovedLog {
+                task_id: id.to_owned(),
+                task: format!("{service}.1"),
+                service: service.to_owned(),
+                stack: service[..4].to_owned(),
+                ..RemovedLog::default()
+            };
+            let tasks = [("a", "shop/web"), ("b", "shop/db"), ("c", "blog/web"), ("d", "blog/blog")];
+            let mut logs = Vec::from(tasks.map(create));
+            select_named_logs(&mut logs, name).ok()?;
+            Some(logs.into_iter().map(|log| log.task_id).collect::<String>())
+        };
+        for (name, ids) in
+            [("shop", "ab"), ("db", "b"), ("blog", "d"), ("shop/web.1", "a"), ("c", "c"), ("x", "")]
+        {
+            assert_eq!(select(name).as_deref(), Some(ids), "{name}");
+        }
+        assert_eq!(select("web"), None);
+    }
+}

@@ -1,0 +1,301 @@
+//! Latest measurements of all nodes, and the names for which each node stores a history. Agents send both in their sessions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use crate::{core::Extension, leader::dispatcher::Sessions};
+use wharf_cluster::{
+    ids::{NodeId, TaskId, Timestamp},
+    rebalance::{MAX_MEASURED_TASKS, NodeReport},
+    state::State,
+};
+use wharf_proto::{
+    history::{
+        FAILURE_STREAK, MAX_LARGEST_VOLUMES, MAX_RECENT_ROUTES, MAX_STORED_NAMES, OUTCOME_LIFETIME, hash_name,
+    },
+    v1::{NodeUse, RecentRoute, RecentUsage, RouteOutcomes, RouteRequests, StoredNames},
+};
+
+/// Time for which the measurements of a node count. In the largest clusters, agents send them every 25 s.
+const LIFETIME: Duration = Duration::from_secs(90);
+/// Largest number of disks of a node, and longest name of a disk or route in bytes.
+const MAX_DISKS: usize = 4;
+const MAX_NAME_LENGTH: usize = 1024;
+/// Largest number of tasks of a node that a rebalancing knows.
+const MAX_REPORTED_TASKS: usize = 10_000;
+
+/// Stack and name of a route.
+type RouteName = (String, String);
+
+/// Measurements of the last minutes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recent {
+    /// Nodes that have reported recently.
+    pub nodes: BTreeMap<NodeId, Arc<NodeUse>>,
+    /// Sums of all nodes for the routes that have had requests, by their stack and name.
+    pub routes: BTreeMap<RouteName, RouteRequests>,
+    /// Latest results at all nodes, for the routes whose last request at some node has failed, or a recent one.
+    pub outcomes: BTreeMap<RouteName, RouteOutcomes>,
+    /// Milliseconds by which the clock of each node is ahead of the controllers' clocks.
+    pub clock_offsets: BTreeMap<NodeId, i64>,
+    /// Bytes of the largest volumes of the nodes that have little space, by name.
+    pub largest_volumes: BTreeMap<NodeId, BTreeMap<String, u64>>,
+}
+
+impl Recent {
+    /// Returns the routes with failed requests. Older agents report only numbers.
+    pub(crate) fn list_failing_routes(
+        &self,
+    ) -> impl Iterator<Item = (&RouteName, RouteRequests, RouteOutcomes)> {
+        let counted =
+            self.routes.iter().filter(|(name, sums)| sums.errors > 0 && !self.outcomes.contains_key(*name));
+        self.outcomes.keys().chain(counted.map(|(name, _)| name)).map(|name| {
+            let requests = self.routes.get(name).copied().unwrap_or_default();
+            (name, requests, self.outcomes.get(name).cloned().unwrap_or_default())
+        })
+    }
+}
+
+/// Reports of the agents during one term.
+#[derive(Default)]
+pub struct Reported {
+    usage: Mutex<Measurements>,
+    /// Sorted hashes. Nodes that may have any name are missing.
+    names: Mutex<BTreeMap<NodeId, Vec<u32>>>,
+}
+
+impl Extension<Sessions> for Reported {
+    fn create(_: &Sessions) -> Self {
+        Self::default()
+    }
+}
+
+#[derive(Default)]
+struct Measurements {
+    /// Kept up to date with each report, so that reading costs nothing for each pair of a node and a route.
+    sums: Recent,
+    /// Time of each node's report, and its part of the sums.
+    parts: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
+    /// Older agents do not report this.
+    balance: BTreeMap<NodeId, NodeReport>,
+    /// Time of each route's last successful request. It outlives the report, so that the loss of a node revives no failures of others.
+    successes: BTreeMap<RouteName, u64>,
+    /// Results of each node, for the routes of `Recent::outcomes`.
+    failures: BTreeMap<NodeId, Vec<(RouteName, RouteOutcomes)>>,
+}
+
+impl Measurements {
+    /// Adds or subtracts the requests of a node. Sums wrap, so that they are right again after a report of absurd numbers.
+    fn change_sums(&mut self, routes: &[RecentRoute], change: fn(u64, u64) -> u64) {
+        for route in routes {
+            let (key, part) = ((route.stack.clone(), route.name.clone()), route.requests.unwrap_or_default());
+            let old = self.sums.routes.remove(&key).unwrap_or_default();
+            let new = RouteRequests {
+                requests: change(old.requests, part.requests),
+                errors: change(old.errors, part.errors),
+                latest_requests: change(old.latest_requests, part.latest_requests),
+                latest_errors: change(old.latest_errors, part.latest_errors),
+                unanswered: change(old.unanswered, part.unanswered),
+                latest_unanswered: change(old.latest_unanswered, part.latest_unanswered),
+            };
+            if new != RouteRequests::default() {
+                self.sums.routes.insert(key, new);
+            }
+        }
+    }
+
+    /// Takes the outcomes out of a node's report.
+    fn take_outcomes(&mut self, node: NodeId, routes: &mut [RecentRoute]) {
+        for route in routes {
+            let Some(mut outcomes) = route.outcomes.take() else { continue };
+            let name = (route.stack.clone(), route.name.clone());
+            let has_failures = route.requests.is_some_and(|sums| sums.errors > 0 || sums.unanswered > 0);
+            let success = self.successes.entry(name.clone()).or_default();
+            *success = outcomes.last_success.max(*success);
+            if has_failures || !outcomes.streak.is_empty() {
+                outcomes.streak.truncate(FAILURE_STREAK);
+                outcomes.cause = outcomes.cause.chars().take(MAX_NAME_LENGTH).collect();
+                self.failures.entry(node).or_default().push((name, outcomes));
+            }
+        }
+    }
+
+    /// Joins the outcomes of all nodes. A success at any node ends the streak of the failures before it.
+    fn merge_outcomes(&self) -> BTreeMap<RouteName, RouteOutcomes> {
+        let mut merged = BTreeMap::<RouteName, RouteOutcomes>::new();
+        for (name, part) in self.failures.values().flatten() {
+            let all = merged.entry(name.clone()).or_default();
+            let last_success = self.successes.get(name).copied().unwrap_or(0);
+            let mut streak = std::mem::take(&mut all.streak);
+            streak.extend(part.streak.iter().filter(|time| **time >= last_success));
+            streak.sort_unstable();
+            streak.drain(..streak.len().saturating_sub(FAILURE_STREAK));
+            let latest = if part.last_failure >= all.last_failure { part } else { &*all };
+            *all = RouteOutcomes { last_success, streak, ..latest.clone() };
+        }
+        merged
+    }
+
+    fn remove(&mut self, node: NodeId) {
+        self.failures.remove(&node);
+        self.sums.clock_offsets.remove(&node);
+        self.sums.largest_volumes.remove(&node);
+        self.sums.nodes.remove(&node);
+        self.balance.remove(&node);
+        if let Some((_, routes)) = self.parts.remove(&node) {
+            self.change_sums(&routes, u64::wrapping_sub);
+        }
+    }
+
+    fn expire(&mut self, now: Instant) {
+        let old = self.parts.iter().filter(|(_, (at, _))| now.duration_since(*at) > LIFETIME);
+        Vec::from_iter(old.map(|(node, _)| *node)).into_iter().for_each(|node| self.remove(node));
+    }
+}
+
+impl Reported {
+    /// Replaces the measurements of a node. `clocks` is the time of the controllers' clocks, if it is known.
+    pub(crate) fn set_usage(&self, node: NodeId, usage: RecentUsage, clocks: Option<Timestamp>) {
+        let (mut machine, mut routes) = (usage.node.unwrap_or_default(), usage.routes);
+        machine.disks.retain(|disk| disk.path.len() <= MAX_NAME_LENGTH);
+        machine.disks.truncate(MAX_DISKS);
+        routes.retain(|route| route.stack.len() + route.name.len() <= MAX_NAME_LENGTH);
+        routes.truncate(MAX_RECENT_ROUTES);
+        let mut measurements = self.usage.lock();
+        measurements.remove(node);
+        measurements.change_sums(&routes, u64::wrapping_add);
+        measurements.take_outcomes(node, &mut routes);
+        if let Some(clocks) = clocks.filter(|_| usage.clock > 0) {
+            measurements.sums.clock_offsets.insert(node, usage.clock.wrapping_sub(clocks.0).cast_signed());
+        }
+        let volumes = usage.largest_volumes.into_iter().filter(|(name, _)| name.len() <= MAX_NAME_LENGTH);
+        let volumes = BTreeMap::from_iter(volumes.take(MAX_LARGEST_VOLUMES));
+        if !volumes.is_empty() {
+            measurements.sums.largest_volumes.insert(node, volumes);
+        }
+        measurements.sums.nodes.insert(node, Arc::new(machine));
+        measurements.parts.insert(node, (Instant::now(), routes));
+        if let Some(report) = usage.balance.filter(|report| report.size > 0) {
+            let tasks =
+                report.tasks.into_iter().take(MAX_MEASURED_TASKS).map(|(id, bytes)| (TaskId(id), bytes));
+            let own_volumes =
+                report.own_volumes.into_iter().take(MAX_REPORTED_TASKS).map(|(id, has)| (TaskId(id), has));
+            let (tasks, own_volumes) = (tasks.collect(), Arc::new(own_volumes.collect()));
+            measurements
+                .balance
+                .insert(node, NodeReport { size: report.size, used: report.used, tasks, own_volumes });
+        }
+    }
+
+    /// Returns what the nodes have reported for rebalancing.
+    pub(crate) fn read_balance_reports(&self) -> BTreeMap<NodeId, NodeReport> {
+        let mut measurements = self.usage.lock();
+        measurements.expire(Instant::now());
+        measurements.balance.clone()
+    }
+
+    /// Returns the measurements of the last minutes.
+    #[must_use]
+    pub fn read_recent(&self) -> Recent {
+        let mut measurements = self.usage.lock();
+        measurements.expire(Instant::now());
+        // By then, the agents have forgotten all earlier failures.
+        let oldest = crate::base::clock::now().0.saturating_sub(OUTCOME_LIFETIME);
+        measurements.successes.retain(|_, time| *time >= oldest);
+        Recent { outcomes: measurements.merge_outcomes(), ..measurements.sums.clone() }
+    }
+
+    /// Replaces the names of which a node has measurements or logs.
+    pub(crate) fn set_names(&self, node: NodeId, mut names: StoredNames) {
+        if names.overflows || names.hashes.len() > MAX_STORED_NAMES {
+            self.names.lock().remove(&node);
+        } else {
+            names.hashes.sort_unstable();
+            self.names.lock().insert(node, names.hashes);
+        }
+    }
+
+    /// Returns the nodes that may have measurements or logs with one of these names. Without names, these are all.
+    pub(super) fn select_nodes(&self, state: &State, names: &[String]) -> Vec<NodeId> {
+        let wanted: BTreeSet<u32> = names.iter().map(|name| hash_name(name)).collect();
+        let mut stored = self.names.lock();
+        stored.retain(|node, _| state.node(*node).is_some());
+        let has_name = |hashes: &Vec<u32>| wanted.iter().any(|hash| hashes.binary_search(hash).is_ok());
+        let nodes = state.nodes().map(|node| node.id);
+        nodes.filter(|node| wanted.is_empty() || stored.get(node).is_none_or(has_name)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::test_commands::execute;
+    use wharf_cluster::{command::Command, model::NodeDescription};
+
+    #[test]
+    fn each_node_counts_with_its_last_report_until_that_is_old() {
+        let reported = Reported::default();
+        let report = |node, requests| {
+            let requests = Some(RouteRequests { requests, ..RouteRequests::default() });
+            let route =
+                RecentRoute { stack: "shop".to_owned(), name: "web".to_owned(), requests, outcomes: None };
+            reported.set_usage(
+                NodeId(node),
+                RecentUsage { routes: vec![route], ..RecentUsage::default() },
+                None,
+            );
+            reported.read_recent().routes.into_values().map(|sums| sums.requests).collect::<Vec<_>>()
+        };
+        assert_eq!([report(1, 5), report(2, 7), report(1, 1)], [[5], [12], [8]]);
+        report(2, u64::MAX);
+        assert_eq!(report(2, 3), [4]);
+        reported.usage.lock().expire(Instant::now() + 2 * LIFETIME);
+        assert_eq!(reported.read_recent(), Recent::default());
+    }
+
+    #[test]
+    fn a_success_at_any_node_ends_the_failures_before_it() {
+        let reported = Reported::default();
+        let start = crate::base::clock::now().0;
+        let report = |node, success: u64, failures: &[u64]| {
+            let streak = failures.iter().map(|time| start + time).collect();
+            let outcomes =
+                Some(RouteOutcomes { last_success: start + success, streak, ..RouteOutcomes::default() });
+            let route =
+                RecentRoute { stack: "shop".to_owned(), name: "web".to_owned(), requests: None, outcomes };
+            let usage = RecentUsage { routes: vec![route], clock: 5, ..RecentUsage::default() };
+            reported.set_usage(NodeId(node), usage, Some(Timestamp(7)));
+            reported
+                .read_recent()
+                .list_failing_routes()
+                .map(|(.., outcomes)| outcomes.streak.len())
+                .sum::<usize>()
+        };
+        assert_eq!([report(1, 0, &[1, 3, 5]), report(2, 0, &[2, 4]), report(3, 4, &[])], [3, 5, 2]);
+        assert_eq!(report(3, 0, &[]), 2, "its agent has restarted");
+        assert_eq!(reported.read_recent().clock_offsets[&NodeId(1)], -2);
+    }
+
+    #[test]
+    fn nodes_are_asked_unless_they_are_known_to_lack_the_name() {
+        let mut state = State::default();
+        for hostname in ["a1", "a2", "a3", "a4"].map(str::to_owned) {
+            let description = NodeDescription { hostname, ..NodeDescription::default() };
+            execute(&mut state, Command::RegisterNode { description });
+        }
+        let (nodes, reported) = (Vec::from_iter(state.nodes().map(|node| node.id)), Reported::default());
+        for (node, name, overflows) in [(0, "blog", false), (1, "shop", false), (2, "blog", true)] {
+            reported.set_names(
+                nodes[node],
+                StoredNames { hashes: vec![u32::MAX, hash_name(name), 0], overflows },
+            );
+        }
+        assert_eq!(reported.select_nodes(&state, &["shop".to_owned()]), nodes[1..]);
+        assert_eq!(reported.select_nodes(&state, &[]), nodes);
+    }
+}

@@ -1,0 +1,155 @@
+//! Loop of the leader that looks for new images, and updates the services that follow them. [`wharf_cluster::image_updates`]
+//! decides. All results are in the state, so the next leader goes on where this one has stopped.
+//!
+//! * `check`: asks a registry for new images
+//! * `settings`: the labels of other tools that count
+
+mod check;
+pub(crate) mod settings;
+
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::{AbortHandle, JoinSet},
+};
+
+use crate::{
+    access::audit,
+    core::{Core, propose::WriteError},
+    features::{registry_lookup::choose_nodes, volume_jobs},
+    leader::{Feature, Loops, dispatcher::Sessions},
+};
+use check::{AnswerCache, Check};
+use wharf_cluster::{
+    command::Command,
+    ids::NodeId,
+    image_updates::{
+        create_news, create_update, find_due_image, find_policy, is_check_due, list_volumes_to_back_up,
+    },
+    model::{ImageNews, Service},
+    state::Rejection,
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Largest number of checks at the same time.
+const MAX_CHECKS: usize = 8;
+/// Delay after a result could not be stored. Without it, the registry would be asked again each second.
+const FAILURE_DELAY: Duration = Duration::from_secs(30);
+/// Longest reason in the state, in characters. It can come from a registry.
+const MAX_REASON_LENGTH: usize = 500;
+/// Name of the caller in the audit log.
+const AUDIT_NAME: &str = "image updates";
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
+        loops.spawn(run(core.clone(), sessions.clone()));
+    }
+}
+
+async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    let (permits, mut jobs) = (Arc::new(Semaphore::new(MAX_CHECKS)), JoinSet::new());
+    let cache = Arc::new(AnswerCache::default());
+    // Each stack has one check or update at a time, so that a failure has one cause.
+    let mut running: BTreeMap<Arc<str>, AbortHandle> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        while jobs.try_join_next().is_some() {}
+        running.retain(|_, job| !job.is_finished());
+        let (state, now) = (core.published.state(), core.proposer.now());
+        let mut due: Vec<_> = state.services().filter(|service| is_check_due(&state, service, now)).collect();
+        due.sort_by_key(|service| service.image_history.checked);
+        for service in due {
+            if running.contains_key(&service.name.stack) {
+                continue;
+            }
+            let Ok(permit) = permits.clone().try_acquire_owned() else { break };
+            // Agents need a moment to connect to a new leader.
+            let is_connected = |node: &NodeId| sessions.is_responding(*node);
+            let trusted = choose_nodes(&state, None);
+            if trusted.iter().any(is_connected)
+                || trusted.is_empty() && state.nodes().any(|node| is_connected(&node.id))
+            {
+                let job = Job {
+                    core: core.clone(),
+                    sessions: sessions.clone(),
+                    cache: cache.clone(),
+                    service: service.clone(),
+                };
+                running.insert(service.name.stack.clone(), jobs.spawn(job.run(permit)));
+            }
+        }
+    }
+}
+
+/// Check of one version of a service, and its update if one is due.
+struct Job {
+    core: Arc<Core>,
+    sessions: Arc<Sessions>,
+    cache: Arc<AnswerCache>,
+    service: Arc<Service>,
+}
+
+impl Job {
+    async fn run(self, permit: OwnedSemaphorePermit) {
+        let Some(policy) = find_policy(&self.core.published.state(), &self.service.spec) else { return };
+        let Job { core, sessions, cache, service } = &self;
+        let found = Check { core, sessions, cache, service }.find_new_images(&policy).await;
+        drop(permit);
+        let news = match found {
+            Ok(findings) => create_news(&core.published.state(), findings),
+            Err(error) => ImageNews::Unanswered(shorten(&error)),
+        };
+        let result = match self.record(news).await {
+            Ok(()) => self.update().await,
+            failure => failure,
+        };
+        match result {
+            // A user has changed the service, so it is checked again.
+            Ok(()) | Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
+            Err(error) => {
+                tracing::warn!(service = %self.service.name, %error, "cannot store a step of an image update");
+                tokio::time::sleep(FAILURE_DELAY).await;
+            }
+        }
+    }
+
+    async fn record(&self, news: ImageNews) -> Result<(), WriteError> {
+        let command =
+            Command::RecordImageNews { service: self.service.id, version: self.service.version, news };
+        self.core.proposer.propose_with_retry(command).await.map(drop)
+    }
+
+    async fn update(&self) -> Result<(), WriteError> {
+        let core = &self.core;
+        let due = {
+            let state = core.published.state();
+            let service =
+                state.service(self.service.id).filter(|service| service.version == self.service.version);
+            service.and_then(|service| {
+                Some((
+                    find_due_image(&state, service, core.proposer.now())?,
+                    list_volumes_to_back_up(&state, service),
+                ))
+            })
+        };
+        let Some((image, volumes)) = due else { return Ok(()) };
+        if let Err(error) = volume_jobs::back_up_before_update(core, &self.sessions, &volumes).await {
+            return self.record(ImageNews::Postponed(shorten(&error))).await;
+        }
+        // An admin may have taken a permit away during the backup, or turned the labels off.
+        let state = core.published.state();
+        let is_wanted = find_policy(&state, &self.service.spec).is_some_and(|policy| !policy.report_only);
+        let Some(command) = create_update(&state, &self.service, &image).ok().filter(|_| is_wanted) else {
+            return Ok(());
+        };
+        let entry = audit::attribute(command.describe(&state), AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
+        core.proposer.propose_audited(None, command, Some(Box::new(entry))).await.map(drop)
+    }
+}
+
+fn shorten(error: &anyhow::Error) -> String {
+    format!("{error:#}").replace(char::is_control, " ").chars().take(MAX_REASON_LENGTH).collect()
+}

@@ -1,0 +1,172 @@
+//! Asks the registry of a service for new images. [`crate::features::registry_lookup`] decides who sends the requests.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use parking_lot::Mutex;
+
+use crate::{core::Core, features::registry_lookup::probe, leader::dispatcher::Sessions};
+use wharf_cluster::{
+    image_updates::{Question, RegistryAnswers, Variants, choose_images, list_platforms},
+    model::{ImageFindings, ImageParts, ImagePolicy, Service},
+};
+use wharf_proto::v1::{ImageTags, ProbeImage, node_images_reply::Reply};
+
+/// Largest number of images whose variants are cached.
+const MAX_CACHED_IMAGES: usize = 20_000;
+/// A list of tags that takes longer than this is cached for [`LIST_LIFETIME`], because it costs the registry hundreds of requests.
+const SLOW_LIST: Duration = Duration::from_secs(60);
+const LIST_LIFETIME: Duration = Duration::from_secs(6 * 3600);
+
+const UNEXPECTED: &str = "the node has sent an unexpected answer";
+
+/// Image with its digest, and platforms.
+type VariantsKey = (String, Vec<String>);
+
+/// Expensive answers of registries, which one leader keeps between checks.
+#[derive(Default)]
+pub(super) struct AnswerCache {
+    /// They never change, and each question counts as a pull.
+    variants: Mutex<BTreeMap<VariantsKey, Variants>>,
+    /// Slow lists with the time of their arrival, by image and range.
+    tags: Mutex<BTreeMap<(String, String), (Instant, ImageTags)>>,
+}
+
+/// Answer to the question for the variants of an image.
+enum Described {
+    Variants(Variants),
+    /// The registry has no such image for the cluster.
+    Refused(String),
+    /// No platform is known, or an agent of feature level 6 has answered.
+    Unsupported,
+}
+
+/// One check of a service.
+pub(super) struct Check<'a> {
+    pub(super) core: &'a Core,
+    pub(super) sessions: &'a Sessions,
+    pub(super) cache: &'a AnswerCache,
+    pub(super) service: &'a Service,
+}
+
+impl Check<'_> {
+    /// Returns the new images of the service with their digests.
+    pub(super) async fn find_new_images(&self, policy: &ImagePolicy) -> Result<ImageFindings> {
+        let history = &self.service.image_history;
+        let error = match self.list_tags(policy).await {
+            Ok(ImageTags { tags, other_form }) => {
+                let other_form = Some(other_form).filter(|tag| !tag.is_empty());
+                return self.choose(policy, RegistryAnswers { tags, other_form, ..Default::default() }).await;
+            }
+            Err(error) => error,
+        };
+        // Without the list, the present tag and the tags of known candidates can still have an update.
+        let tags = history.candidates.iter().map(|known| ImageParts::split(&known.image).tag.to_owned());
+        let found = self.choose(policy, RegistryAnswers { tags: tags.collect(), ..Default::default() }).await;
+        found.ok().filter(|found| found.images.iter().any(|image| !history.skips(image))).ok_or(error)
+    }
+
+    /// Answers the questions of the choice until it has a result.
+    async fn choose(&self, policy: &ImagePolicy, mut answers: RegistryAnswers) -> Result<ImageFindings> {
+        let platforms = list_platforms(&self.core.published.state(), self.service);
+        let mut absence = None;
+        loop {
+            match choose_images(self.service, policy, &platforms, &answers) {
+                Err(Question::Digest(name)) => {
+                    let reply = self.ask(ProbeImage { name: name.clone(), ..ProbeImage::default() }).await?;
+                    let digest = match reply {
+                        Reply::Resolved(digest) => Some(digest),
+                        Reply::Error(reason) => {
+                            absence = Some(reason);
+                            None
+                        }
+                        _ => bail!(UNEXPECTED),
+                    };
+                    ensure!(
+                        digest.as_deref().is_none_or(is_digest),
+                        "the node has reported an invalid digest"
+                    );
+                    answers.digests.insert(name, digest);
+                }
+                Err(Question::Variants(image)) => {
+                    let is_offered = image.split_once('@').is_some_and(|(name, digest)| {
+                        answers.digests.get(name).and_then(Option::as_deref) == Some(digest)
+                    });
+                    let variants = match self.find_variants(&image, &platforms).await? {
+                        Described::Variants(variants) => Some(variants),
+                        Described::Refused(reason) if is_offered => bail!(reason),
+                        // The registry may have deleted the running image, or an earlier candidate.
+                        Described::Refused(_) | Described::Unsupported => None,
+                    };
+                    answers.variants.insert(image, variants);
+                }
+                Ok(findings) => {
+                    return match absence.filter(|_| answers.digests.values().all(Option::is_none)) {
+                        Some(reason) => Err(anyhow!(reason)),
+                        None => Ok(findings),
+                    };
+                }
+            }
+        }
+    }
+
+    async fn list_tags(&self, policy: &ImagePolicy) -> Result<ImageTags> {
+        if policy.find_range().is_none() {
+            return Ok(ImageTags::default());
+        }
+        let key = (self.service.spec.template.container.image.clone(), policy.follow.clone());
+        self.cache.tags.lock().retain(|_, (arrival, _)| arrival.elapsed() < LIST_LIFETIME);
+        if let Some((_, tags)) = self.cache.tags.lock().get(&key) {
+            return Ok(tags.clone());
+        }
+        let began = Instant::now();
+        let request = ProbeImage { name: key.0.clone(), versions: key.1.clone(), platforms: Vec::new() };
+        let tags = match self.ask(request).await? {
+            Reply::Tags(tags) => tags,
+            Reply::Error(reason) => bail!(reason),
+            _ => bail!(UNEXPECTED),
+        };
+        if began.elapsed() > SLOW_LIST {
+            self.cache.tags.lock().insert(key, (Instant::now(), tags.clone()));
+        }
+        Ok(tags)
+    }
+
+    async fn find_variants(&self, image: &str, platforms: &[String]) -> Result<Described> {
+        if platforms.is_empty() {
+            return Ok(Described::Unsupported);
+        }
+        let key = (image.to_owned(), platforms.to_vec());
+        if let Some(known) = self.cache.variants.lock().get(&key) {
+            return Ok(Described::Variants(known.clone()));
+        }
+        let request = ProbeImage { name: key.0.clone(), versions: String::new(), platforms: key.1.clone() };
+        let variants = match self.ask(request).await? {
+            Reply::Variants(reply) => {
+                reply.variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
+            }
+            Reply::Error(reason) => return Ok(Described::Refused(reason)),
+            Reply::Resolved(_) => return Ok(Described::Unsupported),
+            _ => bail!(UNEXPECTED),
+        };
+        let mut cached = self.cache.variants.lock();
+        if cached.len() >= MAX_CACHED_IMAGES {
+            cached.clear();
+        }
+        Ok(Described::Variants(cached.entry(key).or_insert(variants).clone()))
+    }
+
+    /// Returns the registry's answer. It is an error only if the registry has no such image for the cluster.
+    async fn ask(&self, request: ProbeImage) -> Result<Reply> {
+        let reply = probe(self.core, self.sessions, self.service, request).await?;
+        reply.reply.ok_or_else(|| anyhow!(UNEXPECTED))
+    }
+}
+
+fn is_digest(text: &str) -> bool {
+    let digits = text.strip_prefix("sha256:").or_else(|| text.strip_prefix("sha512:")).unwrap_or_default();
+    matches!(digits.len(), 64 | 128) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+}

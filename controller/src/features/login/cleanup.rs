@@ -1,0 +1,73 @@
+//! Loop of the leader that removes the accounts of logins that ended long ago. Each branch of a repository gets its own.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use crate::core::{Core, propose::WriteError};
+use wharf_cluster::{
+    command::Command,
+    ids::Timestamp,
+    model::{AccessKind, AccessValue, AccountKind},
+    state::State,
+};
+
+const INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Time for which admins still see an expired login, in milliseconds.
+const RETENTION: u64 = 7 * 24 * 3600 * 1000;
+
+pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let commands = plan_removals(&core.published.state(), core.proposer.now());
+        core.proposer.propose_all(commands).await?;
+    }
+}
+
+/// Keeps the accounts whose rights a container has through Docker's socket, also after a rollback.
+fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
+    let templates = state.services().flat_map(|service| service.templates.values());
+    let used: BTreeSet<&str> =
+        templates.filter_map(|version| version.spec.container.socket_account.as_deref()).collect();
+    let old = state.access_records(AccessKind::Account).filter(|record| {
+        let AccessValue::Account(account) = &record.value else { return false };
+        let is_old = account.expires.is_some_and(|end| now.millis_since(end) > RETENTION);
+        let has_target = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
+        let has_source =
+            || state.sources().any(|source| source.author.account.as_deref() == Some(&*account.id));
+        account.kind == AccountKind::Login
+            && is_old
+            && !used.contains(&*account.id)
+            && !has_target()
+            && !has_source()
+    });
+    old.map(|record| Command::RemoveAccess { kind: AccessKind::Account, name: record.name.to_string() })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{
+        super::claims::tests::{create_provider, create_state, log_in},
+        *,
+    };
+    use crate::base::test_commands::{apply_shop, execute};
+    use wharf_cluster::model::ServiceSpec;
+
+    #[test]
+    fn old_logins_are_removed_unless_a_container_has_their_rights() {
+        let provider = create_provider(false, &[]);
+        let mut state = create_state(&provider);
+        let [used, unused] = ["1", "2"].map(|sub| log_in(&mut state, &provider, &json!({"sub": sub})));
+        let AccessValue::Account(account) = &state.access_record(AccessKind::Account, &used).unwrap().value
+        else {
+            panic!()
+        };
+        let mut service = ServiceSpec::default();
+        service.template.container.socket_account = Some(account.id.to_string());
+        execute(&mut state, apply_shop([("web", service)]));
+        assert_eq!(plan_removals(&state, Timestamp(100 + RETENTION)), []);
+        let expected = Command::RemoveAccess { kind: AccessKind::Account, name: unused };
+        assert_eq!(plan_removals(&state, Timestamp(101 + RETENTION)), [expected]);
+    }
+}

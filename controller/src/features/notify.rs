@@ -1,0 +1,114 @@
+//! Notifications about problems and deployments. The crate `wharf-notify` decides, and the leader's loop here records the decisions and
+//! starts the deliveries.
+//!
+//! * `api`: the gRPC service
+//! * `delivery`: sends the waiting messages of one target, or calls its URL at intervals
+
+mod api;
+mod delivery;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::Mutex,
+    task::{AbortHandle, JoinSet},
+};
+use tonic::service::Routes;
+
+use crate::{
+    core::{Core, propose::WriteError},
+    features::problems::PublishedProblems,
+    leader::{Feature, Loops, dispatcher::Sessions},
+};
+use wharf_cluster::{
+    access::Rights,
+    command::Command,
+    model::{NotifyChange, TargetSpec},
+};
+use wharf_notify::{DeliveryState, Reporter, Situation};
+
+/// Interval of the decisions.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn add_client_service(&self, routes: Routes, core: &Arc<Core>) -> Routes {
+        routes.add_service(api::NotifyService::server(core.clone()))
+    }
+
+    fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, _: &Arc<Sessions>) {
+        loops.spawn(run(core.clone()));
+    }
+}
+
+/// Tasks that serve targets. Each has its own, so that a slow one delays no other.
+#[derive(Default)]
+struct Deliveries {
+    tasks: JoinSet<Result<(), WriteError>>,
+    targets: BTreeMap<Arc<str>, Delivery>,
+}
+
+/// Task of a target with these settings. It ends when no message waits, and the next one gets its memory.
+struct Delivery {
+    spec: Arc<TargetSpec>,
+    memory: Arc<Mutex<DeliveryState>>,
+    task: AbortHandle,
+}
+
+/// Sends messages while this controller leads.
+async fn run(core: Arc<Core>) -> Result<(), WriteError> {
+    let (mut reporters, mut deliveries) = (BTreeMap::new(), Deliveries::default());
+    loop {
+        let commands = decide(&core, &mut reporters);
+        core.proposer.propose_all(commands).await?;
+        deliveries.update(&core)?;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn decide(core: &Core, reporters: &mut BTreeMap<Arc<str>, Reporter>) -> Vec<Command> {
+    let (state, now) = (core.published.state(), core.proposer.now());
+    reporters.retain(|name, _| state.target(name).is_some());
+    let list = core.extension::<PublishedProblems>().subscribe().borrow().clone();
+    let problems = list.as_ref().map_or(&[][..], |list| &list.problems[..]);
+    let has_ended = |id: &str| list.as_ref().is_some_and(|list| list.has_ended(id));
+    let mut commands = Vec::new();
+    for target in state.targets() {
+        let (name, rights) = (&target.spec.name, Rights::of_owner(&state, target.spec.owner.as_deref()));
+        let situation = Situation { state: &state, rights: &rights, problems, has_ended: &has_ended, now };
+        if let Some(update) = reporters.entry(name.clone()).or_default().decide(target, situation) {
+            let (name, revision, update) = (name.to_string(), target.revision, Box::new(update));
+            commands.push(Command::Notify { change: NotifyChange::Update { name, revision, update } });
+        }
+    }
+    commands
+}
+
+impl Deliveries {
+    /// Ends the tasks of changed targets, and starts one for each target that has work.
+    fn update(&mut self, core: &Arc<Core>) -> Result<(), WriteError> {
+        while let Some(ended) = self.tasks.try_join_next() {
+            // An aborted task has no result.
+            ended.unwrap_or(Ok(()))?;
+        }
+        let state = core.published.state();
+        self.targets.retain(|name, delivery| {
+            let is_current = state.target(name).is_some_and(|target| target.spec == delivery.spec);
+            if !is_current {
+                delivery.task.abort();
+            }
+            is_current
+        });
+        for target in state.targets().filter(|target| target.spec.interval != 0 || !target.waiting.is_empty())
+        {
+            let (spec, known) = (target.spec.clone(), self.targets.get(&target.spec.name));
+            if known.is_none_or(|known| known.task.is_finished()) {
+                let memory = known.map(|known| known.memory.clone()).unwrap_or_default();
+                let task = self.tasks.spawn(delivery::run(core.clone(), spec.clone(), memory.clone()));
+                self.targets.insert(spec.name.clone(), Delivery { spec, memory, task });
+            }
+        }
+        Ok(())
+    }
+}

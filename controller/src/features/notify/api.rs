@@ -1,0 +1,309 @@
+//! gRPC service for notification channels and for silences.
+
+use std::{sync::Arc, time::Duration};
+
+use tonic::{Request, Response, Status};
+
+use super::delivery::{name_secret, parse_url, send};
+use crate::{
+    access::{Call, audit, outgoing::admit, refuse, write},
+    core::{
+        Core,
+        propose::{WriteError, parse_request_id},
+    },
+};
+use wharf_cluster::{
+    access::{Action, Rights, check_connection},
+    command::Command,
+    level::Level,
+    model::{NotifyChange, SentMessage, Silence, StackPattern, Target, TargetSpec},
+    state::{State, derive_events},
+};
+use wharf_notify::{DeliveryState, write_test};
+use wharf_problems::Kind;
+use wharf_proto::{
+    convert::check_name,
+    missing_error,
+    v1::{
+        self, AddTargetRequest, ListNotifyRequest, SetSilenceRequest, TargetRequest, WriteResponse,
+        notify_api_server::{NotifyApi, NotifyApiServer},
+    },
+};
+use wharf_tls::parse_authorities;
+
+/// Longest duration of a test. Clients wait for 20 seconds.
+const TEST_TIMEOUT: Duration = Duration::from_secs(15);
+const DAY: u64 = 24 * 3600 * 1000;
+/// Limits of the interval of calls, and longest silence, in milliseconds.
+const INTERVALS: std::ops::RangeInclusive<u64> = 5000..=DAY;
+const MAX_SILENCE: u64 = 90 * DAY;
+const MAX_PATTERNS: usize = 64;
+const MAX_CA_BYTES: usize = 64 << 10;
+const MAX_ID_BYTES: usize = 300;
+
+type ApiResult<T> = Result<Response<T>, Status>;
+
+/// Handles requests about messages.
+pub(crate) struct NotifyService {
+    core: Arc<Core>,
+}
+
+impl NotifyService {
+    /// Creates the gRPC service.
+    pub(crate) fn server(core: Arc<Core>) -> NotifyApiServer<Self> {
+        NotifyApiServer::new(NotifyService { core })
+    }
+
+    /// Returns the call of a client who may take an action in some stack.
+    fn begin<T>(&self, request: &Request<T>, action: Action) -> Result<Call, Status> {
+        let call = Call::from_request(&self.core, request)?;
+        call.rights().check_anywhere(action).map_err(refuse)?;
+        Ok(call)
+    }
+}
+
+/// Returns the owner of a caller's notification channels. Admins' channels belong to the cluster, so that notifications continue when an admin leaves.
+fn find_owner(call: &Call) -> Option<Arc<str>> {
+    call.actor.account.clone().filter(|_| !call.rights().is_admin())
+}
+
+fn may_manage(call: &Call, target: &Target) -> bool {
+    call.rights().is_admin() || target.spec.owner.is_some() && target.spec.owner == call.actor.account
+}
+
+/// The error quotes a name, but must not quote a URL that was given in its place.
+fn check_target_name(name: &str) -> Result<(), Status> {
+    if name.contains([':', '/']) {
+        return Err(Status::invalid_argument(
+            "name: looks like a URL; write the name of the target, such as ops",
+        ));
+    }
+    Ok(check_name("name", name)?)
+}
+
+fn check_settings(request: &AddTargetRequest) -> Result<Vec<StackPattern>, Status> {
+    check_target_name(&request.name)?;
+    let has_filter = !request.stacks.is_empty() || request.critical_only || request.deployments;
+    let fault = if request.interval != 0 && !INTERVALS.contains(&request.interval) {
+        "interval: must be between 5 seconds and a day".to_owned()
+    } else if request.interval != 0 && has_filter {
+        "interval: a call has no messages, so it can have no filter".to_owned()
+    } else if request.stacks.len() > MAX_PATTERNS {
+        format!("stacks: more than {MAX_PATTERNS}")
+    } else if request.ca_pem.len() > MAX_CA_BYTES {
+        format!("ca_pem: is longer than {MAX_CA_BYTES} bytes")
+    } else if let Err(error) = parse_authorities(&request.ca_pem) {
+        error.to_string()
+    } else {
+        let patterns = request.stacks.iter().map(|text| text.parse::<StackPattern>());
+        return patterns
+            .collect::<Result<_, _>>()
+            .map_err(|error| Status::invalid_argument(format!("stacks: {error}")));
+    };
+    Err(Status::invalid_argument(fault))
+}
+
+/// Returns the settings to store, and the server of the URL.
+fn create_spec(
+    call: &Call,
+    state: &State,
+    request: &AddTargetRequest,
+) -> Result<(TargetSpec, (String, u16)), Status> {
+    let stacks = check_settings(request)?;
+    let endpoint = parse_url(&request.url, request.interval)
+        .map_err(|error| Status::invalid_argument(format!("url: {error:#}")))?;
+    let needed = endpoint.find_level();
+    if state.level() < needed {
+        return Err(WriteError::Level { needed, cluster: state.level() }.into());
+    }
+    let (host, port) = endpoint.find_server();
+    check_connection(state, call.rights(), None, host, port).map_err(refuse)?;
+    let url =
+        call.vault.key_for_new_data(state)?.encrypt(&name_secret(&request.name), request.url.as_bytes());
+    let spec = TargetSpec {
+        name: request.name.as_str().into(),
+        service: endpoint.name_service().to_owned(),
+        url: url.map_err(|error| Status::internal(format!("cannot encrypt the URL: {error}")))?.into(),
+        ca_pem: request.ca_pem.clone(),
+        owner: find_owner(call),
+        added_by: match call.rights().is_admin() && state.level() >= Level::SEVENTH {
+            true => call.actor.name.to_string(),
+            false => String::new(),
+        },
+        stacks,
+        is_critical_only: request.critical_only,
+        reports_deployments: request.deployments,
+        interval: request.interval,
+    };
+    Ok((spec, (host.to_owned(), port)))
+}
+
+async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResponse, Status> {
+    let state = call.published.state();
+    let (spec, (host, port)) = create_spec(call, &state, request)?;
+    let spec = Arc::new(spec);
+    let command =
+        Command::Notify { change: NotifyChange::Store { spec: spec.clone(), replace: request.replace } };
+    let is_repeated = state.request_outcome(parse_request_id(&request.request_id)?).is_some();
+    // If the command is refused anyway, nobody should get a test message.
+    let is_acceptable = call.check(&state, &command).is_ok() && derive_events(&state, &command).is_ok();
+    if !request.skip_test && !is_repeated && is_acceptable {
+        admit(&state, call.rights(), None, &host, port).await?;
+        drop(state);
+        send_test(call, &spec, "; the target was not stored. To store it anyway, use --no-test").await?;
+    }
+    write(call, &request.request_id, command).await
+}
+
+/// Sends a test message, or makes one call. `advice` ends the error.
+async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), Status> {
+    call.record_decision(audit::describe("target.test", &*spec.name), Ok(())).await?;
+    let (message, mut memory) =
+        (write_test(&spec.name, &call.actor.name, call.proposer.now()), DeliveryState::default());
+    let reason = match tokio::time::timeout(TEST_TIMEOUT, send(call, spec, &message, &mut memory)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(failure)) => failure.reason,
+        Err(_) => "the server does not answer in time".to_owned(),
+    };
+    Err(Status::failed_precondition(format!("the test of {} has failed: {reason}{advice}", spec.name)))
+}
+
+fn convert_target(state: &State, target: &Target) -> v1::Target {
+    let spec = &target.spec;
+    let name_owner = |id: &str| {
+        let name = state.account(id).map(|(name, _)| name).or_else(|| state.find_removed_name(id));
+        name.map_or(id, |name| &**name).to_owned()
+    };
+    let has_rights = Rights::of_owner(state, spec.owner.as_deref()).check_anywhere(Action::Deploy).is_ok();
+    v1::Target {
+        name: spec.name.to_string(),
+        service: spec.service.clone(),
+        owner: spec.owner.as_deref().map(name_owner).unwrap_or_default(),
+        added_by: spec.added_by.clone(),
+        stacks: spec.stacks.iter().map(ToString::to_string).collect(),
+        critical_only: spec.is_critical_only,
+        deployments: spec.reports_deployments,
+        interval: spec.interval,
+        waiting: target.waiting.len() as u64,
+        failure: if has_rights {
+            target.failure.clone()
+        } else {
+            "its owner may no longer deploy".to_owned()
+        },
+        failing_since: target.failing_since.unwrap_or_default().0,
+        sent: target.sent.iter().map(|message| convert_sent(message)).collect(),
+    }
+}
+
+fn convert_sent(message: &SentMessage) -> v1::SentMessage {
+    v1::SentMessage {
+        number: message.number,
+        at: message.at.0,
+        kind: message.kind.to_string(),
+        title: message.title.clone(),
+    }
+}
+
+fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, Status> {
+    let SetSilenceRequest { problem, stack, node, duration, request_id: _ } = request;
+    let (kind, name) = problem.split_once(':').unwrap_or((problem.as_str(), ""));
+    let is_id =
+        Kind::parse(kind).is_some() && problem.len() <= MAX_ID_BYTES && !problem.contains(char::is_control);
+    if !problem.is_empty() && !is_id {
+        let kinds = Kind::ALL.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", ");
+        return Err(Status::invalid_argument(format!(
+            "problem: write an id as wharf status prints it, or one of these kinds: {kinds}"
+        )));
+    }
+    if *duration > MAX_SILENCE {
+        return Err(Status::invalid_argument("duration: a silence lasts at most 90 days"));
+    }
+    // The silences of users need a stack, and most ids tell it.
+    let named = name
+        .split_once('/')
+        .map(|(stack, _)| stack)
+        .filter(|_| stack.is_empty() && !call.rights().is_admin());
+    let stack = named.unwrap_or(stack);
+    if !stack.is_empty() {
+        check_name("stack", stack)?;
+    }
+    let node = match call.published.state().find_node(node) {
+        Some(found) if !node.is_empty() => found.name.clone(),
+        // The silence of a node that has left can still be ended.
+        _ if node.is_empty() || *duration == 0 && node.len() <= MAX_ID_BYTES => node.clone(),
+        _ => return Err(missing_error("node", format!("{node:.80}"))),
+    };
+    let until = if *duration == 0 { Default::default() } else { call.proposer.now().plus(*duration) };
+    Ok(Silence {
+        problem: problem.clone(),
+        stack: stack.to_owned(),
+        node,
+        until,
+        user: call.actor.name.to_string(),
+    })
+}
+
+fn may_see_silence(rights: &Rights, silence: &Silence) -> bool {
+    match silence.stack.as_str() {
+        // An id can name an object of any stack.
+        "" => rights.is_admin() || !silence.problem.contains(':'),
+        stack => rights.allows(Action::Read, stack),
+    }
+}
+
+#[tonic::async_trait]
+impl NotifyApi for NotifyService {
+    async fn add_target(&self, request: Request<AddTargetRequest>) -> ApiResult<WriteResponse> {
+        let call = self.begin(&request, Action::Deploy)?;
+        add_target(&call, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn remove_target(&self, request: Request<TargetRequest>) -> ApiResult<WriteResponse> {
+        let call = self.begin(&request, Action::Deploy)?;
+        let TargetRequest { request_id, name } = request.into_inner();
+        check_target_name(&name)?;
+        let change = NotifyChange::Remove { name, owner: find_owner(&call) };
+        write(&call, &request_id, Command::Notify { change }).await.map(Response::new)
+    }
+
+    async fn test_target(&self, request: Request<TargetRequest>) -> ApiResult<WriteResponse> {
+        let (call, name) = (self.begin(&request, Action::Deploy)?, request.into_inner().name);
+        check_target_name(&name)?;
+        let target = call.read_latest().await?.state.target(&name).cloned();
+        let target = target
+            .filter(|target| may_manage(&call, target))
+            .ok_or_else(|| missing_error("target", &name))?;
+        send_test(&call, &target.spec, "").await?;
+        if !target.failure.is_empty() {
+            // This ends the problem, and the delay of the waiting messages.
+            let change = NotifyChange::Attempt { name, result: Ok(0) };
+            call.proposer.propose_all(vec![Command::Notify { change }]).await?;
+        }
+        Ok(Response::new(WriteResponse::default()))
+    }
+
+    async fn list_targets(&self, request: Request<ListNotifyRequest>) -> ApiResult<v1::Targets> {
+        let call = self.begin(&request, Action::Deploy)?;
+        let state = call.read_latest().await?.state;
+        let own = state.targets().filter(|target| may_manage(&call, target));
+        Ok(Response::new(v1::Targets { targets: own.map(|target| convert_target(&state, target)).collect() }))
+    }
+
+    async fn set_silence(&self, request: Request<SetSilenceRequest>) -> ApiResult<WriteResponse> {
+        let (call, request) = (self.begin(&request, Action::Restart)?, request.into_inner());
+        let change = NotifyChange::Silence(create_silence(&call, &request)?);
+        write(&call, &request.request_id, Command::Notify { change }).await.map(Response::new)
+    }
+
+    async fn list_silences(&self, request: Request<ListNotifyRequest>) -> ApiResult<v1::Silences> {
+        let call = self.begin(&request, Action::Read)?;
+        let (state, now) = (call.read_latest().await?.state, call.proposer.now());
+        let shown =
+            state.silences().filter(|silence| silence.until > now && may_see_silence(call.rights(), silence));
+        let silences = shown.map(|silence| {
+            let Silence { problem, stack, node, until, user } = Silence::clone(silence);
+            v1::Silence { problem, stack, node, until: until.0, user }
+        });
+        Ok(Response::new(v1::Silences { silences: silences.collect() }))
+    }
+}

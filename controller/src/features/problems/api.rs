@@ -1,0 +1,104 @@
+//! Serves the list of problems. Each controller gets it from the leader, and applies the rights of its own caller.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+use tonic::{Code, Request, Response, Status};
+
+use super::PublishedProblems;
+use crate::{
+    access::{Call, refuse},
+    core::Core,
+};
+use wharf_cluster::{
+    access::{Action, Rights},
+    backup::describe_data_without_backup,
+};
+use wharf_problems::select_problems;
+use wharf_proto::v1::{
+    ListProblemsRequest, Problems,
+    metrics_api_client::MetricsApiClient,
+    problem_api_server::{ProblemApi, ProblemApiServer},
+};
+
+/// Longest wait for a round that includes the latest changes. After it, a reader gets the previous list.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for the leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Largest size of the list in bytes.
+const MAX_LIST_BYTES: usize = 256 << 20;
+
+/// Handles the requests of clients.
+pub(crate) struct ProblemService(Arc<Core>);
+
+impl ProblemService {
+    /// Creates the gRPC service.
+    pub(crate) fn server(core: Arc<Core>) -> ProblemApiServer<Self> {
+        ProblemApiServer::new(ProblemService(core))
+    }
+}
+
+#[tonic::async_trait]
+impl ProblemApi for ProblemService {
+    async fn list_problems(
+        &self,
+        request: Request<ListProblemsRequest>,
+    ) -> Result<Response<Problems>, Status> {
+        let call = Call::from_request(&self.0, &request)?;
+        call.rights().check_anywhere(Action::Read).map_err(refuse)?;
+        // A former leader must not answer with its last list.
+        self.0.read_latest().await?;
+        let stack = request.get_ref().stack.clone();
+        let all = collect_problems(&self.0, request.into_inner()).await?;
+        let problems = select_problems(&all.problems, call.rights(), &stack);
+        let without_backup = describe_data_without_backup(&self.0.published.state(), call.rights(), &stack)
+            .unwrap_or_default();
+        Ok(Response::new(Problems { problems, without_backup, ..all }))
+    }
+}
+
+/// Returns the leader's problems that a request selects.
+pub(crate) async fn collect_problems(core: &Core, request: ListProblemsRequest) -> Result<Problems, Status> {
+    let leader = core.leadership.borrow().leader.ok_or_else(describe_election)?;
+    if leader == core.id.0 {
+        return read_own_problems(core, &request).await;
+    }
+    let mut client =
+        MetricsApiClient::new(core.peers.channel(leader)?).max_decoding_message_size(MAX_LIST_BYTES);
+    match timeout(LEADER_TIMEOUT, client.collect_problems(request)).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        // The oldest controllers refuse calls that they do not know.
+        Ok(Err(status)) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            Err(Status::unimplemented("the leader is too old to keep a list of problems"))
+        }
+        _ => Err(describe_election()),
+    }
+}
+
+/// Returns this controller's list, with the changes that it has applied so far.
+pub(crate) async fn read_own_problems(
+    core: &Core,
+    request: &ListProblemsRequest,
+) -> Result<Problems, Status> {
+    let stack = request.stack.as_str();
+    if request.past {
+        let problems =
+            select_problems(&core.extension::<PublishedProblems>().past.lock().list(), &Rights::ADMIN, stack);
+        return Ok(Problems { problems, ..Problems::default() });
+    }
+    // The last list is better than none.
+    let _ = timeout(ROUND_TIMEOUT, core.extension::<PublishedProblems>().request_round()).await;
+    let list = core.extension::<PublishedProblems>().list.borrow().clone().ok_or_else(describe_election)?;
+    let (state, now) = (core.published.state(), core.proposer.now());
+    let mut problems = select_problems(&list.problems, &Rights::ADMIN, stack);
+    for problem in &mut problems {
+        problem.silenced_until = wharf_notify::find_silence(&state, problem, now).map_or(0, |end| end.0);
+    }
+    let incomplete =
+        if list.is_complete { "" } else { "the leader is new, and has not checked everything yet" };
+    Ok(Problems { problems, incomplete: incomplete.to_owned(), ..Problems::default() })
+}
+
+fn describe_election() -> Status {
+    Status::unavailable("the leader is changing; try again")
+}

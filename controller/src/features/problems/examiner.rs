@@ -1,0 +1,262 @@
+//! Examines the parts of the cluster that are due, and keeps their problems. This needs neither a clock nor the network.
+
+use std::sync::Arc;
+
+use super::{
+    queue::{Part, Queue},
+    routes::RouteIndex,
+    services::{AGE_INTERVAL, examine_service, find_absent_node},
+};
+use crate::{
+    access::views::{convert_node, listings::list_certificates},
+    features::history::Recent,
+    replica::Change,
+};
+use wharf_cluster::{
+    access::Rights,
+    ids::{NodeId, Timestamp},
+    model::Volume,
+    routing::{Routing, addresses::list_managed_hosts},
+    state::State,
+};
+use wharf_problems::{
+    Disk, Kind, Ledger, ProblemList, Timing, describe_proxy_failure, find_backup_problem,
+    find_certificate_problems, find_clock_problem, find_controller_problems, find_disk_problem,
+    find_node_problem, find_overdue_time, find_record_problem, find_source_problems, find_target_problem,
+    find_timing_problems,
+};
+use wharf_proto::v1::{self, Problem};
+
+/// Number of tasks and other objects after which a round ends, so that a lost node need not wait for a million tasks.
+const ROUND_BUDGET: usize = 50_000;
+/// Cost of a part without its tasks, in that unit.
+const PART_COST: usize = 20;
+/// Time between two examinations of the certificates, which expire, in milliseconds.
+const CERTIFICATE_INTERVAL: u64 = 60_000;
+/// Shortest time over which the growth of a disk counts. A build or a restore can write for minutes.
+const MIN_TREND_SECONDS: u64 = 1800;
+
+/// Input of one round.
+#[expect(missing_docs, reason = "only fields whose names do not tell enough have a comment")]
+pub struct Facts {
+    pub state: Arc<State>,
+    pub routing: Arc<Routing>,
+    pub controllers: Vec<v1::Controller>,
+    pub timing: Timing,
+    /// `None` in most rounds.
+    pub measurements: Option<Measurements>,
+    /// True once agents and controllers have had the time to connect to this leader, and to send their measurements.
+    pub has_connections: bool,
+    pub has_measurements: bool,
+    pub now: Timestamp,
+}
+
+/// Reports of the agents that are not replicated.
+#[derive(Default)]
+pub struct Measurements {
+    /// Use of the nodes, and results of the routes.
+    pub recent: Recent,
+    pub(super) proxy_failures: Vec<(NodeId, String)>,
+    /// Problems that were found beside the rounds: of registries, of removed nodes, and by the simulated loss of each node.
+    pub(super) observed: Vec<Problem>,
+}
+
+/// Result of the examination of a part.
+#[derive(Default)]
+pub(super) struct Examination {
+    pub(super) problems: Vec<Problem>,
+    /// Time at which the result may change without an event.
+    pub(super) deadline: Option<Timestamp>,
+    /// Number of examined tasks.
+    pub(super) tasks: usize,
+}
+
+impl From<Vec<Problem>> for Examination {
+    fn from(problems: Vec<Problem>) -> Self {
+        Examination { problems, ..Examination::default() }
+    }
+}
+
+/// State of the search for problems during one term.
+#[derive(Default)]
+pub struct Examiner {
+    pub(super) queue: Queue,
+    ledger: Ledger<Part>,
+    routes: RouteIndex,
+    /// Number of examinations until each part has had one.
+    unexamined: usize,
+    /// Values of `is_complete` and `has_measurements` in the last list.
+    completeness: (bool, bool),
+}
+
+impl Examiner {
+    /// Records a change for the next round. `state` includes it.
+    pub fn observe(&mut self, state: &State, change: &Change) {
+        self.queue.observe(state, change);
+    }
+
+    /// Runs one round. Returns the list, unless it is certainly the same as before.
+    pub fn examine(&mut self, facts: &Facts) -> Option<ProblemList> {
+        self.fill_queue(facts);
+        let mut of_controllers = find_controller_problems(&facts.controllers);
+        of_controllers.extend(find_timing_problems(facts.timing, facts.now.0));
+        let repository = facts.state.cluster_repository();
+        of_controllers.extend(
+            repository
+                .and_then(|repository| wharf_problems::find_state_backup_problem(repository, facts.now.0)),
+        );
+        self.ledger.record(Part::Controllers, of_controllers);
+        if let Some(measurements) = &facts.measurements {
+            let problems = self.examine_measurements(facts, measurements);
+            self.ledger.record(Part::Measurements, problems);
+        }
+        let mut cost = 0;
+        while cost < ROUND_BUDGET
+            && let Some(part) = self.queue.take_next()
+        {
+            let Examination { problems, deadline, tasks } =
+                self.examine_part(facts, &part).unwrap_or_default();
+            if let Part::Service(id) = part {
+                self.routes.list_routes_of(id).for_each(|name| self.queue.add(Part::Route(name.clone())));
+            }
+            cost += PART_COST + tasks;
+            // A node that comes first has not been waiting since the beginning.
+            self.unexamined = self.unexamined.saturating_sub(usize::from(!matches!(part, Part::Node(_))));
+            self.queue.set_timer(&part, deadline);
+            self.ledger.record(part, problems);
+        }
+        self.unexamined = self.unexamined.min(self.queue.len());
+        let completeness = (facts.has_connections && self.unexamined == 0, facts.has_measurements);
+        let is_new = std::mem::replace(&mut self.completeness, completeness) != completeness;
+        (is_new || self.ledger.has_changed(facts.now.0)).then(|| {
+            let mut list = self.ledger.compile(facts.now.0);
+            (list.is_complete, list.has_measurements) = completeness;
+            list
+        })
+    }
+
+    fn fill_queue(&mut self, Facts { state, routing, now, .. }: &Facts) {
+        let queue = &mut self.queue;
+        queue.add_due(*now);
+        let needs_all = std::mem::take(&mut queue.needs_all);
+        let has_new_routes = self.routes.update(state, routing);
+        if has_new_routes {
+            self.routes.list_names().for_each(|name| queue.add(Part::Route(name.clone())));
+            queue.add(Part::Certificates);
+        }
+        let has_node_changed = std::mem::take(&mut queue.has_node_changed);
+        if (needs_all || has_new_routes || has_node_changed) && self.routes.update_proxies(state) {
+            self.routes.list_names().for_each(|name| queue.add(Part::Route(name.clone())));
+        }
+        if has_node_changed {
+            let global = state.services().filter(|service| service.spec.mode.is_global());
+            global.for_each(|service| queue.add(Part::Service(service.id)));
+        }
+        // Their objects may be gone, or their problems may have another cause now.
+        if needs_all || has_new_routes || has_node_changed {
+            let is_examined = |part: &&Part| match part {
+                Part::Controllers | Part::Measurements => false,
+                Part::Route(_) => true,
+                _ => needs_all || has_node_changed,
+            };
+            self.ledger.list_parts().filter(is_examined).for_each(|part| queue.add(part.clone()));
+        }
+        if needs_all {
+            let all = (state.nodes().map(|node| Part::Node(node.id)))
+                .chain(state.services().map(|service| Part::Service(service.id)))
+                .chain(state.volumes().map(|volume| Part::Volume(volume.name.clone())))
+                .chain(state.sources().map(|source| Part::Source(source.name.clone())))
+                .chain(state.targets().map(|target| Part::Target(target.spec.name.clone())));
+            all.chain([Part::Certificates]).for_each(|part| queue.add(part));
+            self.unexamined = queue.len();
+        }
+    }
+
+    /// Returns `None` for an object that is gone.
+    fn examine_part(&self, facts: &Facts, part: &Part) -> Option<Examination> {
+        let Facts { state, routing, now, .. } = facts;
+        Some(match part {
+            // Each round examines them without the queue.
+            Part::Controllers | Part::Measurements => return None,
+            Part::Certificates => {
+                let real_time = facts.timing.clocks.map_or(*now, |clocks| Timestamp(clocks).min(*now));
+                let listed = list_certificates(state, routing, &Rights::ADMIN, real_time).certificates;
+                let of_records = (list_managed_hosts(state, routing).into_iter())
+                    .filter_map(|host| find_record_problem(&host, &state.host_records(&host.name)?.status));
+                let problems = listed.iter().flat_map(find_certificate_problems).chain(of_records).collect();
+                let deadline = (!listed.is_empty()).then(|| now.plus(CERTIFICATE_INTERVAL));
+                Examination { problems, deadline, tasks: listed.len() }
+            }
+            Part::Node(id) => {
+                Vec::from_iter(find_node_problem(&convert_node(state, state.node(*id)?))).into()
+            }
+            Part::Service(id) => {
+                let service = state.service(*id)?;
+                let has_route = self.routes.list_routes_of(*id).next().is_some();
+                examine_service(state, service, has_route, *now).with_shared_paths(state, service, *now)
+            }
+            Part::Route(name) => self.routes.examine(state, name, *now),
+            Part::Volume(name) => {
+                let volume = state.volume(name)?;
+                examine_volume(state, volume, *now)
+                    .with_directory(state, volume, *now)
+                    .with_standby(state, volume, *now)
+            }
+            Part::Source(name) => find_source_problems(state, state.source(name)?).into(),
+            Part::Target(name) => Vec::from_iter(find_target_problem(state.target(name)?)).into(),
+        })
+    }
+
+    fn examine_measurements(&self, facts: &Facts, measurements: &Measurements) -> Vec<Problem> {
+        let (state, recent) = (&facts.state, &measurements.recent);
+        let of_disks = recent.nodes.iter().filter_map(|(id, usage)| {
+            let disks = usage.disks.iter().map(|disk| Disk {
+                path: &disk.path,
+                size: disk.size,
+                available: disk.available,
+                hourly_growth: if disk.observed >= MIN_TREND_SECONDS { disk.growth } else { 0 },
+            });
+            let volumes = recent.largest_volumes.get(id).cloned().unwrap_or_default();
+            find_disk_problem(&state.node(*id)?.name, disks, &volumes)
+        });
+        let of_clocks = recent
+            .clock_offsets
+            .iter()
+            .filter_map(|(id, offset)| find_clock_problem(&state.node(*id)?.name, *offset));
+        let of_proxies = measurements.proxy_failures.iter().filter_map(|(id, reason)| {
+            let node = state.node(*id).filter(|node| !facts.routing.list_ports(state, node).is_empty())?;
+            Some(describe_proxy_failure(&node.name, reason))
+        });
+        let of_routes = recent.list_failing_routes().filter_map(|((stack, name), requests, outcomes)| {
+            let name = format!("{stack}/{name}");
+            let is_listed = self.ledger.is_listed_alone(Kind::RouteErrors, &name, facts.now.0);
+            self.routes.examine_requests(state, &name, (&requests, &outcomes), is_listed, facts.now)
+        });
+        of_disks
+            .chain(of_clocks)
+            .chain(of_proxies)
+            .chain(of_routes)
+            .chain(measurements.observed.iter().cloned())
+            .collect()
+    }
+}
+
+fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination {
+    if state.active_backup_policy(volume).is_none() {
+        return Examination::default();
+    }
+    let (overdue, view) =
+        (find_overdue_time(volume).map(Timestamp), crate::access::views::convert_backups(state, volume));
+    let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now.0);
+    if let Some((problem, absence)) =
+        problem.as_mut().zip(find_absent_node(state, volume.nodes.keys().copied()))
+    {
+        absence.explain(problem);
+    }
+    let deadlines = [overdue.filter(|time| *time > now), problem.as_ref().map(|_| now.plus(AGE_INTERVAL))];
+    Examination {
+        problems: Vec::from_iter(problem),
+        deadline: deadlines.into_iter().flatten().min(),
+        tasks: 0,
+    }
+}

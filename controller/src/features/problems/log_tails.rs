@@ -1,0 +1,126 @@
+//! Adds the last lines of a failed task's log to its problem. The lines are read beside the rounds, so a slow node delays nothing.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::{task::JoinSet, time::Instant};
+
+use crate::leader::{agent_queries::ask_agents, dispatcher::Sessions};
+use wharf_cluster::{
+    ids::{NodeId, TaskId},
+    model::RollbackCause,
+    state::State,
+};
+use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
+use wharf_proto::v1::{LogsRequest, Problem, TaskLogs, open_stream::What, stream_data::Data};
+
+/// Number of problems, from the worst on, that can get lines.
+const MAX_PROBLEMS: usize = 100;
+/// Largest number of lines, and of the characters of each.
+const MAX_LINES: usize = 5;
+const MAX_LINE_CHARS: usize = 200;
+/// Shortest time between two reads for one problem, unless the first one has brought the lines of its present task.
+const READ_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Ids of a problem and of the task whose log is read for it.
+type ReadKey = (String, TaskId);
+
+/// Ends of logs, by the ids of their problems.
+#[derive(Default)]
+pub(super) struct LogTails {
+    tails: BTreeMap<String, Tail>,
+    reads: JoinSet<(ReadKey, Vec<String>)>,
+}
+
+struct Tail {
+    /// Task whose lines these are. In a crash loop, they stay until the lines of the next task arrive.
+    task: Option<TaskId>,
+    lines: Vec<String>,
+    next_read: Instant,
+}
+
+impl LogTails {
+    /// Takes the lines that have arrived, and requests the missing ones. Returns whether any have arrived.
+    pub(super) fn update(
+        &mut self,
+        list: &ProblemList,
+        state: &Arc<State>,
+        sessions: &Arc<Sessions>,
+    ) -> bool {
+        let mut has_changed = false;
+        while let Some(result) = self.reads.try_join_next() {
+            // Without lines, the node may not be connected yet.
+            if let Ok(((id, task), lines)) = result
+                && let Some(tail) = self.tails.get_mut(&id).filter(|_| !lines.is_empty())
+            {
+                tail.task = Some(task);
+                tail.lines = lines;
+                has_changed = true;
+            }
+        }
+        let mut known = std::mem::take(&mut self.tails);
+        let now = Instant::now();
+        for problem in list.problems.iter().take(MAX_PROBLEMS) {
+            let Some((task, node)) = find_ended_task(state, problem) else { continue };
+            let mut tail =
+                known.remove(&problem.id).unwrap_or(Tail { task: None, lines: Vec::new(), next_read: now });
+            if tail.task != Some(task) && tail.next_read <= now {
+                tail.next_read = now + READ_INTERVAL;
+                let lines = read_lines(sessions.clone(), state.clone(), task, node);
+                let key = (problem.id.clone(), task);
+                self.reads.spawn(async move { (key, lines.await) });
+            }
+            self.tails.insert(problem.id.clone(), tail);
+        }
+        has_changed
+    }
+
+    /// Returns a list with the known lines.
+    pub(super) fn add_lines(&self, list: &ProblemList) -> ProblemList {
+        let worst = &list.problems[..list.problems.len().min(MAX_PROBLEMS)];
+        let mut list = list.clone();
+        for problem in list.problems.iter_mut().take(MAX_PROBLEMS) {
+            // Only the failed commit or image gets a message, so that has to show the log of its rollback.
+            let rollbacks = worst.iter().filter(|other| {
+                other.cause == problem.id
+                    && other.stack == problem.stack
+                    && other.kind() == Some(Kind::UpdateRolledBack)
+            });
+            let mut ids = std::iter::once(&problem.id).chain(rollbacks.map(|other| &other.id));
+            let lines = ids.find_map(|id| self.tails.get(id)).map(|tail| tail.lines.clone());
+            problem.details.extend(lines.unwrap_or_default());
+        }
+        list
+    }
+}
+
+/// Returns the task whose log explains a problem, and its node. The log of a task that still runs would be outdated at once.
+fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)> {
+    let id = find_logged_task(problem)?.parse().ok()?;
+    if let Some(task) = state.task(id) {
+        return task.node.filter(|_| task.is_final()).map(|node| (id, node));
+    }
+    // A rollback removes the task of a migration.
+    state.services_of(&problem.stack).find_map(|service| match service.rollout.as_ref()?.cause {
+        Some(RollbackCause::Task(task, node)) if task == id => Some((id, node)),
+        _ => None,
+    })
+}
+
+async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: TaskId, node: NodeId) -> Vec<String> {
+    let options =
+        LogsRequest { target: task.to_string(), tail: Some(MAX_LINES as u64), ..LogsRequest::default() };
+    let question = What::Logs(TaskLogs { task: task.to_string(), options: Some(options) });
+    let mut lines = Vec::new();
+    let mut take = |_, data| {
+        // The other stream has notes of Wharf itself.
+        if let Data::Log(entry) = data
+            && matches!(&*entry.stream, "stdout" | "stderr")
+        {
+            let line = String::from_utf8_lossy(&entry.line);
+            lines.push(line.trim_end().chars().take(MAX_LINE_CHARS).collect::<String>());
+        }
+    };
+    ask_agents(&sessions, &state, vec![node], &question, &mut take).await;
+    lines.retain(|line| !line.is_empty());
+    lines.split_off(lines.len().saturating_sub(MAX_LINES))
+}

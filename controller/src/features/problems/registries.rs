@@ -1,0 +1,46 @@
+//! Checks whether the cluster's own registries answer, and have a standby. That can take seconds, so it runs
+//! beside the rounds.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::{core::Core, features::registry_lookup::check_registry, leader::dispatcher::Sessions};
+use wharf_cluster::{access::is_own_registry, state::State};
+use wharf_problems::{Work, describe_unreachable_registry, examine_registry_standbys};
+use wharf_proto::v1::Problem;
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Latest problems of the registries.
+pub(super) type RegistryOutages = Arc<Mutex<Vec<Problem>>>;
+
+/// Keeps `outages` up to date. Never ends.
+pub(super) async fn watch(core: Arc<Core>, sessions: Arc<Sessions>, outages: RegistryOutages) {
+    loop {
+        let mut problems = Vec::new();
+        for host in list_own_registries(&core.published.state()) {
+            if let Err(error) = check_registry(&core, &sessions, &host).await {
+                let planned = is_shutting_down(&core.published.state(), &host).then_some(Work::Shutdown);
+                problems.push(describe_unreachable_registry(&host, &error.to_string(), planned));
+            } else {
+                problems.extend(examine_registry_standbys(&core.published.state(), &host));
+            }
+        }
+        *outages.lock() = problems;
+        sleep(INTERVAL).await;
+    }
+}
+
+fn list_own_registries(state: &State) -> Vec<Arc<str>> {
+    let hosts = state.registries().map(|registry| registry.host.clone());
+    hosts.filter(|host| is_own_registry(state, host)).collect()
+}
+
+/// Returns whether the node on the machine of a registry has announced a shutdown.
+fn is_shutting_down(state: &State, host: &str) -> bool {
+    let address = host.rsplit_once(':').map_or(host, |(address, _)| address);
+    state.nodes().any(|node| node.description.shutting_down && node.description.address == address)
+}

@@ -1,0 +1,155 @@
+//! Loop of the leader that keeps the list of problems. Each round examines what has changed since the last one.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    ProblemList, PublishedProblems,
+    examiner::{Examiner, Facts, Measurements},
+    log_tails::LogTails,
+    node_loss::{self, LossRisks},
+    registries::{self, RegistryOutages},
+    timing::update_timing,
+};
+use crate::{
+    access::views::convert_controllers,
+    core::{Core, propose::WriteError},
+    features::history::Reported,
+    leader::{dispatcher::Sessions, offload},
+    raft::ProposeError,
+    replica::Changes,
+};
+use wharf_problems::{PastProblems, Timing};
+
+/// Time between two rounds, unless a reader waits or parts are left.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a round is at least this many times as long as the round, so that a busy cluster keeps its leader's time.
+const PAUSE_FACTOR: u32 = 3;
+/// Longest such pause.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+/// Time between two polls of what agents report in their sessions. This costs time for each node.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time in which agents and controllers connect to a new leader, and the time in which agents send their measurements.
+const CONNECT_TIME: Duration = Duration::from_secs(10);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(45);
+
+/// Takes the list back when the loop ends.
+struct Term<'a>(&'a PublishedProblems);
+
+impl Drop for Term<'_> {
+    fn drop(&mut self) {
+        self.0.list.send_replace(None);
+        *self.0.past.lock() = PastProblems::default();
+    }
+}
+
+/// Runs while this controller leads.
+pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    let (mut changes, term) = (core.published.subscribe(), Term(core.extension::<PublishedProblems>()));
+    let (started, mut examiner) = (Instant::now(), Examiner::default());
+    let mut next_measurement = started;
+    let mut timing = Timing::default();
+    let mut compiled = ProblemList::default();
+    let mut tails = LogTails::default();
+    let risks = LossRisks::default();
+    let outages = RegistryOutages::default();
+    // The set ends its tasks together with this loop.
+    let mut watchers = JoinSet::new();
+    watchers.spawn(node_loss::watch(core.clone(), risks.clone()));
+    watchers.spawn(registries::watch(core.clone(), sessions.clone(), outages.clone()));
+    loop {
+        let (round, readers) =
+            (Instant::now(), std::mem::take(&mut *core.extension::<PublishedProblems>().readers.lock()));
+        while let Some(change) = changes.try_next() {
+            examiner.observe(&core.published.state(), &change);
+        }
+        let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
+        let state = core.published.state();
+        let is_measurement_due = next_measurement <= round;
+        if is_measurement_due {
+            next_measurement = round + MEASUREMENT_INTERVAL;
+        }
+        update_timing(&mut timing, &core, started.elapsed());
+        let facts = Facts {
+            timing,
+            controllers: convert_controllers(&core, &state),
+            measurements: is_measurement_due.then(|| read_measurements(&core, &sessions, &risks, &outages)),
+            has_connections: started.elapsed() >= CONNECT_TIME,
+            has_measurements: started.elapsed() >= MEASUREMENT_TIME,
+            now: core.proposer.now(),
+            state: state.clone(),
+            routing,
+        };
+        let examine = move || {
+            let list = examiner.examine(&facts);
+            (examiner, list)
+        };
+        let Some((examined, list)) = offload::run_decision(&state, examine).await else {
+            tracing::error!("the search for problems panicked; starting it again");
+            sleep(MAX_PAUSE).await;
+            examiner = Examiner::default();
+            continue;
+        };
+        examiner = examined;
+        let is_new = list.map(|list| compiled = list).is_some();
+        if is_new {
+            term.0.past.lock().observe(&compiled, core.proposer.now().0);
+        }
+        let has_new_lines = tails.update(&compiled, &state, &sessions);
+        drop(state);
+        let list = (is_new || has_new_lines).then(|| tails.add_lines(&compiled));
+        if let Some(list) = list.filter(|list| term.0.list.borrow().as_deref() != Some(list)) {
+            term.0.list.send_replace(Some(Arc::new(list)));
+        }
+        // A reader may have given up.
+        readers.into_iter().for_each(|reader| _ = reader.send(()));
+        let earliest = Instant::now() + (round.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        let latest = if examiner.queue.is_empty() { round + INTERVAL } else { earliest };
+        wait_for_round(&core, &mut changes, &mut examiner, earliest, latest).await?;
+    }
+}
+
+/// Follows the changes until the next round: at the earliest time if a reader waits, and else at the latest.
+async fn wait_for_round(
+    core: &Core,
+    changes: &mut Changes,
+    examiner: &mut Examiner,
+    earliest: Instant,
+    latest: Instant,
+) -> Result<(), ProposeError> {
+    let mut due = std::pin::pin!(async {
+        sleep_until(earliest).await;
+        // A timeout is as good as a reader.
+        let _ =
+            tokio::time::timeout_at(latest, core.extension::<PublishedProblems>().reader_arrived.notified())
+                .await;
+    });
+    loop {
+        tokio::select! {
+            () = &mut due => return Ok(()),
+            change = changes.next() => {
+                examiner.observe(&core.published.state(), &change.ok_or(ProposeError::Stopped)?);
+            }
+        }
+    }
+}
+
+fn read_measurements(
+    core: &Core,
+    sessions: &Sessions,
+    risks: &LossRisks,
+    outages: &RegistryOutages,
+) -> Measurements {
+    let proxy_failures = sessions.with_dispatcher(|dispatcher, _, _| dispatcher.list_proxy_failures());
+    let mut observed = core.extension::<PublishedProblems>().removed_nodes.list_problems();
+    // The simulations may be in a long pause when an admin turns the check off.
+    if core.published.state().balance_settings().checks_node_loss {
+        observed.extend(risks.lock().values().cloned());
+    }
+    observed.extend(outages.lock().iter().cloned());
+    Measurements { recent: sessions.extension::<Reported>().read_recent(), proxy_failures, observed }
+}

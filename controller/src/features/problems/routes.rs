@@ -1,0 +1,162 @@
+//! Finds the routes that a change of a service concerns, and collects the facts about them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::examiner::Examination;
+use crate::access::views::listings::describe_route;
+use wharf_cluster::{
+    ids::{ServiceId, Timestamp},
+    model::{Activity, NodeState, Service, TaskState},
+    routing::{Routing, certificates::list_entrances, describe_shadow},
+    state::State,
+};
+use wharf_problems::{
+    Traffic, Work, describe_lost_proxies, find_route_errors, find_route_problem, suspect_update,
+};
+use wharf_proto::v1;
+use wharf_routes::{
+    control::Entrance,
+    table::{Route, RouteTarget},
+};
+
+/// Routes by their names and services.
+#[derive(Default)]
+pub(super) struct RouteIndex {
+    routing: Arc<Routing>,
+    entrances: BTreeSet<Entrance>,
+    /// By `STACK/NAME`: the positions in the table, each with the reason why another route gets its requests.
+    by_name: BTreeMap<String, Vec<(usize, Option<String>)>>,
+    by_service: BTreeMap<ServiceId, BTreeSet<String>>,
+    /// Name of the first node with a proxy, if all such nodes are down.
+    lost_proxy: Option<String>,
+}
+
+impl RouteIndex {
+    /// Follows the dispatcher's routes. Returns whether they have changed.
+    pub(super) fn update(&mut self, state: &State, routing: &Arc<Routing>) -> bool {
+        if Arc::ptr_eq(&self.routing, routing) {
+            return false;
+        }
+        let entrances = list_entrances(state, routing);
+        // The dispatcher derives them again after many events that change nothing.
+        let is_same = self.routing == *routing && self.entrances == entrances;
+        (self.routing, self.entrances) = (routing.clone(), entrances);
+        if is_same {
+            return false;
+        }
+        self.by_name.clear();
+        self.by_service.clear();
+        for (position, (route, shadow)) in routing.table.routes.iter().zip(routing.find_shadows()).enumerate()
+        {
+            let name = format!("{}/{}", route.stack, route.name);
+            for service in list_backends(route) {
+                self.by_service.entry(service).or_default().insert(name.clone());
+            }
+            // All readers of the stack get the same text.
+            let shadow = shadow.map(|shadow| describe_shadow(shadow, shadow.stack == route.stack));
+            self.by_name.entry(name).or_default().push((position, shadow));
+        }
+        true
+    }
+
+    /// Follows the states of the nodes with a proxy. Returns whether the routes have lost their last proxy, or got one back.
+    pub(super) fn update_proxies(&mut self, state: &State) -> bool {
+        let with_proxy = || state.nodes().filter(|node| !self.routing.list_ports(state, node).is_empty());
+        let are_all_down = with_proxy().all(|node| node.status.state == NodeState::Down);
+        let lost = with_proxy().next().filter(|_| are_all_down).map(|node| node.name.clone());
+        let has_changed = self.lost_proxy != lost;
+        self.lost_proxy = lost;
+        has_changed
+    }
+
+    pub(super) fn list_names(&self) -> impl Iterator<Item = &String> {
+        self.by_name.keys()
+    }
+
+    pub(super) fn list_routes_of(&self, service: ServiceId) -> impl Iterator<Item = &String> {
+        self.by_service.get(&service).into_iter().flatten()
+    }
+
+    pub(super) fn examine(&self, state: &State, name: &str, now: Timestamp) -> Examination {
+        let mut examination = Examination::default();
+        for (position, shadow) in self.by_name.get(name).into_iter().flatten() {
+            let (route, source) = (&self.routing.table.routes[*position], &self.routing.sources[*position]);
+            let view = describe_route(state, &self.entrances, route, source, shadow.clone(), now);
+            let is_served = route.serves_http && self.entrances.contains(&Entrance::Http)
+                || route.serves_https && self.entrances.contains(&Entrance::Https);
+            let services = || list_backends(route).filter_map(|id| state.service(id));
+            let needs_tasks = is_served
+                && services().any(|service| {
+                    is_meant_to_run(state, service) && state.activity(service) != Activity::Asleep
+                });
+            let is_rollout = services()
+                .filter_map(|service| service.rollout.as_ref())
+                .any(|rollout| rollout.state.is_active());
+            let planned = if is_rollout && !view.unusable { Work::Rollout.name() } else { "" };
+            let problem = find_route_problem(&view, needs_tasks).or_else(|| {
+                let node = self.lost_proxy.as_deref()?;
+                let is_wanted = is_served && services().any(|service| is_meant_to_run(state, service));
+                is_wanted.then(|| describe_lost_proxies(&view, node))
+            });
+            examination
+                .problems
+                .extend(problem.map(|problem| v1::Problem { planned: planned.to_owned(), ..problem }));
+            examination.tasks += view.tasks as usize;
+        }
+        examination
+    }
+
+    /// Returns the problem that the recent requests of a route show. It ends with the route, or when people stop its service.
+    pub(super) fn examine_requests(
+        &self,
+        state: &State,
+        name: &str,
+        (counts, outcomes): (&v1::RouteRequests, &v1::RouteOutcomes),
+        is_listed: bool,
+        now: Timestamp,
+    ) -> Option<v1::Problem> {
+        let (position, _) = self.by_name.get(name)?.first()?;
+        let (route, source) = (&self.routing.table.routes[*position], &self.routing.sources[*position]);
+        let mut traffic = Traffic { counts, outcomes, replaced: 0, is_listed };
+        // Most routes have a few failures. Only the others are worth a look at their tasks.
+        find_route_errors(&v1::Route::default(), traffic, now.0)?;
+        let services = list_backends(route).filter_map(|id| state.service(id));
+        let wanted = services.filter(|service| is_meant_to_run(state, service));
+        traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
+        let view = describe_route(state, &self.entrances, route, source, None, now);
+        let mut problem = find_route_errors(&view, traffic, now.0)?;
+        // Failures that are older than an update say nothing about it.
+        if let Some(service) = list_backends(route).find_map(|id| state.service(id))
+            && !(1..traffic.replaced).contains(&outcomes.last_failure)
+        {
+            suspect_update(&mut problem, state, service, now.0);
+        }
+        Some(problem)
+    }
+}
+
+/// Returns the time since which a service has its present version and none of its earlier tasks. Waking repairs nothing.
+fn find_replacement_time(state: &State, service: &Service) -> Timestamp {
+    let rollout = service.rollout.as_ref().filter(|rollout| !rollout.state.is_active());
+    let running =
+        state.tasks_of(service.id).filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
+    let oldest = running.map(|task| task.status.since).min().filter(|_| !service.spec.can_sleep());
+    [rollout.map(|rollout| rollout.since), oldest].into_iter().flatten().fold(service.created, Timestamp::max)
+}
+
+fn list_backends(route: &Route) -> impl Iterator<Item = ServiceId> {
+    let backend = if let RouteTarget::Tasks(backend) = &route.target { Some(backend) } else { None };
+    backend.into_iter().flat_map(|backend| &backend.pool.services).map(|id| ServiceId(*id))
+}
+
+/// Returns whether people have not stopped a service.
+fn is_meant_to_run(state: &State, service: &Service) -> bool {
+    if service.is_standalone() {
+        let mut containers = state.tasks_of(service.id).filter_map(|task| task.status.container.as_ref());
+        return containers.any(|container| container.phase.is_active());
+    }
+    state.activity(service).is_wanted()
+}

@@ -1,0 +1,189 @@
+//! Collects the facts about a service: the tasks that may explain a problem, and the node that may cause it.
+
+use std::sync::Arc;
+
+use super::{directories::list_volume_homes, examiner::Examination};
+use crate::access::views::{convert_service, convert_task};
+use wharf_cluster::{
+    ids::{NodeId, Timestamp},
+    image_updates::assess,
+    model::{Availability, Node, NodeState, Service, StopReason, Task, TaskState},
+    state::State,
+};
+use wharf_problems::{
+    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_parted_volumes,
+    explain_stranded_volume, explain_takeover, find_ended_server, find_image_problem, find_logged_task,
+    find_next_deadline, find_service_problem, is_settled, suspect_update,
+};
+use wharf_proto::v1::Problem;
+
+/// Largest number of slots whose tasks are converted. One is enough to explain a problem.
+const MAX_SLOTS: usize = 50;
+/// Time between two examinations of a service that follows new images, in milliseconds.
+const IMAGE_INTERVAL: u64 = 5 * 60_000;
+/// Time between two examinations of a problem that names the age of a backup, in milliseconds.
+pub(super) const AGE_INTERVAL: u64 = 60_000;
+/// Signal of `wharf kill`.
+const SIGKILL: u8 = 9;
+/// Kinds that a node can cause. A program that keeps failing does that on every node.
+const KINDS_OF_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::SlowStart];
+
+/// Node that cannot run tasks.
+pub(super) struct Absence<'a>(&'a Node);
+
+impl Absence<'_> {
+    /// Names the node in a problem, so that the node's own problem becomes its cause. A drained node has none.
+    pub(super) fn explain(&self, problem: &mut Problem) {
+        problem.node.clone_from(&self.0.name);
+        if self.0.availability == Availability::Drained {
+            Work::Drain.name().clone_into(&mut problem.planned);
+        }
+    }
+}
+
+/// Returns the first of these nodes that cannot run tasks.
+pub(super) fn find_absent_node(state: &State, nodes: impl Iterator<Item = NodeId>) -> Option<Absence<'_>> {
+    let is_absent = |node: &&Arc<Node>| {
+        node.status.state != NodeState::Ready
+            || node.must_release_tasks()
+            || !node.description.trouble.is_empty()
+    };
+    nodes.filter_map(|id| state.node(id)).find(is_absent).map(|node| Absence(node))
+}
+
+pub(super) fn examine_service(
+    state: &State,
+    service: &Service,
+    has_route: bool,
+    now: Timestamp,
+) -> Examination {
+    let (mut slots, mut count) = (Vec::new(), 0);
+    for (_, tasks) in state.slots_of(service.id) {
+        count += tasks.len();
+        if !is_slot_calm(state, service, &tasks, now) {
+            slots.push(tasks);
+        }
+    }
+    // Failures come first, and then the tasks that have waited longest.
+    slots.sort_by_key(|tasks| {
+        tasks.last().map(|last| (last.restarts == 0 && !last.is_final(), last.status.since))
+    });
+    slots.truncate(MAX_SLOTS);
+    let tasks: Vec<_> = slots.iter().flatten().map(|task| convert_task(state, task)).collect();
+    let view = convert_service(state, service);
+    let mut problem =
+        find_service_problem(&view, &tasks, now.0).or_else(|| find_ended_server(&view, &tasks, has_route));
+    let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
+    let is_interrupted = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
+    if let Some(problem) = &mut problem
+        && (problem.kind().is_some_and(|kind| KINDS_OF_NODES.contains(&kind)) || is_interrupted())
+        && let Some(absence) = find_absent_node(state, nodes)
+    {
+        absence.explain(problem);
+    }
+    let mut has_age = false;
+    match &mut problem {
+        Some(problem) if problem.kind() == Some(Kind::NoNode) => {
+            let unplaced =
+                || slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
+            if let Some(volume) = unplaced().find_map(|task| find_stranded_volume(state, task)) {
+                explain_stranded_volume(problem, volume, now.0);
+                if volume.absence != NodeAbsence::Drained {
+                    explain_takeover(problem, state, volume.name);
+                }
+                has_age = true;
+            } else if let Some(task) = unplaced().next() {
+                explain_parted_volumes(problem, &list_volume_homes(state, task));
+            }
+        }
+        Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
+        Some(problem) if problem.kind() == Some(Kind::ServiceFailing) => {
+            suspect_update(problem, state, service, now.0);
+        }
+        _ => {}
+    }
+    let update = assess(state, service, now);
+    let deadlines = [
+        has_age.then(|| now.plus(AGE_INTERVAL)),
+        find_next_deadline(&view, &tasks, now.0).map(Timestamp),
+        update.as_ref().map(|_| now.plus(IMAGE_INTERVAL)),
+    ];
+    let of_image = update.and_then(|update| find_image_problem(service, &update, now));
+    Examination {
+        problems: problem.into_iter().chain(of_image).collect(),
+        deadline: deadlines.into_iter().flatten().min(),
+        tasks: count,
+    }
+}
+
+/// Returns a volume of a task that is only on a node which runs no tasks.
+fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVolume<'a>> {
+    let names = state.volumes_of(task);
+    let volumes = || names.iter().filter_map(|name| state.volume(name));
+    volumes().find_map(|volume| {
+        let is_local = volume.nodes.len() == 1 && !volume.is_shared() && volume.csi.is_none();
+        let (id, node) = volume.nodes.iter().next().filter(|_| is_local)?;
+        let absence = match state.node(*id) {
+            None => NodeAbsence::Removed,
+            Some(node) if node.status.state != NodeState::Ready => NodeAbsence::Lost,
+            Some(node) if node.availability == Availability::Drained => NodeAbsence::Drained,
+            Some(_) => return None,
+        };
+        let is_usable = |node: &&Arc<Node>| {
+            node.status.state == NodeState::Ready && node.availability == Availability::Active
+        };
+        // The task needs all its volumes on one node.
+        let homes = volumes().flat_map(|other| other.nodes.keys()).filter_map(|id| state.node(*id));
+        Some(StrandedVolume {
+            name: &volume.name,
+            node: state.node(*id).map_or(&**node, |node| node.name.as_str()),
+            absence,
+            last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at.0),
+            other_node: homes.chain(state.nodes()).find(is_usable).map(|node| node.name.as_str()),
+        })
+    })
+}
+
+/// Marks the failure of a job as planned, if a drain or a shutdown has stopped it. Its work is still missing afterwards.
+fn excuse_stopped_job(state: &State, problem: &mut Problem) {
+    let task = find_logged_task(problem).and_then(|id| state.task(id.parse().ok()?));
+    // The remedy for a run that hangs is such a signal.
+    let exit = task.filter(|task| !task.status.unhealthy).and_then(|task| task.status.exit);
+    if problem.kind() == Some(Kind::JobFailed)
+        && exit.is_some_and(|exit| exit.signal == Some(SIGKILL) && !exit.oom_killed)
+    {
+        Severity::Warning.name().clone_into(&mut problem.severity);
+    }
+    let work = match task.and_then(|task| task.stop_reason) {
+        Some(StopReason::NodeDrained) => Work::Drain,
+        Some(StopReason::NodeShutDown) => Work::Shutdown,
+        _ => return,
+    };
+    work.name().clone_into(&mut problem.planned);
+    Severity::Warning.name().clone_into(&mut problem.severity);
+}
+
+/// Returns whether the tasks of a slot, the oldest first, explain no problem.
+fn is_slot_calm(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Timestamp) -> bool {
+    let is_calm = |task: &Task| {
+        let node = task.node.and_then(|node| state.node(node));
+        is_settled(task, now.0)
+            && (task.is_final() || node.is_some_and(|node| node.status.state == NodeState::Ready))
+    };
+    match tasks.last() {
+        Some(last) if last.is_final() => {
+            last.status.state == TaskState::Complete && service.spec.mode.is_job()
+        }
+        // Its task tells since when a run really runs.
+        Some(_) if service.spec.schedule.is_some() => false,
+        _ => tasks.iter().all(|task| is_calm(task)),
+    }
+}
+
+/// Returns the node that a slot has last had, and the nodes with its volumes.
+fn list_nodes_of_slot(state: &State, tasks: &[&Arc<Task>]) -> Vec<NodeId> {
+    let names = tasks.last().map(|task| state.volumes_of(task)).unwrap_or_default();
+    let of_volumes =
+        names.iter().filter_map(|name| state.volume(name)).flat_map(|volume| volume.nodes.keys().copied());
+    tasks.iter().rev().find_map(|task| task.node).into_iter().chain(of_volumes).collect()
+}

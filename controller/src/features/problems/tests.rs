@@ -1,0 +1,144 @@
+//! Tests of the examiner, with the real orchestrator and scheduler.
+
+use std::sync::Arc;
+
+use super::{
+    examiner::{Examiner, Facts},
+    queue::Part,
+};
+use crate::{
+    base::test_commands::apply_shop,
+    replica::{Batch, Change},
+};
+use wharf_cluster::{
+    command::{Command, Envelope},
+    ids::{NodeId, Timestamp},
+    model::{Availability, NodeDescription, NodeState, ServiceName, ServiceSpec, StackSpec},
+    orchestrator::{Limits, Scope, reconcile},
+    scheduler::schedule,
+    state::State,
+};
+use wharf_problems::ProblemList;
+
+/// Leader of a cluster with the node a1, and with the services shop/web and shop/db.
+#[derive(Default)]
+struct Leader {
+    state: State,
+    examiner: Examiner,
+    list: ProblemList,
+    now: Timestamp,
+}
+
+impl Leader {
+    fn start() -> (Self, NodeId) {
+        let mut leader = Leader { now: Timestamp(1), ..Leader::default() };
+        let description = NodeDescription { hostname: "a1".to_owned(), ..NodeDescription::default() };
+        leader.execute(Command::RegisterNode { description });
+        let node = leader.state.node_named("a1").unwrap().id;
+        leader.execute(Command::SetNodeStates { nodes: vec![(node, NodeState::Ready, String::new())] });
+        let mut spec = ServiceSpec::default();
+        spec.template.container.image = "web:1".to_owned();
+        leader.execute(apply_shop([("web", spec.clone()), ("db", spec)]));
+        leader.pass(0);
+        (leader, node)
+    }
+
+    fn execute(&mut self, command: Command) {
+        let (outcome, events) =
+            self.state.execute(&Envelope { at: self.now, request: None, command, audit: None });
+        outcome.unwrap();
+        self.examiner.queue.observe(&self.state, &Change::Batch(Arc::new(Batch { index: 0, events })));
+    }
+
+    /// Lets time pass, and runs the leader's decisions. Returns whether the examiner has compiled a list.
+    fn pass(&mut self, millis: u64) -> bool {
+        self.now = self.now.plus(millis);
+        for _ in 0..3 {
+            let commands = reconcile(&self.state, &Scope::All, self.now, &Limits::default()).commands;
+            commands.into_iter().for_each(|command| self.execute(command));
+            schedule(&self.state).commands().into_iter().for_each(|command| self.execute(command));
+        }
+        self.examine()
+    }
+
+    fn examine(&mut self) -> bool {
+        let facts = Facts {
+            state: Arc::new(self.state.clone()),
+            routing: Arc::default(),
+            controllers: Vec::new(),
+            timing: wharf_problems::Timing::default(),
+            measurements: None,
+            has_connections: true,
+            has_measurements: true,
+            now: self.now,
+        };
+        self.examiner.examine(&facts).map(|list| self.list = list).is_some()
+    }
+
+    fn list_problems(&self) -> Vec<String> {
+        let problems = self.list.problems.iter();
+        problems.map(|problem| format!("{} {}{}", problem.id, problem.cause, problem.planned)).collect()
+    }
+}
+
+#[test]
+fn only_events_and_deadlines_cause_work() {
+    let (mut leader, _) = Leader::start();
+    assert!(leader.list.is_complete && !leader.pass(60_000));
+    // No agent starts the tasks, and no event tells that.
+    assert!(leader.pass(1));
+    assert_eq!(leader.list_problems(), ["slow-start:shop/db ", "slow-start:shop/web "]);
+
+    let mut spec = ServiceSpec::default();
+    spec.template.container.image = "blog:1".to_owned();
+    let spec = StackSpec {
+        name: "blog".to_owned(),
+        services: [("web".to_owned(), spec)].into(),
+        ..StackSpec::default()
+    };
+    leader.execute(Command::ApplyStack { spec, expected_version: None });
+    let blog = leader.state.service_named(&ServiceName::new("blog", "web")).unwrap().id;
+    assert_eq!(
+        Vec::from_iter(std::iter::from_fn(|| leader.examiner.queue.take_next())),
+        [Part::Service(blog)]
+    );
+}
+
+#[test]
+fn a_lost_node_causes_the_problems_of_its_services_and_a_new_leader_finds_the_same() {
+    let (mut leader, node) = Leader::start();
+    leader.execute(Command::SetNodeStates { nodes: vec![(node, NodeState::Down, "gone".to_owned())] });
+    leader.pass(1);
+    let expected = ["node-lost:a1 ", "no-node:shop/db node-lost:a1", "no-node:shop/web node-lost:a1"];
+    assert_eq!(leader.list_problems(), expected);
+    (leader.examiner, leader.list) = Default::default();
+    leader.examine();
+    assert_eq!(leader.list_problems(), expected);
+}
+
+#[test]
+fn a_recent_update_is_a_suspect_but_a_restart_is_not() {
+    let (mut leader, _) = Leader::start();
+    let name = ServiceName::new("shop", "web");
+    let mut spec = ServiceSpec::default();
+    spec.template.container.image = "web:2".to_owned();
+    let changes = [apply_shop([("web", spec)]), Command::RestartService { service: name.clone() }];
+    for (change, count) in changes.into_iter().zip([1, 0]) {
+        leader.execute(change);
+        let mut service = (**leader.state.service_named(&name).unwrap()).clone();
+        let rollout = service.rollout.as_mut().unwrap();
+        (rollout.state, rollout.from) = (wharf_cluster::model::RolloutState::Completed, rollout.to - 1);
+        let mut problem = wharf_proto::v1::Problem::default();
+        wharf_problems::suspect_update(&mut problem, &leader.state, &service, leader.now.0);
+        assert_eq!(problem.remedies.len(), count, "{problem:?}");
+    }
+}
+
+#[test]
+fn a_drain_is_planned_work() {
+    let (mut leader, node) = Leader::start();
+    leader.execute(Command::SetAvailability { node, availability: Availability::Drained });
+    leader.pass(1);
+    leader.pass(3_000);
+    assert_eq!(leader.list_problems(), ["no-node:shop/db drain", "no-node:shop/web drain"]);
+}

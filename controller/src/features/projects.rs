@@ -1,0 +1,194 @@
+//! Files of Compose projects, and the gRPC service for their contents.
+//!
+//! * `contents`: encrypts and decrypts the chunks and listings of a stack
+//! * `limits`: limits the files that nodes keep in memory
+//! * `directories`: turns writable relative paths into volumes; `existing_data` plans the upload of their data, and `uploads`
+//!   receives it; `in_place` uses a directory that a node has instead
+//! * `mount_kinds`: decides about the other mounts, and about those of older stacks; `versions`: compares and dates their files
+//! * `staging`: prepares the project of a request for a plan, or for applying it
+
+mod contents;
+mod directories;
+mod existing_data;
+mod in_place;
+mod limits;
+mod mount_kinds;
+mod staging;
+mod uploads;
+mod versions;
+
+pub use contents::Contents;
+pub(crate) use limits::{check_service_files, check_stack_files};
+pub use staging::StagedProject;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tonic::{Request, Response, Status, Streaming, service::Routes};
+
+use crate::{
+    access::{Call, ResponseStream, audit, gate::find_node_id, refuse},
+    core::Core,
+    leader::Feature,
+};
+use wharf_cluster::{access::Action, command::Command, level::Level, model::Task};
+use wharf_proto::{
+    convert::check_name,
+    project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS, digest_chunk},
+    v1::{
+        LocateDirectoryRequest, LocateDirectoryResponse, Project, ReadProjectRequest, ReadProjectResponse,
+        ReadTaskFilesRequest, ReadTaskFilesResponse, UploadDirectoryRequest, UploadDirectoryResponse,
+        UploadProjectRequest, UploadProjectResponse,
+        project_api_server::{ProjectApi, ProjectApiServer},
+    },
+};
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn add_client_service(&self, routes: Routes, core: &Arc<Core>) -> Routes {
+        routes.add_service(ProjectService::server(core.clone()))
+    }
+}
+
+/// Handles requests for the contents of projects.
+pub(crate) struct ProjectService(Arc<Core>);
+
+impl ProjectService {
+    /// Creates the gRPC service of this controller.
+    pub(crate) fn server(core: Arc<Core>) -> ProjectApiServer<Self> {
+        ProjectApiServer::new(ProjectService(core))
+    }
+}
+
+#[tonic::async_trait]
+impl ProjectApi for ProjectService {
+    type UploadDirectoryStream = ResponseStream<UploadDirectoryResponse>;
+
+    async fn upload_directory(
+        &self,
+        request: Request<Streaming<UploadDirectoryRequest>>,
+    ) -> Result<Response<Self::UploadDirectoryStream>, Status> {
+        let call = Call::from_request(&self.0, &request)?;
+        uploads::start(&call, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn locate_directory(
+        &self,
+        request: Request<LocateDirectoryRequest>,
+    ) -> Result<Response<LocateDirectoryResponse>, Status> {
+        let call = Call::from_request(&self.0, &request)?;
+        let node = in_place::locate(&call, request.into_inner()).await?;
+        Ok(Response::new(LocateDirectoryResponse { node: node.unwrap_or_default() }))
+    }
+
+    async fn upload_project(
+        &self,
+        request: Request<UploadProjectRequest>,
+    ) -> Result<Response<UploadProjectResponse>, Status> {
+        let call = Call::from_request(&self.0, &request)?;
+        let UploadProjectRequest { stack, chunks } = request.into_inner();
+        check_name("stack", &stack)?;
+        call.rights().check_creation(&stack).map_err(refuse)?;
+        if chunks.iter().any(|chunk| chunk.len() > CHUNK_BYTES) {
+            return Err(Status::invalid_argument("chunks: one has more than 256 KiB"));
+        }
+        check_batch(chunks.len(), chunks.iter().map(bytes::Bytes::len).sum())?;
+        let state = call.published.state();
+        let contents = Contents::new(call.vault.key_for_new_data(&state)?, &state, &stack);
+        let mut new = BTreeMap::new();
+        for chunk in &chunks {
+            let id = contents.name_chunk(&digest_chunk(chunk));
+            if state.project_content(&stack, &id).is_none() {
+                let content = contents.seal(&id, chunk, Vec::new())?;
+                new.insert(id, content);
+            }
+        }
+        if !new.is_empty() {
+            store(&call, Command::StoreProjectContents { stack: stack.clone(), contents: new }).await?;
+        }
+        Ok(Response::new(UploadProjectResponse {}))
+    }
+
+    async fn read_project(
+        &self,
+        request: Request<ReadProjectRequest>,
+    ) -> Result<Response<ReadProjectResponse>, Status> {
+        let call = Call::from_request(&self.0, &request)?;
+        let stack = request.into_inner().stack;
+        check_name("stack", &stack)?;
+        let state = call.read_latest().await?.state;
+        if state.level() < Level::SIXTH {
+            call.rights().check(Action::Deploy, &stack).map_err(refuse)?;
+            return Ok(Response::new(ReadProjectResponse::default()));
+        }
+        // A project contains secrets. Users who may deploy can read them anyway, by mounting them.
+        let mut entry = audit::describe("project.read", stack.as_str());
+        entry.stack.clone_from(&stack);
+        call.record_decision(entry, call.rights().check(Action::Deploy, &stack).map_err(refuse)).await?;
+        let Some(version) = state.project_version(&stack) else {
+            return Ok(Response::new(ReadProjectResponse::default()));
+        };
+        let contents = Contents::new(call.vault.key_for_stored_data(&state)?, &state, &stack);
+        let listing = contents.read_listing(version)?;
+        let mut chunks = BTreeMap::new();
+        for (digest, _) in listing.chunks() {
+            chunks.insert(digest.to_owned(), contents.read(&contents.name_chunk(digest))?.into());
+        }
+        let project = Project { listing: Some(listing), chunks, ..Project::default() };
+        Ok(Response::new(ReadProjectResponse { project: Some(project) }))
+    }
+
+    async fn read_task_files(
+        &self,
+        request: Request<ReadTaskFilesRequest>,
+    ) -> Result<Response<ReadTaskFilesResponse>, Status> {
+        let node = find_node_id(&request)?;
+        let ReadTaskFilesRequest { task, version, chunks } = request.into_inner();
+        let state = self.0.published.state();
+        let is_on_node = |task: &&Arc<Task>| {
+            task.node == Some(node) || task.moving.as_ref().is_some_and(|moving| moving.to == node)
+        };
+        let find_stack = || {
+            let task = state.task(task.parse().ok()?).filter(is_on_node)?;
+            state.template_of(task)?.container.project_versions().find(|used| *used == version)?;
+            Some(state.service(task.service)?.name.stack.clone())
+        };
+        // This controller's state may be older than the assignment, so the agent asks again.
+        let stack = find_stack()
+            .ok_or_else(|| Status::failed_precondition("this node has no task with these files"))?;
+        let contents = Contents::new(self.0.vault.key_for_stored_data(&state)?, &state, &stack);
+        if chunks.is_empty() {
+            let listing = Some(contents.read_listing(&version)?);
+            return Ok(Response::new(ReadTaskFilesResponse { listing, chunks: Vec::new() }));
+        }
+        let (parts, mut found, mut bytes) = (&contents.find(&version)?.parts, Vec::new(), 0);
+        for digest in &chunks {
+            let id = contents.name_chunk(digest);
+            if parts.binary_search(&id).is_err() {
+                return Err(Status::invalid_argument("chunks: one is not part of these files"));
+            }
+            let chunk = contents.read(&id)?;
+            bytes += chunk.len();
+            check_batch(chunks.len(), bytes)?;
+            found.push(chunk.into());
+        }
+        Ok(Response::new(ReadTaskFilesResponse { listing: None, chunks: found }))
+    }
+}
+
+fn check_batch(chunks: usize, bytes: usize) -> Result<(), Status> {
+    if chunks > MAX_BATCH_CHUNKS || bytes > MAX_BATCH_BYTES {
+        let limit = MAX_BATCH_BYTES >> 10;
+        return Err(Status::invalid_argument(format!(
+            "chunks: at most {MAX_BATCH_CHUNKS} with {limit} KiB are allowed"
+        )));
+    }
+    Ok(())
+}
+
+/// Proposes a command that stores contents. It has no entry in the audit log, because only applying the stack has an effect.
+async fn store(call: &Call, command: Command) -> Result<(), Status> {
+    call.check(&call.published.state(), &command)?;
+    call.proposer.propose(None, command).await?;
+    Ok(())
+}

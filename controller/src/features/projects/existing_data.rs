@@ -1,0 +1,202 @@
+//! Keeps services from starting without their data: plans the upload of what the client's machine has, and notices the data that a
+//! changed path leaves behind.
+
+use std::path::{Path, PathBuf};
+
+use tonic::Status;
+
+use super::{
+    directories::locate_project,
+    mount_kinds::{PreviousMounts, remove_dots},
+    staging::{OfferedBind, Staging, name_files, name_first, refuse_lost_files},
+};
+use wharf_cluster::{
+    directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
+    model::{Binding, DirectoryMount, MountKind},
+};
+use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout, ProjectListing};
+
+impl<'a> Staging<'a> {
+    /// Decides about content that cannot travel with the project: it is uploaded once.
+    pub(super) fn check_data(
+        &mut self,
+        spec: &v1::StackSpec,
+        bind: &OfferedBind<'a>,
+        data: &OfferedMount,
+        mount: &DirectoryMount,
+        binding: Option<Binding>,
+    ) -> Result<(), Status> {
+        let (offer, state, volume) = (bind.offer, self.contents.state, &mount.volume);
+        let previous = self.find_previous(&offer.service, &offer.source);
+        let previous = previous.map(|(version, _)| self.versions.read_stored(version)).transpose()?;
+        let has_travelled = previous.is_some_and(|files| !files.has_only_placeholders());
+        // A node reports a new volume only some seconds after it has put the project's files there.
+        let is_filled = state.nodes_with_volume_data(volume).next().is_some()
+            || state.volume(volume).is_some_and(|volume| {
+                state.is_volume_lost(volume) || has_travelled && has_data(state, volume)
+            });
+        let left_out = self.find_partial_tree(data).map(|(_, paths)| name_first(paths.iter()));
+        if has_travelled && !(is_filled && left_out.is_some()) {
+            let refusal = refuse_lost_files(data);
+            let remedy = if is_filled || self.project.is_relocated {
+                ""
+            } else {
+                ". To upload it once instead, remove the stack first"
+            };
+            return Err(Status::failed_precondition(format!("{}{remedy}", refusal.message())));
+        }
+        if self.project.is_relocated {
+            return Err(refuse_large_files(data));
+        }
+        let OfferedMount { source, reason, .. } = data;
+        let cause = if reason.is_empty() { "it contains a database" } else { reason };
+        if is_filled {
+            let has = format!("{source} has its data in volume {volume}");
+            match left_out {
+                Some(paths) => self.staged.remind(
+                    &offer.service,
+                    format!("{has}. These parts on this machine do not reach it: {paths}"),
+                ),
+                None => {
+                    let text = format!(
+                        "{has}. No file of this machine reaches it, because {cause}. If that is right, move \
+                         this outdated copy out of the project, which leaves the volume as it is. To delete that data instead, with \
+                         all that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
+                    );
+                    self.staged.warn(&offer.service, text);
+                }
+            }
+            return Ok(());
+        }
+        let refuse = |remedy: &str| {
+            Status::failed_precondition(format!(
+                "services.{}: {source} cannot be added to volume {volume}, because {cause}; {remedy}",
+                offer.service
+            ))
+        };
+        if !mount.subpath.is_empty() {
+            return Err(refuse("move it out of that directory"));
+        }
+        if binding == Some(Binding::PerNode) && state.nodes().nth(1).is_some() {
+            return Err(refuse(
+                "a global service needs it on each node, so copy it there, and set x-wharf-from: node",
+            ));
+        }
+        let later = left_out.map_or("Later changes on this machine do not reach it".to_owned(), |paths| {
+            format!("Later changes on this machine reach it, except those of {paths}")
+        });
+        self.staged.remind(&offer.service, format!("{source} is uploaded once, because {cause}. {later}"));
+        let upload = PlannedUpload {
+            source: source.clone(),
+            path: bind.path.clone(),
+            volume: volume.clone(),
+            node: String::new(),
+            can_stay: self.can_stay(spec, offer),
+        };
+        let service = self.staged.name_service(&offer.service);
+        self.staged.uploads.entry(source.clone()).or_insert((service, upload));
+        Ok(())
+    }
+
+    /// Tells what happens to the data of a volume that gets files of the project for the first time.
+    pub(super) fn describe_first_files(
+        &mut self,
+        offer: &OfferedMount,
+        mount: &DirectoryMount,
+        tree: &ProjectListing,
+    ) {
+        let DirectoryMount { source, volume, .. } = mount;
+        if self.contents.state.nodes_with_volume_data(volume).next().is_none() {
+            return;
+        }
+        let text = format!(
+            "{} is merged into volume {volume}. It replaces the files of the same names that no container has changed, and all \
+             others stay",
+            name_files(source, tree)
+        );
+        // The version before has no files, so a rollback leaves the volume as it is.
+        if self.is_mounted(source) {
+            let advice = format!(
+                "A rollback cannot undo that; to keep them, first run: wharf volume snapshot {volume}"
+            );
+            self.staged.warn(&offer.service, format!("{text}. {advice}"));
+        } else {
+            self.staged.add_note(offer, text);
+        }
+    }
+
+    /// Warns if a new directory takes the place of one with data. Fails if it means the same directory, and only the Compose file
+    /// has moved. `stored` is the layout of the previous project.
+    pub(super) fn check_left_data(
+        &mut self,
+        spec: &v1::StackSpec,
+        past: &PreviousMounts<'_>,
+        binds: &[OfferedBind<'a>],
+        arrangement: &Arrangement,
+        stored: Option<&ProjectLayout>,
+    ) -> Result<(), Status> {
+        let state = self.contents.state;
+        let is_mounted =
+            |name: &str| spec.volumes.get(name).is_some_and(|declared| declared.directory.is_some());
+        let left = state.list_directory_volumes(self.contents.stack);
+        let left =
+            left.filter(|volume| !volume.removing && !is_mounted(&volume.name) && has_data(state, volume));
+        let left = Vec::from_iter(
+            left.filter_map(|volume| Some((&*volume.name, &*volume.spec.directory.as_ref()?.path))),
+        );
+        let previous_directory = stored.map(locate_project);
+        for OfferedBind { offer, path, .. } in binds {
+            let OfferedMount { service, source, .. } = offer;
+            let Some(mount) = arrangement.find_mount(source) else { continue };
+            let is_new = state.volume(&mount.volume).is_none();
+            for (volume, old) in &left {
+                // After `wharf down`, the previous place of the Compose file is unknown.
+                let is_same = match &previous_directory {
+                    Some(directory) => Path::new(path).starts_with(locate_source(directory, old)),
+                    None => remove_dots(source) == remove_dots(old),
+                };
+                if is_new && is_same && find_inner_path(old, source).is_none() {
+                    return Err(Status::failed_precondition(format!(
+                        "services.{service}: {source} would lack the data of {old} in volume {volume}, because the Compose file \
+                         has moved; keep a Compose file in the previous directory, which can name the new file in `include`; to \
+                         start without this data, remove the stack and the volume; nothing was changed"
+                    )));
+                }
+                let is_replaced = matches!(past.find_mount(offer).map(|old| &old.kind), Some(MountKind::Directory(old)) if old.volume == *volume);
+                if is_replaced || is_new && Path::new(source).file_name() == Path::new(old).file_name() {
+                    self.staged.warn(
+                        service,
+                        format!("{source} does not get the data of {old}, which stays in volume {volume}"),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the absolute path of a source of the project in `directory`.
+fn locate_source(directory: &Path, source: &str) -> PathBuf {
+    let mut located = directory.to_owned();
+    for name in source.split('/') {
+        match name {
+            "." => {}
+            ".." => _ = located.pop(),
+            _ => located.push(name),
+        }
+    }
+    located
+}
+
+/// Returns whether a path is one of the sorted paths in `data`, or lies within one.
+pub(super) fn is_within_data(path: &str, data: &[String]) -> bool {
+    list_outer_paths(path).any(|path| data.binary_search_by(|other| other.as_str().cmp(path)).is_ok())
+}
+
+pub(super) fn refuse_large_files(offer: &OfferedMount) -> Status {
+    let OfferedMount { service, source, reason, .. } = offer;
+    Status::failed_precondition(format!(
+        "services.{service}: {source} cannot travel with the project, because {reason}; put its files into an image, or remove \
+         them from the project; nothing was changed"
+    ))
+}

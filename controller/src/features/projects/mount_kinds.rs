@@ -1,0 +1,227 @@
+//! Decides about the mounts of a project that are not directories of its stack: read-only ones, those with `x-wharf-from`, and those
+//! from before feature level 7. What a mount has meant so far counts most, because a node may have its data.
+
+use std::{collections::BTreeSet, path::Path};
+
+use wharf_cluster::{
+    model::{Mount, MountKind, Service, ServiceName, TaskState},
+    state::State,
+};
+use wharf_proto::{
+    project::RELOCATED_ROOTS,
+    v1::{OfferedMount, offered_mount::Meaning},
+};
+
+/// Meaning of a mount.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision<'a> {
+    /// The files travel. `previous` is the version that the service has now.
+    Upload { previous: Option<&'a str> },
+    /// The mount is a path of the node.
+    KeepOnNode { path: &'a str, initial: Initial<'a>, note: Option<String> },
+}
+
+/// Files with which a path begins on a node that does not have it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Initial<'a> {
+    Nothing,
+    /// The files of the request.
+    Offered,
+    /// The files that the service has already. New files would replace its tasks, and change nothing for them.
+    Kept(&'a str),
+}
+
+/// Earlier meanings of a stack's mounts.
+pub(super) struct PreviousMounts<'a> {
+    state: &'a State,
+    stack: &'a str,
+    /// Paths that the stack's tasks may have used on nodes.
+    node_paths: BTreeSet<&'a str>,
+    /// Root of the new project, if it only pretends to be there.
+    relocated_root: Option<&'a str>,
+}
+
+impl<'a> PreviousMounts<'a> {
+    pub(super) fn new(state: &'a State, stack: &'a str, relocated_root: Option<&'a str>) -> Self {
+        let mut node_paths: BTreeSet<&str> =
+            state.directories_of_stack(stack).map(|key| &*key.source).collect();
+        for service in state.services_of(stack).filter(|service| !has_only_failed_attempts(state, service)) {
+            node_paths.extend(service.spec.template.container.mounts.iter().filter_map(find_node_path));
+        }
+        PreviousMounts { state, stack, node_paths, relocated_root }
+    }
+
+    /// Returns the mount that the service of an offer has now at its target.
+    pub(super) fn find_mount(&self, offer: &OfferedMount) -> Option<&'a Mount> {
+        let service = self.state.service_named(&ServiceName::new(self.stack, &offer.service))?;
+        service.spec.template.container.mounts.iter().find(|mount| mount.target == offer.target)
+    }
+
+    /// Returns the path that tasks may have used on nodes for an offer whose source has this absolute path.
+    pub(super) fn find_known_path(&self, offer: &OfferedMount, path: &str) -> Option<&'a str> {
+        let previous = self.find_mount(offer).and_then(find_node_path);
+        self.node_paths
+            .get(previous.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path))
+            .copied()
+    }
+
+    /// Returns the paths in which the stack may have data on nodes.
+    pub(super) fn list_data_paths(&self) -> BTreeSet<&'a str> {
+        let services = self.state.services_of(self.stack);
+        let mounted = services.flat_map(|service| service.spec.template.container.data_directories());
+        let recorded = self.state.directories_of_stack(self.stack).map(|key| &*key.source);
+        mounted.chain(recorded).filter(|path| self.node_paths.contains(path)).collect()
+    }
+
+    /// Decides about a mount whose source has this absolute path.
+    pub(super) fn decide<'b>(&self, offer: &OfferedMount, path: &'b str) -> Decision<'b>
+    where
+        'a: 'b,
+    {
+        let service = self.state.service_named(&ServiceName::new(self.stack, &offer.service));
+        let container = service.map(|service| &service.spec.template.container);
+        let previous =
+            container.and_then(|found| found.mounts.iter().find(|mount| mount.target == offer.target));
+        let version = previous.and_then(|mount| match &mount.kind {
+            MountKind::Project { source, version } if *source == offer.source => Some(version.as_str()),
+            _ => None,
+        });
+        let previous_path = previous.and_then(find_node_path);
+        let path = previous_path.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path);
+        let is_known = self.node_paths.contains(path);
+        let is_project = offer.meaning() == Meaning::Project;
+        let travels = if offer.is_chosen { is_project } else { version.is_some() || is_project && !is_known };
+        if travels {
+            return Decision::Upload { previous: version };
+        }
+        let is_unchanged = is_known && previous_path == Some(path);
+        let initial = match container.and_then(|found| found.initial_files.get(&offer.target)) {
+            Some(version) if previous_path == Some(path) => Initial::Kept(version),
+            _ if offer.meaning() == Meaning::Copy && !is_unchanged => Initial::Offered,
+            _ => Initial::Nothing,
+        };
+        let left = previous
+            .and_then(Mount::data_directory)
+            .filter(|old| *old != path && self.node_paths.contains(old));
+        let note = match left {
+            Some(old) => Some(format!(
+                "{} is now {path} on the node, and the data in {old} stays there; to keep using it, mount {old}",
+                offer.source
+            )),
+            None => explain_node_path(offer, path, &initial),
+        };
+        Decision::KeepOnNode { path, initial, note }
+    }
+
+    /// Returns whether a path of the nodes is what the offered source has meant before the project came from another place: from
+    /// a repository instead of a directory, or the other way round.
+    fn is_same_place(&self, previous: &str, offer: &OfferedMount) -> bool {
+        let previous = Path::new(previous);
+        let has_moved = match self.relocated_root {
+            Some(root) => !previous.starts_with(root),
+            None => previous.starts_with(RELOCATED_ROOTS),
+        };
+        let names = remove_dots(&offer.source);
+        has_moved && !names.is_empty() && previous.ends_with(names)
+    }
+}
+
+/// Returns the part of a source that does not depend on the place of the Compose file: `data/db` for `../data/db`.
+pub(super) fn remove_dots(source: &str) -> String {
+    Vec::from_iter(source.split('/').filter(|name| !matches!(*name, "." | ".."))).join("/")
+}
+
+fn find_node_path(mount: &Mount) -> Option<&str> {
+    if let MountKind::Bind { source, .. } = &mount.kind { Some(source) } else { None }
+}
+
+/// Returns whether nodes have rejected all tasks of a service, as they do if a user has forgotten a file of the project. Adding the
+/// file then mends the service. Stacks of older versions have no project, and keep their meaning in any case.
+fn has_only_failed_attempts(state: &State, service: &Service) -> bool {
+    let states = || state.tasks_of(service.id).map(|task| task.status.state);
+    state.project_version(&service.name.stack).is_some()
+        && states().any(|state| state == TaskState::Rejected)
+        && states().all(|state| state == TaskState::Rejected || state < TaskState::Starting)
+}
+
+fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) -> Option<String> {
+    let OfferedMount { source, reason, .. } = offer;
+    let start = format!("{source} is the path {path} of the node");
+    let remedy = "for the project's files, set x-wharf-from: project";
+    Some(match (offer.meaning(), initial) {
+        // The user has said so.
+        (Meaning::Node, _) if reason.is_empty() => return None,
+        (_, Initial::Offered) => format!(
+            "{start}, because {reason}. A node that lacks it gets a copy of the project's files, but no later changes; {remedy}"
+        ),
+        (Meaning::Node, _) => format!("{start}, because {reason}"),
+        (Meaning::Copy | Meaning::Project, _) => format!("{start}, as before; {remedy}"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::test_commands::{apply_shop, execute};
+    use wharf_cluster::model::{ServiceSpec, Submounts};
+
+    /// Returns a state in which the service `shop/web` mounts a path of its node at `/data`.
+    fn create_state(source: &str) -> State {
+        let source = source.to_owned();
+        let kind = MountKind::Bind {
+            source,
+            create_host_path: true,
+            propagation: None,
+            submounts: Submounts::Included,
+        };
+        let mut web = ServiceSpec::default();
+        web.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+        let mut state = State::default();
+        execute(&mut state, apply_shop([("web", web)]));
+        state
+    }
+
+    fn offer(service: &str, meaning: Meaning) -> OfferedMount {
+        let (service, target, source) = (service.to_owned(), "/data".to_owned(), "./data".to_owned());
+        OfferedMount { service, target, source, meaning: meaning.into(), ..OfferedMount::default() }
+    }
+
+    #[test]
+    fn a_path_of_a_node_stays_one_until_the_user_chooses() {
+        let (path, state) = ("/home/a/shop/data", create_state("/home/a/shop/data"));
+        let past = PreviousMounts::new(&state, "shop", None);
+        // A new service of the stack shares the path.
+        for offer in
+            [offer("web", Meaning::Project), offer("web", Meaning::Copy), offer("new", Meaning::Project)]
+        {
+            let decision = past.decide(&offer, path);
+            assert!(
+                matches!(decision, Decision::KeepOnNode { initial: Initial::Nothing, .. }),
+                "{decision:?}"
+            );
+        }
+        let chosen = OfferedMount { is_chosen: true, ..offer("web", Meaning::Project) };
+        assert_eq!(past.decide(&chosen, path), Decision::Upload { previous: None });
+    }
+
+    #[test]
+    fn data_stays_in_its_place_when_a_project_moves_to_a_repository_and_back() {
+        let (local, relocated) = ("/home/a/shop/data", "/var/lib/wharf/projects/shop/data");
+        for (old, new, root) in
+            [(local, relocated, Some("/var/lib/wharf/projects/shop")), (relocated, local, None)]
+        {
+            let state = create_state(old);
+            let decision =
+                PreviousMounts::new(&state, "shop", root).decide(&offer("web", Meaning::Node), new);
+            assert!(matches!(decision, Decision::KeepOnNode { path, .. } if path == old), "{decision:?}");
+        }
+        // The user may have moved the directory with its data, so another one counts. The plan warns.
+        let state = create_state(local);
+        let decision =
+            PreviousMounts::new(&state, "shop", None).decide(&offer("web", Meaning::Node), "/srv/shop/data");
+        let Decision::KeepOnNode { path: "/srv/shop/data", note: Some(note), .. } = decision else {
+            panic!("{decision:?}")
+        };
+        assert!(note.contains("the data in /home/a/shop/data stays there"), "{note}");
+    }
+}

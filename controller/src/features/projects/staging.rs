@@ -1,0 +1,472 @@
+//! Prepares the project of a request: gives its mounts their meaning, and finds the contents that the cluster lacks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use tonic::Status;
+
+use super::{
+    contents::Contents,
+    mount_kinds::{Decision, Initial, PreviousMounts},
+    versions::{NewContents, Versions, remove_details},
+};
+use crate::{
+    access::{Call, refuse},
+    core::propose::WriteError,
+};
+use wharf_cluster::{
+    command::{Command, Envelope},
+    ids::Timestamp,
+    level::Level,
+    model::{MountKind, ProjectContent, ServiceName, StackSpec},
+    state::State,
+};
+use wharf_proto::{
+    convert::{check_name, check_text},
+    project::join_paths,
+    v1::{
+        self, OfferedMount, PlanStackResponse, PlannedNote, PlannedUpload, ProjectEntry, ProjectListing,
+        ProjectMount, mount, offered_mount::Meaning, project_entry::Kind,
+    },
+};
+
+/// Largest number of mounts in a project.
+const MAX_MOUNTS: usize = 1024;
+/// Largest number of files of a new mount that a plan names.
+const MAX_NAMED_FILES: usize = 8;
+
+/// What an offered mount has become, if it is not a directory of the stack.
+#[derive(PartialEq, Eq)]
+pub(super) enum MountOutcome {
+    /// The files are uploaded with the stack.
+    ReadOnlyFiles,
+    /// The mount remains a bind mount of a path on the node.
+    NodePath,
+    /// The stack's spec has no such mount.
+    NotInSpec,
+}
+
+/// Project of a request.
+#[derive(Default)]
+pub struct StagedProject {
+    stack: String,
+    /// Version of the whole project; `None` if the request has none, or the cluster cannot store it.
+    version: Option<Arc<str>>,
+    new: NewContents,
+    /// Notes for services that change.
+    notes: Vec<PlannedNote>,
+    /// Notes that every plan has.
+    reminders: Vec<PlannedNote>,
+    /// Existing data that no node has yet, by source. Each has the full name of a service that mounts it.
+    pub(super) uploads: BTreeMap<String, (String, PlannedUpload)>,
+    /// Changed files, by the full name of their service.
+    differences: BTreeMap<String, Vec<String>>,
+}
+
+impl StagedProject {
+    /// Takes the project out of a requested spec, and replaces the bind mounts whose files travel.
+    pub(crate) fn take(call: &Call, state: &State, spec: Option<&mut v1::StackSpec>) -> Result<Self, Status> {
+        let Some(spec) = spec else { return Ok(StagedProject::default()) };
+        let Some(project) = spec.project.take() else { return Ok(StagedProject::default()) };
+        // Later errors could tell what the stack contains.
+        call.rights().check_creation(&spec.name).map_err(refuse)?;
+        check_name("name", &spec.name)?;
+        check_project(&project)?;
+        let stack = spec.name.clone();
+        let mut staged = StagedProject { stack: stack.clone(), ..StagedProject::default() };
+        if state.level() < Level::SIXTH {
+            staged.leave_mounts(state, &project)?;
+            return Ok(staged);
+        }
+        let key = match call.vault.key_for_new_data(state) {
+            Ok(key) => key,
+            // A new cluster has its key in a moment. One that has lost it can still apply stacks without files.
+            Err(_)
+                if project.mounts.is_empty()
+                    && state.cluster().is_some_and(|info| !info.vault.is_empty()) =>
+            {
+                return Ok(staged);
+            }
+            Err(status) => return Err(status),
+        };
+        StagedProject::create(&Contents::new(key, state, &stack), &project, spec, call.proposer.now())
+    }
+
+    /// Replaces the bind mounts of `spec` that a checked project offers. It uses neither a clock nor the network.
+    ///
+    /// # Errors
+    /// If a service would lack files or data.
+    pub fn create(
+        contents: &Contents<'_>,
+        project: &v1::Project,
+        spec: &mut v1::StackSpec,
+        now: Timestamp,
+    ) -> Result<Self, Status> {
+        let staged = StagedProject { stack: contents.stack.to_owned(), ..StagedProject::default() };
+        let mut staging = Staging::new(staged, contents, project, now.0 / 1000);
+        staging.add_project(spec)?;
+        Ok(StagedProject { new: staging.versions.new, ..staging.staged })
+    }
+
+    /// Leaves all mounts as they are, because the cluster has controllers that cannot store files.
+    fn leave_mounts(&mut self, state: &State, project: &v1::Project) -> Result<(), Status> {
+        for offer in project.mounts.iter().filter(|offer| offer.meaning() == Meaning::Project) {
+            if offer.is_chosen {
+                return Err(WriteError::Level { needed: Level::SIXTH, cluster: state.level() }.into());
+            }
+            let text = format!(
+                "{} is a path of the node, because files only travel once every controller is upgraded",
+                offer.source
+            );
+            self.add_note(offer, text);
+        }
+        Ok(())
+    }
+
+    /// Makes a converted spec name this project.
+    pub fn set_version(&self, spec: &mut StackSpec) {
+        if let Some(version) = &self.version {
+            spec.project = version.to_string();
+        }
+    }
+
+    /// Returns the digests of the chunks that the client has to upload.
+    pub(crate) fn list_missing(&self) -> Vec<String> {
+        self.new.chunks.keys().cloned().collect()
+    }
+
+    /// Returns the command that stores the new listings, and chunks that have only their size.
+    pub fn create_dry_upload(&self) -> Option<Command> {
+        let mut contents = Some(self.new.listings.clone()).filter(|listings| !listings.is_empty())?;
+        for (id, size) in self.new.chunks.values() {
+            contents
+                .insert(id.clone(), Arc::new(ProjectContent { size: *size, ..ProjectContent::default() }));
+        }
+        Some(Command::StoreProjectContents { stack: self.stack.clone(), contents })
+    }
+
+    /// Returns the state as it will be after the upload, except for the bytes of the chunks. Fails if the upload would.
+    pub(crate) fn simulate_upload(&self, call: &Call, state: &State) -> Result<State, Status> {
+        let mut state = state.clone();
+        let Some(command) = self.create_dry_upload() else { return Ok(state) };
+        call.check(&state, &command)?;
+        let envelope = Envelope { at: state.now(), request: None, command, audit: None };
+        state.execute(&envelope).0.map_err(WriteError::Rejected)?;
+        Ok(state)
+    }
+
+    /// Stores the listings, once the cluster has all chunks.
+    pub(crate) async fn store_listings(self, call: &Call) -> Result<(), Status> {
+        let sizes = self.new.listings.into_iter().map(|(id, listing)| {
+            let size = usize::try_from(listing.measure()).unwrap_or(usize::MAX);
+            ((id, listing), size)
+        });
+        let batches = wharf_proto::project::split_into_batches(sizes);
+        for batch in batches {
+            let contents = batch.into_iter().collect();
+            super::store(call, Command::StoreProjectContents { stack: self.stack.clone(), contents }).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the changed files and the meaning of the mounts to the services that a plan changes.
+    pub(crate) fn add_to_plan(mut self, state: &State, plan: &mut PlanStackResponse) {
+        let mut changed = BTreeSet::new();
+        for change in
+            plan.changes.iter_mut().filter(|change| matches!(change.action.as_str(), "create" | "update"))
+        {
+            change.differences.extend(self.differences.remove(&change.service).unwrap_or_default());
+            changed.insert(change.service.clone());
+        }
+        plan.notes.extend(self.notes.into_iter().filter(|note| changed.contains(&note.service)));
+        plan.notes.extend(self.reminders);
+        for (service, upload) in self.uploads.into_values() {
+            let placed = state
+                .volume(&upload.volume)
+                .and_then(|volume| volume.nodes.keys().find_map(|node| state.node(*node)));
+            let planned =
+                plan.placements.iter().find(|task| task.service == service).map(|task| task.node.clone());
+            // Without tasks, such as for a job with a schedule, any node will do.
+            let is_unplaced =
+                plan.unplaced.iter().any(|failure| failure.service == service && !failure.is_wait());
+            let any = state
+                .nodes()
+                .find(|node| !is_unplaced && node.is_schedulable() && node.description.has_directories);
+            let node = placed.map(|node| node.name.clone()).or(planned).or(any.map(|node| node.name.clone()));
+            plan.uploads.push(PlannedUpload { node: node.unwrap_or_default(), ..upload });
+        }
+    }
+
+    /// Fails if the stack would start without the existing data of a mount.
+    pub(crate) fn check_uploads(&self) -> Result<(), Status> {
+        self.uploads.iter().next().map_or(Ok(()), |(source, (service, _))| {
+            Err(Status::failed_precondition(format!(
+                "{service}: {source} has data that no node has yet; to upload it, run wharf apply on the machine with it"
+            )))
+        })
+    }
+
+    pub(super) fn name_service(&self, service: &str) -> String {
+        ServiceName::new(&self.stack, service).to_string()
+    }
+
+    pub(super) fn add_note(&mut self, offer: &OfferedMount, text: String) {
+        self.notes.push(PlannedNote { service: self.name_service(&offer.service), text, is_warning: false });
+    }
+
+    /// Adds a note that the plan has also if the service stays as it is.
+    pub(super) fn remind(&mut self, service: &str, text: String) {
+        self.reminders.push(PlannedNote { service: self.name_service(service), text, is_warning: false });
+    }
+
+    pub(super) fn warn(&mut self, service: &str, text: String) {
+        self.reminders.push(PlannedNote { service: self.name_service(service), text, is_warning: true });
+    }
+
+    pub(super) fn add_differences(&mut self, service: &str, lines: &[String]) {
+        let service = self.name_service(service);
+        self.differences.entry(service).or_default().extend_from_slice(lines);
+    }
+}
+
+fn check_project(project: &v1::Project) -> Result<(), Status> {
+    if project.mounts.len() > MAX_MOUNTS {
+        return Err(Status::invalid_argument(format!(
+            "the project has more than {MAX_MOUNTS} relative mounts"
+        )));
+    }
+    for offer in &project.mounts {
+        let texts = [offer.source.as_str(), offer.path(), offer.reason.as_str()];
+        texts.into_iter().try_for_each(|text| check_text("project.mounts", text))?;
+    }
+    super::limits::check_trees(project)?;
+    match &project.listing {
+        Some(listing) if listing.layout.is_some() => Ok(listing.check()?),
+        _ => Err(Status::invalid_argument("project.listing: is missing, or has no layout")),
+    }
+}
+
+/// Bind mount of a request that its project offers.
+pub(super) struct OfferedBind<'a> {
+    pub(super) offer: &'a OfferedMount,
+    /// Absolute path, on the client's machine or where the project pretends to be.
+    pub(super) path: String,
+    pub(super) is_writable: bool,
+    /// True if mounts propagate, which only makes sense for a path of the node.
+    pub(super) propagates: bool,
+}
+
+/// Project while its mounts are decided.
+pub(super) struct Staging<'a> {
+    pub(super) staged: StagedProject,
+    pub(super) contents: &'a Contents<'a>,
+    pub(super) project: &'a v1::Project,
+    pub(super) versions: Versions<'a>,
+    /// Paths of the offered files that mounts use.
+    pub(super) mounted: BTreeSet<&'a str>,
+    /// Initial files that services have already, by path. They stay part of the stored project.
+    kept: BTreeMap<&'a str, String>,
+    /// Versions and lineages of the files that the stack's services have now, by source and service.
+    previous: BTreeMap<&'a str, BTreeMap<&'a str, (&'a str, &'a str)>>,
+}
+
+/// Returns the container of a service in a request.
+pub(super) fn find_container<'a>(
+    spec: &'a mut v1::StackSpec,
+    service: &str,
+) -> Option<&'a mut v1::ContainerSpec> {
+    spec.services.get_mut(service)?.template.as_mut()?.container.as_mut()
+}
+
+impl<'a> Staging<'a> {
+    fn new(staged: StagedProject, contents: &'a Contents<'a>, project: &'a v1::Project, now: u64) -> Self {
+        let mut previous: BTreeMap<&str, BTreeMap<&str, (&str, &str)>> = BTreeMap::new();
+        for service in contents.state.services_of(contents.stack) {
+            for mount in &service.spec.template.container.mounts {
+                let (source, files) = match &mount.kind {
+                    MountKind::Project { source, version } => (source, (version.as_str(), version.as_str())),
+                    MountKind::Directory(mount) => {
+                        (&mount.source, (mount.version.as_str(), mount.lineage.as_str()))
+                    }
+                    MountKind::Bind { .. } | MountKind::Volume { .. } | MountKind::Tmpfs { .. } => continue,
+                };
+                previous.entry(source.as_str()).or_default().insert(&service.name.service, files);
+            }
+        }
+        let versions = Versions::new(contents, now);
+        Staging {
+            staged,
+            contents,
+            project,
+            versions,
+            mounted: BTreeSet::new(),
+            kept: BTreeMap::new(),
+            previous,
+        }
+    }
+
+    fn add_project(&mut self, spec: &mut v1::StackSpec) -> Result<(), Status> {
+        let (project, contents) = (self.project, self.contents);
+        let mut given = project.listing.clone().unwrap_or_default();
+        let root = given.layout.as_ref().map(|layout| layout.root.clone()).filter(|_| project.is_relocated);
+        let past = PreviousMounts::new(contents.state, contents.stack, root.as_deref());
+        let binds = project.mounts.iter().filter_map(|offer| {
+            let mounts = &find_container(spec, &offer.service)?.mounts;
+            let mount = mounts.iter().find(|mount| mount.target == offer.target)?;
+            let Some(mount::Kind::Bind(bind)) = &mount.kind else { return None };
+            let propagates = !matches!(bind.propagation(), "" | "private" | "rprivate");
+            Some(OfferedBind { offer, path: bind.source.clone(), is_writable: !mount.read_only, propagates })
+        });
+        let binds: Vec<OfferedBind<'a>> = binds.collect();
+        let has_directories = self.add_mounts(spec, &past, binds)?;
+        given.layout.iter_mut().for_each(|layout| layout.has_directories = has_directories);
+
+        let mut entries: Vec<ProjectEntry> = given.entries.iter().map(remove_details).collect();
+        // The files of a mount have the real mode of its directory. The first entry with a path counts.
+        entries.sort_by_key(|entry| entry.kind() == Kind::Directory);
+        let directories = entries.split_off(entries.partition_point(|entry| entry.kind() != Kind::Directory));
+        for path in &self.mounted {
+            let partial = || project.partial_trees.get(*path)?.listing.as_ref();
+            let tree = project.trees.get(*path).or_else(partial);
+            entries.extend(tree.into_iter().flat_map(|tree| move_entries(tree, path)));
+        }
+        for (path, version) in std::mem::take(&mut self.kept) {
+            entries.extend(move_entries(&*self.versions.read_stored(&version)?, path));
+        }
+        let whole = ProjectListing {
+            layout: given.layout,
+            ..ProjectListing::from_entries(entries.into_iter().chain(directories))
+        };
+        whole.check()?;
+        self.staged.version = Some(self.versions.add_listing(&whole)?);
+        Ok(())
+    }
+
+    /// Makes a mount that is not a directory of the stack a path of the node, or read-only files.
+    pub(super) fn add_other_mount(
+        &mut self,
+        spec: &mut v1::StackSpec,
+        past: &PreviousMounts<'_>,
+        bind: &OfferedBind<'a>,
+    ) -> Result<MountOutcome, Status> {
+        let offer = bind.offer;
+        let Some(container) = find_container(spec, &offer.service) else {
+            return Ok(MountOutcome::NotInSpec);
+        };
+        let Some(mount) = container.mounts.iter_mut().find(|mount| mount.target == offer.target) else {
+            return Ok(MountOutcome::NotInSpec);
+        };
+        match past.decide(offer, &bind.path) {
+            Decision::Upload { previous } => {
+                let tree = self.use_tree(offer)?;
+                // A new service gets the same times as the others.
+                let base = previous.or_else(|| Some(self.find_previous(&offer.service, &offer.source)?.0));
+                let version = self.versions.add_files(&offer.source, tree, &[], base)?;
+                if previous.is_some() {
+                    self.staged.add_differences(&offer.service, &version.changes);
+                } else {
+                    let hint = if mount.read_only { "" } else { ", and is mounted read-only" };
+                    let text = format!("{} travels with the stack{hint}", name_files(&offer.source, tree));
+                    self.staged.add_note(offer, text);
+                }
+                mount.kind = Some(mount::Kind::Project(ProjectMount {
+                    source: offer.source.clone(),
+                    version: version.id.clone(),
+                }));
+                mount.read_only = true;
+                Ok(MountOutcome::ReadOnlyFiles)
+            }
+            Decision::KeepOnNode { path, initial, note } => {
+                if let Some(mount::Kind::Bind(bind)) = &mut mount.kind {
+                    path.clone_into(&mut bind.source);
+                }
+                let version = match initial {
+                    Initial::Nothing => None,
+                    Initial::Offered => {
+                        let tree = self.use_tree(offer)?;
+                        Some(self.versions.add_files(&offer.source, tree, &[], None)?.id.clone())
+                    }
+                    Initial::Kept(version) => {
+                        self.kept.extend(offer.path.as_deref().map(|path| (path, version.to_owned())));
+                        Some(version.to_owned())
+                    }
+                };
+                container.initial_files.extend(version.map(|version| (offer.target.clone(), version)));
+                if let Some(note) = note {
+                    self.staged.add_note(offer, note);
+                }
+                Ok(MountOutcome::NodePath)
+            }
+        }
+    }
+
+    /// Returns the version and the lineage of the files that a service has for a source, or else another service of the stack.
+    pub(super) fn find_previous(&self, service: &str, source: &str) -> Option<(&'a str, &'a str)> {
+        let services = self.previous.get(source)?;
+        let mut all = services.get(service).into_iter().chain(services.values());
+        all.find(|(version, _)| !version.is_empty()).copied()
+    }
+
+    /// Returns whether a service of the stack has this source now, with or without files.
+    pub(super) fn is_mounted(&self, source: &str) -> bool {
+        self.previous.contains_key(source)
+    }
+
+    /// Returns the offered files of a mount.
+    pub(super) fn find_tree(&self, offer: &OfferedMount) -> Option<&'a ProjectListing> {
+        self.project.trees.get(offer.path.as_deref()?)
+    }
+
+    /// Returns the files that a mount has beside its data, and the paths of the data.
+    pub(super) fn find_partial_tree(
+        &self,
+        offer: &OfferedMount,
+    ) -> Option<(&'a ProjectListing, &'a [String])> {
+        let partial = self.project.partial_trees.get(offer.path.as_deref()?)?;
+        Some((partial.listing.as_ref()?, &partial.data))
+    }
+
+    /// Returns the offered files of a mount that needs them, and adds them to the stored project.
+    fn use_tree(&mut self, offer: &'a OfferedMount) -> Result<&'a ProjectListing, Status> {
+        let tree = self.find_tree(offer).ok_or_else(|| refuse_lost_files(offer))?;
+        self.mounted.insert(offer.path());
+        Ok(tree)
+    }
+}
+
+/// Returns the error for a mount whose files can no longer travel, so that their changes would not arrive.
+pub(super) fn refuse_lost_files(offer: &OfferedMount) -> Status {
+    let OfferedMount { service, source, reason, .. } = offer;
+    Status::failed_precondition(format!(
+        "services.{service}: {source} has travelled with the stack so far, but now {reason}. Change that, or set \
+         x-wharf-from: node to use a path of the node; nothing was changed"
+    ))
+}
+
+/// Returns the entries of a listing with the paths that they have if its root is at `path`.
+pub(super) fn move_entries(listing: &ProjectListing, path: &str) -> Vec<ProjectEntry> {
+    let entries = listing.entries.iter();
+    entries
+        .map(|entry| ProjectEntry { path: join_paths(path, &entry.path), ..remove_details(entry) })
+        .collect()
+}
+
+/// Returns a source with the names of its first files.
+pub(super) fn name_files(source: &str, tree: &ProjectListing) -> String {
+    let files = tree.entries.iter().skip(1).filter(|entry| entry.kind() != Kind::Directory);
+    match name_first(files.map(|entry| &entry.path)) {
+        names if names.is_empty() => source.to_owned(),
+        names => format!("{source} ({names})"),
+    }
+}
+
+/// Returns the first paths of a list, and the number of the others.
+pub(super) fn name_first<'a>(mut paths: impl Iterator<Item = &'a String>) -> String {
+    let names = Vec::from_iter(paths.by_ref().take(MAX_NAMED_FILES).map(String::as_str)).join(", ");
+    match paths.count() {
+        0 => names,
+        more => format!("{names} and {more} more"),
+    }
+}

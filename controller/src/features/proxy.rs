@@ -1,0 +1,51 @@
+//! The controllers' part of routes by host name. The dispatcher sends the routes to the nodes.
+//!
+//! * `api`: requests of clients; `settings`: the settings as text
+//! * `networks`: loop that adds the nodes with a proxy to the networks of routes
+//! * `renewal`: loop that gets certificates, from the cluster's `authority` or by `acme`
+//! * `addresses`: loop that keeps the A and AAAA records of routes; `dns`: the providers of these records and of DNS-01
+//! * `pem`: reads and checks certificates
+
+mod acme;
+mod addresses;
+mod api;
+mod authority;
+mod dns;
+mod networks;
+mod pem;
+mod renewal;
+mod settings;
+
+use std::sync::Arc;
+
+use tonic::service::Routes;
+
+use crate::{
+    core::{Core, Extension},
+    leader::{Feature, Loops, dispatcher::Sessions},
+};
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn add_client_service(&self, routes: Routes, core: &Arc<Core>) -> Routes {
+        routes.add_service(api::ProxyService::server(core.clone()))
+    }
+
+    fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
+        loops.spawn(networks::extend_networks(core.clone(), sessions.clone()));
+        loops.spawn(addresses::keep_addresses(core.clone(), sessions.clone()));
+        loops.spawn(renewal::keep_certificates(core.clone(), sessions.clone()));
+    }
+}
+
+/// Held from reading a site's certificate or the proxies' settings until their change is applied. Commands
+/// replace whole records, so concurrent changes would undo each other.
+#[derive(Default)]
+struct RecordLock(tokio::sync::Mutex<()>);
+
+impl Extension<Core> for RecordLock {
+    fn create(_: &Core) -> Self {
+        Self::default()
+    }
+}

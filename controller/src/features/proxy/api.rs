@@ -1,0 +1,233 @@
+//! gRPC service for routes, their certificates and the proxies. The leader answers all calls.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use tonic::{Request, Response, Status};
+
+use super::{RecordLock, pem::check_pair, renewal::store, settings};
+use crate::{
+    access::{Call, refuse, views::listings, write},
+    core::{Core, vault::ProxySecret},
+    leader::dispatcher::{Dispatcher, Sessions},
+};
+use wharf_cluster::{
+    access::Action,
+    command::Command,
+    ids::{NodeId, Timestamp},
+    model::{Issuer, ProxyRecord, SiteCertificate},
+    routing::{Routing, certificates::check_renewal},
+    state::State,
+};
+use wharf_proto::missing_error;
+use wharf_proto::v1::{
+    AddSiteCertificateRequest, GetProxyRequest, ListRoutesRequest, ListSiteCertificatesRequest,
+    ProxyDescription, ProxyLog, ReadProxyLogRequest, Routes, SetProxyRequest, SiteCertificateRequest,
+    SiteCertificates, WriteResponse, open_stream,
+    proxy_api_server::{ProxyApi, ProxyApiServer},
+    stream_data::Data,
+};
+use wharf_routes::host::parse_host;
+
+/// Longest wait for the log of a node.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// Largest number of lines from all nodes together.
+const MAX_LOG_LINES: u32 = 5000;
+/// Number of nodes that are asked at the same time.
+const PARALLEL_REQUESTS: usize = 64;
+
+/// Handles requests about routes.
+pub(crate) struct ProxyService {
+    core: Arc<Core>,
+}
+
+impl ProxyService {
+    /// Creates the gRPC service.
+    pub(crate) fn server(core: Arc<Core>) -> ProxyApiServer<Self> {
+        ProxyApiServer::new(ProxyService { core })
+    }
+
+    fn find_sessions(&self) -> Result<Arc<Sessions>, Status> {
+        self.core
+            .extension::<Dispatcher>()
+            .current_sessions()
+            .ok_or_else(|| Status::unavailable("the leader is changing; try again"))
+    }
+
+    /// Returns the latest state and its routes. The dispatcher's routes may not contain the caller's last change yet.
+    async fn read_routing(&self) -> Result<(Arc<State>, Routing), Status> {
+        let state = self.core.read_latest().await?.state;
+        let routing = Routing::derive(&state);
+        Ok((state, routing))
+    }
+}
+
+#[tonic::async_trait]
+impl ProxyApi for ProxyService {
+    async fn list_routes(&self, request: Request<ListRoutesRequest>) -> Result<Response<Routes>, Status> {
+        let call = Call::from_request(&self.core, &request)?;
+        call.rights().check_anywhere(Action::Read).map_err(refuse)?;
+        let (state, routing) = self.read_routing().await?;
+        Ok(Response::new(listings::list_routes(
+            &state,
+            &routing,
+            call.rights(),
+            &request.get_ref().stack,
+            self.core.proposer.real_time(),
+        )))
+    }
+
+    async fn list_site_certificates(
+        &self,
+        request: Request<ListSiteCertificatesRequest>,
+    ) -> Result<Response<SiteCertificates>, Status> {
+        let call = Call::from_request(&self.core, &request)?;
+        call.rights().check_anywhere(Action::Read).map_err(refuse)?;
+        let (state, routing) = self.read_routing().await?;
+        Ok(Response::new(listings::list_certificates(
+            &state,
+            &routing,
+            call.rights(),
+            self.core.proposer.real_time(),
+        )))
+    }
+
+    async fn add_site_certificate(
+        &self,
+        request: Request<AddSiteCertificateRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let call = Call::from_request(&self.core, &request)?;
+        let AddSiteCertificateRequest { request_id, name, chain, key } = request.into_inner();
+        let pair =
+            check_pair(&chain, &key).map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
+        if pair.validity.end <= self.core.proposer.real_time() {
+            let end =
+                humantime::format_rfc3339_seconds(crate::base::clock::to_system_time(pair.validity.end));
+            return Err(Status::invalid_argument(format!("the certificate has expired at {end}")));
+        }
+        let name =
+            Some(&name).filter(|name| !name.is_empty()).or(pair.names.first()).map_or("", String::as_str);
+        let name = parse_host(name).map_err(|cause| Status::invalid_argument(format!("name: {cause}")))?;
+        let command = store(pair.into_record(&self.core, Issuer::User, &name, "")?);
+        write(&call, &request_id, command).await.map(Response::new)
+    }
+
+    async fn remove_site_certificate(
+        &self,
+        request: Request<SiteCertificateRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let call = Call::from_request(&self.core, &request)?;
+        let SiteCertificateRequest { request_id, name } = request.into_inner();
+        let name = parse_host(&name).map_err(|cause| Status::invalid_argument(cause.to_string()))?;
+        write(&call, &request_id, Command::RemoveSiteCertificate { issuer: Issuer::User, name })
+            .await
+            .map(Response::new)
+    }
+
+    async fn renew_site_certificate(
+        &self,
+        request: Request<SiteCertificateRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let call = Call::from_request(&self.core, &request)?;
+        let SiteCertificateRequest { request_id, name } = request.into_inner();
+        let _changing = self.core.extension::<RecordLock>().0.lock().await;
+        let (name, state) = (
+            parse_host(&name).map_err(|cause| Status::invalid_argument(cause.to_string()))?,
+            self.core.read_latest().await?.state,
+        );
+        let known =
+            state.site_certificate(Issuer::Cluster, &name).or(state.site_certificate(Issuer::Acme, &name));
+        let known = known.ok_or_else(|| {
+            Status::not_found(format!(
+                "the cluster has not requested a certificate for {name}; see: wharf get certificates"
+            ))
+        })?;
+        check_renewal(&state, known, self.core.proposer.real_time())
+            .map_err(|reason| Status::failed_precondition(format!("certificate {name}: {reason}")))?;
+        write(&call, &request_id, store(SiteCertificate { due: Timestamp(0), ..(**known).clone() }))
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_proxy(&self, _: Request<GetProxyRequest>) -> Result<Response<ProxyDescription>, Status> {
+        let ((state, routing), sessions) = (self.read_routing().await?, self.find_sessions()?);
+        let find_status =
+            |node| sessions.with_dispatcher(|dispatcher, _, _| dispatcher.find_proxy_status(node));
+        let mut nodes: Vec<_> = state
+            .nodes()
+            .map(|node| listings::describe_proxy(&state, &routing, node, find_status(node.id)))
+            .collect();
+        nodes.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(Response::new(ProxyDescription {
+            settings: settings::describe(state.proxy_settings()),
+            nodes,
+            dns_records: listings::list_dns_records(&state, &routing),
+        }))
+    }
+
+    async fn set_proxy(&self, request: Request<SetProxyRequest>) -> Result<Response<WriteResponse>, Status> {
+        let call = Call::from_request(&self.core, &request)?;
+        let _changing = self.core.extension::<RecordLock>().0.lock().await;
+        let (request, state) = (request.into_inner(), self.core.read_latest().await?.state);
+        if ["dns-credentials-file", "eab-key-file"].iter().any(|name| request.settings.contains_key(*name)) {
+            self.core.vault.key_for_new_data(&state)?;
+        }
+        let encrypt = |purpose: ProxySecret<'_>, plain: &[u8]| {
+            self.core
+                .vault
+                .encrypt_for_proxy(&state, purpose, plain)
+                .map_err(|status| anyhow::anyhow!("{}", status.message()))
+        };
+        let changed = settings::change(state.proxy_settings().clone(), &request.settings, &encrypt)
+            .and_then(|changed| settings::check_floating_address(&state, &changed).map(|()| changed))
+            .and_then(|changed| settings::check_console_host(&state, &changed).map(|()| changed))
+            .and_then(|changed| settings::check_takeovers(&state, &changed).map(|()| changed))
+            .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
+        write(
+            &call,
+            &request.request_id,
+            Command::StoreProxyRecord { record: ProxyRecord::Settings(Arc::new(changed)) },
+        )
+        .await
+        .map(Response::new)
+    }
+
+    async fn read_proxy_log(
+        &self,
+        request: Request<ReadProxyLogRequest>,
+    ) -> Result<Response<ProxyLog>, Status> {
+        let (mut request, state, sessions) =
+            (request.into_inner(), self.core.published.state(), self.find_sessions()?);
+        let is_for_all = request.node.is_empty();
+        let nodes = state.nodes().filter(|node| {
+            if is_for_all { sessions.is_responding(node.id) } else { node.name == request.node }
+        });
+        let nodes: Vec<(NodeId, String)> = nodes.map(|node| (node.id, node.name.clone())).collect();
+        if nodes.is_empty() && !is_for_all {
+            return Err(missing_error("node", format!("{:.80}", request.node)));
+        }
+        request.tail = request
+            .tail
+            .min(MAX_LOG_LINES / u32::try_from(nodes.len()).unwrap_or(u32::MAX).clamp(1, MAX_LOG_LINES));
+        let (sessions, request) = (&sessions, &request);
+        let answers = stream::iter(nodes).map(|(id, name)| async move {
+            let lines = tokio::time::timeout(LOG_TIMEOUT, read_log(sessions, id, request.clone())).await;
+            Some((name, lines.ok()??))
+        });
+        let answers: Vec<_> = answers.buffer_unordered(PARALLEL_REQUESTS).collect().await;
+        let log = ProxyLog { nodes: answers.into_iter().flatten().collect() };
+        if log.nodes.is_empty() && !is_for_all {
+            return Err(Status::failed_precondition(format!(
+                "the agent of {} is not connected, or too old",
+                request.node
+            )));
+        }
+        Ok(Response::new(log))
+    }
+}
+
+async fn read_log(sessions: &Sessions, node: NodeId, request: ReadProxyLogRequest) -> Option<String> {
+    let mut stream = sessions.open_stream(node, open_stream::What::ProxyLog(request)).await.ok()?;
+    let Data::Bytes(lines) = stream.inbound.message().await.ok()??.data? else { return None };
+    Some(String::from_utf8_lossy(&lines).into_owned())
+}

@@ -1,0 +1,175 @@
+//! Changes records at the cluster's DNS provider: the TXT records of the challenge DNS-01, and the addresses of host names.
+
+mod aliases;
+mod cloudflare;
+mod updates;
+
+pub(super) use cloudflare::RateLimit;
+pub(super) use updates::UpdateKey;
+
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+use anyhow::{Error, Result, anyhow};
+use parking_lot::Mutex;
+use reqwest::{Client, Method, RequestBuilder};
+use serde_json::json;
+
+use crate::core::{Core, vault::ProxySecret};
+use aliases::follow_aliases;
+use updates::AddedRecord;
+use wharf_cluster::{
+    model::{AcmeSettings, DnsApi, DnsProvider},
+    routing::addresses::{FoundRecords, ManagedHost, RecordPlan},
+};
+use wharf_tls::http::{create_internet_client, deliver};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Lifetime of a challenge's record in caches, in seconds.
+const RECORD_TTL: u32 = 120;
+pub(super) const DNS_PORT: u16 = 53;
+/// Beginning of the text that marks an address as that of a cluster. The id of the cluster follows.
+const MARK_PREFIX: &str = "wharf-cluster=";
+
+/// Way to remove a created record.
+enum Removal {
+    Request(Box<RequestBuilder>),
+    Update(Box<AddedRecord>),
+}
+
+/// Client for the provider. Each request for a certificate has its own.
+pub(super) struct DnsClient {
+    client: Client,
+    provider: DnsProvider,
+    credentials: String,
+    resolvers: Vec<SocketAddr>,
+    /// Paths of Cloudflare's zones, by the names for which they were looked up.
+    zones: Mutex<BTreeMap<String, String>>,
+    removals: Vec<Removal>,
+    /// Name of the last created record.
+    record: String,
+    /// Error of the last CNAME lookup that has failed.
+    alias_error: Option<Error>,
+}
+
+impl DnsClient {
+    pub(super) async fn open(core: &Core, provider: &DnsProvider, settings: &AcmeSettings) -> Result<Self> {
+        let purpose = ProxySecret::DnsCredentials(&provider.url);
+        let credentials = provider
+            .credentials
+            .as_ref()
+            .map(|stored| core.vault.decrypt_for_proxy(&core.published.state(), purpose, stored.bytes()));
+        let credentials =
+            credentials.transpose().map_err(|status| anyhow!("{}", status.message()))?.unwrap_or_default();
+        let (url, ca_pem) = (provider.url.clone(), settings.ca_pem.clone());
+        let client =
+            tokio::task::spawn_blocking(move || create_internet_client(&url, &ca_pem, REQUEST_TIMEOUT))
+                .await??;
+        Ok(DnsClient {
+            client,
+            provider: provider.clone(),
+            credentials: String::from_utf8_lossy(&credentials).into_owned(),
+            resolvers: settings.resolvers.clone(),
+            zones: Mutex::default(),
+            removals: Vec::new(),
+            record: String::new(),
+            alias_error: None,
+        })
+    }
+
+    /// Returns the time until all name servers have a new record.
+    pub(super) fn delay(&self) -> Duration {
+        Duration::from_millis(self.provider.delay)
+    }
+
+    /// Returns the next step after the authority has not found the record.
+    pub(super) fn advise(&self) -> String {
+        format!(
+            "check that the public name servers have {}, or raise --dns-delay{}",
+            self.record,
+            self.describe_alias_error()
+        )
+    }
+
+    /// Returns a hint to append to an error message, if a CNAME lookup has failed.
+    fn describe_alias_error(&self) -> String {
+        self.alias_error.as_ref().map_or_else(String::new, |cause| {
+            format!("; the leader cannot look for a CNAME of it ({cause:#}), see --dns-resolvers")
+        })
+    }
+
+    /// Creates the record for a name or wildcard at the end of its aliases, and waits until all name servers should have it.
+    pub(super) async fn add_record(&mut self, name: &str, value: &str) -> Result<()> {
+        let record = format!("_acme-challenge.{}", name.trim_start_matches("*."));
+        // A leader without a name server can still get certificates for the names that have no alias.
+        let record = follow_aliases(&record, &self.resolvers).await.unwrap_or_else(|cause| {
+            self.alias_error = Some(cause);
+            record.clone()
+        });
+        let removal = match self.provider.api {
+            DnsApi::Httpreq => {
+                let body = json!({ "fqdn": format!("{record}."), "value": value });
+                let created = deliver(self.create_request(Method::POST, "present").json(&body)).await;
+                created.map_err(Error::from).map(|()| {
+                    Removal::Request(Box::new(self.create_request(Method::POST, "cleanup").json(&body)))
+                })
+            }
+            DnsApi::Cloudflare => self
+                .add_cloudflare_text(&record, value)
+                .await
+                .map(|request| Removal::Request(Box::new(request))),
+            DnsApi::Rfc2136 => {
+                let added =
+                    AddedRecord::add(&self.provider.url, self.credentials.parse()?, &record, value).await;
+                added.map(|added| Removal::Update(Box::new(added)))
+            }
+        };
+        self.removals.push(removal.map_err(|cause| {
+            anyhow!("the DNS provider has not created {record}: {cause:#}{}", self.describe_alias_error())
+        })?);
+        self.record = record;
+        tokio::time::sleep(self.delay()).await;
+        Ok(())
+    }
+
+    /// Reads the A and AAAA records of a name, and changes them as `decide` says. New records get the `mark`.
+    pub(super) async fn change_addresses(
+        &self,
+        host: &ManagedHost,
+        mark: &str,
+        decide: impl FnOnce(&FoundRecords) -> RecordPlan,
+    ) -> Result<RecordPlan> {
+        match self.provider.api {
+            DnsApi::Cloudflare => self.change_cloudflare_addresses(host, mark, decide).await,
+            DnsApi::Rfc2136 => {
+                let key = self.credentials.parse()?;
+                updates::change_addresses(&self.provider.url, key, &host.name, mark, decide).await
+            }
+            DnsApi::Httpreq => Err(anyhow!("httpreq can only create TXT records")),
+        }
+    }
+
+    fn create_request(&self, method: Method, path: &str) -> RequestBuilder {
+        let request =
+            self.client.request(method, format!("{}/{path}", self.provider.url.trim_end_matches('/')));
+        match (self.provider.api, self.credentials.split_once(':')) {
+            (DnsApi::Cloudflare, _) => request.bearer_auth(&self.credentials),
+            (DnsApi::Httpreq, Some((user, password))) => request.basic_auth(user, Some(password)),
+            _ => request,
+        }
+    }
+
+    pub(super) async fn remove_records(self) {
+        for removal in self.removals {
+            let result = match removal {
+                Removal::Request(request) => deliver(*request).await.map_err(Error::from),
+                Removal::Update(added) => added.remove().await,
+            };
+            if let Err(problem) = result {
+                tracing::warn!(
+                    problem = format!("{problem:#}"),
+                    "cannot remove the TXT record of a challenge; it does no harm"
+                );
+            }
+        }
+    }
+}

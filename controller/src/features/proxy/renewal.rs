@@ -1,0 +1,198 @@
+//! Loop of the leader that gets and renews the certificates of routes. Its requests end with it, and the next leader repeats them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::Instant,
+};
+
+use super::{
+    RecordLock,
+    acme::{AcmeClient, Failure},
+    authority::SiteAuthority,
+};
+use crate::{
+    core::{Core, propose::WriteError},
+    leader::dispatcher::Sessions,
+};
+use wharf_cluster::{
+    command::Command,
+    model::{Issuer, ProxyRecord, SiteCertificate},
+    routing::{
+        Routing,
+        certificates::{
+            WantedCertificates, choose_challenge, is_due, list_entrances, list_obsolete, list_wanted,
+            record_failure,
+        },
+    },
+    state::State,
+};
+
+/// Interval at which the loop looks for new routes and finished requests.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Interval at which it looks for certificates that are due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Largest number of requests to an ACME authority at the same time.
+const MAX_REQUESTS: usize = 8;
+/// Largest number of certificates that the cluster's authority issues in one step.
+const MAX_BATCH: usize = 100;
+
+/// Work for ACME certificates. A job returns the fingerprint of a certificate, and when to ask again about its renewal.
+#[derive(Default)]
+struct AcmeJobs {
+    jobs: JoinSet<Option<(String, Duration)>>,
+    /// Jobs by the names of their certificates.
+    running: BTreeMap<String, AbortHandle>,
+    /// Time of the next question about the renewal of each certificate, by its fingerprint.
+    next_questions: BTreeMap<String, Instant>,
+}
+
+/// Runs while this controller leads.
+pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    let client = Arc::new(AcmeClient::new(core.clone(), sessions.clone()));
+    let (mut acme, mut handled, mut next_check) = (AcmeJobs::default(), Weak::new(), Instant::now());
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
+        if !acme.collect_results() && handled.ptr_eq(&Arc::downgrade(&routing)) && Instant::now() < next_check
+        {
+            continue;
+        }
+        (handled, next_check) = (Arc::downgrade(&routing), Instant::now() + CHECK_INTERVAL);
+        let _changing = core.extension::<RecordLock>().0.lock().await;
+        let (state, now) = (core.published.state(), core.proposer.real_time());
+        if core.vault.key_for_new_data(&state).is_err() {
+            continue;
+        }
+        let wanted = list_wanted(&state, &routing, now);
+        acme.start(&core, &client, &state, &routing, &wanted);
+        let removals = list_obsolete(&state, &wanted, now).take(MAX_BATCH);
+        let mut commands: Vec<Command> = removals
+            .map(|known| Command::RemoveSiteCertificate {
+                issuer: known.issuer,
+                name: known.name.to_string(),
+            })
+            .collect();
+        let internal = wanted
+            .keys()
+            .filter(|(issuer, name)| *issuer == Issuer::Cluster && is_due(&state, *issuer, name, now));
+        let internal: Vec<&str> = internal.map(|(_, name)| name.as_str()).take(MAX_BATCH).collect();
+        if !internal.is_empty() {
+            let authority = SiteAuthority::open(&core).await.map_err(|error| format!("{error:#}"));
+            for name in internal {
+                let issued = authority
+                    .as_ref()
+                    .map_err(Clone::clone)
+                    .and_then(|open| open.issue(&core, name).map_err(|error| format!("{error:#}")));
+                commands.push(store(issued.unwrap_or_else(|problem| {
+                    record_failure(&state, Issuer::Cluster, name, &problem, None, now)
+                })));
+            }
+        }
+        if !commands.is_empty() {
+            core.proposer.propose_all(commands).await?;
+            next_check = Instant::now();
+        }
+    }
+}
+
+/// Returns the command that stores a certificate.
+pub(super) fn store(certificate: SiteCertificate) -> Command {
+    Command::StoreProxyRecord { record: ProxyRecord::Certificate(Arc::new(certificate)) }
+}
+
+impl AcmeJobs {
+    /// Returns whether a job has ended.
+    fn collect_results(&mut self) -> bool {
+        let before = self.running.len();
+        self.running.retain(|_, job| !job.is_finished());
+        while let Some(result) = self.jobs.try_join_next() {
+            self.next_questions.extend(
+                result.ok().flatten().map(|(fingerprint, delay)| (fingerprint, Instant::now() + delay)),
+            );
+        }
+        self.running.len() < before
+    }
+
+    fn start(
+        &mut self,
+        core: &Arc<Core>,
+        client: &Arc<AcmeClient>,
+        state: &State,
+        routing: &Routing,
+        wanted: &WantedCertificates,
+    ) {
+        let current: BTreeSet<&String> =
+            state.site_certificates().filter_map(|known| Some(&known.issued.as_ref()?.fingerprint)).collect();
+        self.next_questions.retain(|fingerprint, _| current.contains(fingerprint));
+        let entrances = list_entrances(state, routing);
+        for (_, name) in wanted.keys().filter(|(issuer, _)| *issuer == Issuer::Acme) {
+            if self.running.len() >= MAX_REQUESTS || self.running.contains_key(name) {
+                continue;
+            }
+            let Ok(challenge) = choose_challenge(state, &entrances, name) else { continue };
+            let known = state.site_certificate(Issuer::Acme, name).filter(|known| known.failures == 0);
+            let fingerprint = known.and_then(|known| known.issued.as_ref()).map(|issued| &issued.fingerprint);
+            let needs_question = fingerprint
+                .is_some_and(|key| self.next_questions.get(key).is_none_or(|time| *time <= Instant::now()));
+            let job = if is_due(state, Issuer::Acme, name, core.proposer.real_time()) {
+                let (core, client, name) = (core.clone(), client.clone(), name.clone());
+                self.jobs.spawn(async move {
+                    let result = Box::pin(client.request_certificate(&name, challenge)).await;
+                    store_result(&core, &name, result).await;
+                    None
+                })
+            } else if let Some(known) = known.filter(|_| needs_question).cloned() {
+                self.jobs.spawn(follow_advice(core.clone(), client.clone(), known))
+            } else {
+                continue;
+            };
+            self.running.insert(name.clone(), job);
+        }
+    }
+}
+
+async fn store_result(core: &Core, name: &str, result: Result<SiteCertificate, Failure>) {
+    let _changing = core.extension::<RecordLock>().0.lock().await;
+    let record = match result {
+        Ok(issued) => {
+            tracing::info!(name, "got a certificate");
+            issued
+        }
+        Err(Failure { problem, pause }) => {
+            tracing::warn!(name, problem, "cannot get a certificate; retrying later");
+            record_failure(
+                &core.published.state(),
+                Issuer::Acme,
+                name,
+                &problem,
+                pause,
+                core.proposer.real_time(),
+            )
+        }
+    };
+    // This fails only with the leadership.
+    let _ = core.proposer.propose_all(vec![store(record)]).await;
+}
+
+/// Moves the renewal of a certificate into the window that its authority suggests.
+async fn follow_advice(
+    core: Arc<Core>,
+    client: Arc<AcmeClient>,
+    known: Arc<SiteCertificate>,
+) -> Option<(String, Duration)> {
+    let issued = known.issued.as_ref()?;
+    let (due, delay) = client.ask_about_renewal(issued).await;
+    let _changing = core.extension::<RecordLock>().0.lock().await;
+    // An admin may have asked for a renewal meanwhile.
+    let is_unchanged = core.published.state().site_certificate(Issuer::Acme, &known.name) == Some(&known);
+    if let Some(due) = due.filter(|due| *due != known.due && is_unchanged) {
+        core.proposer.propose_all(vec![store(SiteCertificate { due, ..(*known).clone() })]).await.ok()?;
+    }
+    Some((issued.fingerprint.clone(), delay))
+}

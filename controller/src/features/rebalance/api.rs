@@ -1,0 +1,241 @@
+//! Plans and starts the moves of a rebalancing, and answers what the loss of nodes would do.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use crate::{
+    access::{Call, write, write_request::find_node},
+    core::propose::{WriteError, parse_request_id},
+    features::history::Reported,
+    leader::{dispatcher::require_sessions, offload::run_decision},
+};
+use wharf_cluster::{
+    command::Command,
+    ids::{NodeId, RequestId, ServiceId},
+    keywords::Keyword,
+    level::Level,
+    model::{RebalanceGoal, RebalanceMove, ServiceName},
+    preview::{Fate, LostTask, Sleeper, describe_standby_losses, plan_node_loss},
+    rebalance::{MAX_MOVES, MoveProgress, RebalancePlan, Selection, follow_moves, plan_rebalance},
+    state::State,
+};
+use wharf_proto::{
+    missing_error,
+    v1::{self, rebalance_progress::Stage},
+};
+
+/// Largest number of moves that one call starts, so that it ends soon.
+const MAX_STARTS: usize = 20;
+/// Time for which a plan waits until the nodes have reported their new tasks.
+const REPORT_TIME: Duration = Duration::from_secs(8);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Limits of the time for which a node has to be stable, in milliseconds.
+const STABLE_TIMES: std::ops::RangeInclusive<u64> = 1_000..=24 * 60 * 60_000;
+
+fn describe_panic() -> Status {
+    Status::internal("cannot make the plan; the leader's log has the cause")
+}
+
+pub(crate) async fn plan(
+    call: &Call,
+    request: v1::PlanRebalanceRequest,
+) -> Result<v1::RebalancePlan, Status> {
+    let state = call.read_latest().await?.state;
+    // Otherwise the moves would be refused after the user has confirmed them.
+    if !request.live && state.level() < Level::SIXTH {
+        return Err(Status::failed_precondition(
+            "this cluster cannot rebalance yet: upgrade all controllers first",
+        ));
+    }
+    let sessions = require_sessions(call)?;
+    let mut selection = Selection { services: None, is_live: request.live };
+    for name in &request.names {
+        selection.services.get_or_insert_default().extend(find_services(&state, name)?);
+    }
+    drop(state);
+    let deadline = Instant::now() + REPORT_TIME;
+    loop {
+        let (state, reports) =
+            (call.published.state(), sessions.extension::<Reported>().read_balance_reports());
+        let (copy, selection) = (state.clone(), selection.clone());
+        let plan = run_decision(&state, move || plan_rebalance(&copy, &reports, &selection)).await;
+        let plan = plan.ok_or_else(describe_panic)?;
+        if !plan.lacks_reports || Instant::now() >= deadline {
+            return Ok(convert_plan(&state, &plan));
+        }
+        sleep(REPORT_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the services of a stack, or the service with this full name.
+fn find_services(state: &State, name: &str) -> Result<Vec<ServiceId>, Status> {
+    if let Ok(service) = name.parse::<ServiceName>() {
+        return Ok(vec![state.service_named(&service).ok_or_else(|| missing_error("service", name))?.id]);
+    }
+    state.stack(name).ok_or_else(|| missing_error("stack", name))?;
+    Ok(state.services_of(name).map(|service| service.id).collect())
+}
+
+fn convert_plan(state: &State, plan: &RebalancePlan) -> v1::RebalancePlan {
+    let name_service =
+        |id: ServiceId| state.service(id).map(|service| service.name.to_string()).unwrap_or_default();
+    let moves = plan.moves.iter().map(|(step, from)| v1::RebalanceMove {
+        name: state.task(step.task).map(|task| state.task_name(task)).unwrap_or_default(),
+        from: state.node_name(*from),
+        to: state.node_name(step.to),
+        goal: step.goal.to_string(),
+        task_id: step.task.to_string(),
+        newest_task_id: step.newest.to_string(),
+    });
+    let services = plan.services.iter().map(|gain| v1::RebalancedService {
+        name: name_service(gain.service),
+        nodes_before: gain.nodes[0] as u64,
+        nodes_after: gain.nodes[1] as u64,
+        most_tasks_before: gain.most_tasks[0] as u64,
+        most_tasks_after: gain.most_tasks[1] as u64,
+        interrupted: gain.is_interrupted,
+    });
+    let nodes = plan.nodes.iter().map(|gain| v1::RebalancedNode {
+        name: state.node_name(gain.node),
+        tasks_before: gain.tasks[0] as u64,
+        tasks_after: gain.tasks[1] as u64,
+        memory_percent_before: gain.memory.map(|[before, _]| before),
+        memory_percent_after: gain.memory.map(|[_, after]| after),
+        stays_short: gain.stays_short,
+    });
+    v1::RebalancePlan {
+        moves: moves.collect(),
+        services: services.collect(),
+        nodes: nodes.collect(),
+        staying: plan.staying.iter().map(|(id, reason)| (name_service(*id), (*reason).to_owned())).collect(),
+        incomplete: plan.is_incomplete,
+    }
+}
+
+pub(crate) async fn continue_plan(
+    call: &Call,
+    request: v1::RebalanceRequest,
+) -> Result<v1::RebalanceResponse, Status> {
+    let request_id = parse_request_id(&request.request_id)?;
+    if request.moves.len() > MAX_MOVES {
+        return Err(Status::invalid_argument(format!("moves: must be at most {MAX_MOVES}")));
+    }
+    let (state, now) = (call.read_latest().await?.state, call.proposer.now());
+    let moves = request.moves.iter().map(|step| parse_move(&state, step)).collect::<Option<Vec<_>>>();
+    let moves = moves.ok_or_else(|| Status::invalid_argument("moves: must be those of a plan"))?;
+    let (copy, followed) = (state.clone(), moves.clone());
+    let progress =
+        run_decision(&state, move || follow_moves(&copy, &followed, now)).await.ok_or_else(describe_panic)?;
+    drop(state);
+    let due: Vec<usize> =
+        (0..moves.len()).filter(|index| progress[*index] == MoveProgress::Due).take(MAX_STARTS).collect();
+    for index in due {
+        let id = RequestId(request_id.0.wrapping_add(index as u128));
+        match call.propose(id, Command::RebalanceTask { step: moves[index] }).await {
+            // The state has changed meanwhile. The next call finds out what that means for the move.
+            Err(status) if status.code() == Code::FailedPrecondition => {}
+            result => drop(result?),
+        }
+    }
+    Ok(v1::RebalanceResponse { moves: progress.into_iter().map(convert_progress).collect() })
+}
+
+fn parse_move(state: &State, step: &v1::RebalanceMove) -> Option<RebalanceMove> {
+    Some(RebalanceMove {
+        task: step.task_id.parse().ok()?,
+        newest: step.newest_task_id.parse().ok()?,
+        // No node has this id, so a move to a node that has left is skipped.
+        to: state.node_named(&step.to).map_or(NodeId(u64::MAX), |node| node.id),
+        goal: RebalanceGoal::from_keyword(&step.goal)?,
+    })
+}
+
+fn convert_progress(progress: MoveProgress) -> v1::RebalanceProgress {
+    let (stage, reason) = match progress {
+        MoveProgress::Due | MoveProgress::Waiting => (Stage::Waiting, String::new()),
+        MoveProgress::Moving => (Stage::Moving, String::new()),
+        MoveProgress::Done => (Stage::Done, String::new()),
+        MoveProgress::Failed(reason) => (Stage::Failed, reason),
+        MoveProgress::Skipped(reason) => (Stage::Skipped, reason),
+    };
+    v1::RebalanceProgress { stage: stage.into(), reason }
+}
+
+/// Changes some settings, and returns all.
+pub(crate) async fn set(call: &Call, request: v1::SetBalanceRequest) -> Result<v1::BalanceSettings, Status> {
+    let mut settings = call.read_latest().await?.state.balance_settings();
+    if let Some(millis) = request.stable_millis {
+        if millis != 0 && !STABLE_TIMES.contains(&millis) {
+            return Err(Status::invalid_argument("--stable-for: must be from 1s to 24h"));
+        }
+        settings.stable_time = (millis != 0).then_some(millis);
+    }
+    settings.checks_node_loss = request.checks_node_loss.unwrap_or(settings.checks_node_loss);
+    if request.stable_millis.is_some() || request.checks_node_loss.is_some() {
+        write(call, &request.request_id, Command::SetBalance { settings }).await?;
+    }
+    Ok(v1::BalanceSettings {
+        stable_millis: settings.stable_time.unwrap_or(0),
+        checks_node_loss: settings.checks_node_loss,
+    })
+}
+
+pub(crate) async fn plan_loss(
+    call: &Call,
+    request: v1::PlanNodeLossRequest,
+) -> Result<v1::NodeLossPlan, Status> {
+    let state = call.read_latest().await?.state;
+    let nodes = request.nodes.iter().map(|name| find_node(call, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    let notes = describe_standby_losses(&state, &nodes);
+    let copy = state.clone();
+    let loss =
+        run_decision(&state, move || plan_node_loss(&copy, &nodes)).await.ok_or_else(describe_panic)?;
+    let loss = loss.map_err(WriteError::Rejected)?;
+    let displaced = loss.displaced.into_iter().map(|task| v1::TaskAfterLoss {
+        name: task.task,
+        node: task.node,
+        stranded: task.new_node.is_none(),
+        new_node: task.new_node.unwrap_or_default(),
+        reason: format!("displaced by {}", task.by),
+    });
+    let lost = loss.tasks.into_iter().filter_map(|lost| convert_lost_task(&state, lost));
+    let sleepers = loss.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
+    Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(displaced).collect(), notes })
+}
+
+fn convert_sleeper(state: &State, Sleeper { service, node, fate }: Sleeper) -> v1::TaskAfterLoss {
+    let task = v1::TaskAfterLoss {
+        name: format!("{service}.1"),
+        node: state.node_name(node),
+        ..v1::TaskAfterLoss::default()
+    };
+    match fate {
+        Fate::Restarts(node) => {
+            v1::TaskAfterLoss { new_node: state.node_name(node), reason: "it is asleep".to_owned(), ..task }
+        }
+        Fate::Stranded(reason) => v1::TaskAfterLoss {
+            stranded: true,
+            reason: format!("it is asleep, and could not wake: {reason}"),
+            ..task
+        },
+        Fate::Stops | Fate::Stays => task,
+    }
+}
+
+fn convert_lost_task(state: &State, lost: LostTask) -> Option<v1::TaskAfterLoss> {
+    let task = state.task(lost.task)?;
+    let (new_node, stranded, reason) = match lost.fate {
+        Fate::Restarts(node) => (state.node_name(node), false, lost.wait.unwrap_or_default()),
+        Fate::Stranded(reason) => (String::new(), true, reason),
+        Fate::Stops | Fate::Stays => (String::new(), false, String::new()),
+    };
+    Some(v1::TaskAfterLoss {
+        name: state.task_name(task),
+        node: state.node_name(task.node?),
+        new_node,
+        stranded,
+        reason,
+    })
+}

@@ -1,0 +1,78 @@
+//! Collects the reports of the registries' replicas, and commits the decisions about their roles.
+
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use parking_lot::Mutex;
+use tonic::Status;
+
+use crate::{
+    core::{Core, Extension},
+    leader::dispatcher::{Dispatcher, Sessions},
+};
+use wharf_cluster::{
+    command::Command,
+    level::Level,
+    model::RegistryRoles,
+    registry_roles::{Decision, ReplicaReport, ReplicaReports},
+};
+
+/// Reports of one term, by registry.
+pub(crate) struct RegistryReports {
+    started: Instant,
+    reports: Mutex<BTreeMap<String, ReplicaReports>>,
+}
+
+impl Extension<Sessions> for RegistryReports {
+    fn create(sessions: &Sessions) -> Self {
+        RegistryReports { started: sessions.started.into_std(), reports: Mutex::default() }
+    }
+}
+
+/// Returns the roles after a report. They are a lease, so they come from a linearizable read or a commit.
+pub(crate) async fn handle_report(
+    core: &Core,
+    host: String,
+    report: &ReplicaReport,
+) -> Result<Option<RegistryRoles>, Status> {
+    let state = core.read_latest().await?.state;
+    let Some(registry) = state.registry(&host).filter(|_| state.level() >= Level::SEVENTH) else {
+        return Ok(None);
+    };
+    let (sessions, current) = (find_sessions(core)?, registry.roles.as_ref());
+    let RegistryReports { started, reports } = sessions.extension::<RegistryReports>();
+    let decision =
+        reports.lock().entry(host.clone()).or_default().decide(&host, current, report, started.elapsed());
+    match decision {
+        Decision::Keep => Ok(current.cloned()),
+        Decision::Wait => Err(Status::failed_precondition("the standbys have not reported yet")),
+        Decision::Change(roles) => {
+            let expected = current.map(|roles| roles.version);
+            core.proposer
+                .propose(None, Command::SetRegistryRoles { host, expected, roles: roles.clone() })
+                .await?;
+            Ok(Some(roles))
+        }
+    }
+}
+
+/// Returns the command with which the replica at `address` replaces a lost primary.
+pub(crate) fn plan_takeover(core: &Core, host: &str, address: &str) -> Result<Command, Status> {
+    let refuse = |reason: &str| Status::failed_precondition(format!("registry {host}: {reason}"));
+    let (state, sessions) = (core.published.state(), find_sessions(core)?);
+    let current = state.registry(host).and_then(|registry| registry.roles.as_ref());
+    let current = current.ok_or_else(|| refuse("it has no standbys"))?;
+    let RegistryReports { started, reports } = sessions.extension::<RegistryReports>();
+    let roles = reports.lock().entry(host.to_owned()).or_default().force_takeover(
+        current,
+        address,
+        started.elapsed(),
+    );
+    let roles = roles.map_err(|reason| refuse(&reason))?;
+    Ok(Command::SetRegistryRoles { host: host.to_owned(), expected: Some(current.version), roles })
+}
+
+fn find_sessions(core: &Core) -> Result<Arc<Sessions>, Status> {
+    core.extension::<Dispatcher>()
+        .current_sessions()
+        .ok_or_else(|| Status::unavailable("this controller is not the leader"))
+}

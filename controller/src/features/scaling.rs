@@ -1,0 +1,168 @@
+//! Loop of the leader that makes the number of tasks follow the load. `wharf_cluster::scaling` decides.
+
+mod leases;
+
+pub(crate) use leases::Lease;
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::{
+    core::{Core, Extension, propose::WriteError},
+    leader::{
+        Feature, Loops,
+        decide::dispatcher::{SessionKey, list_proxy_nodes},
+        dispatcher::Sessions,
+    },
+};
+use wharf_cluster::{
+    ids::{NodeId, ServiceId, TaskId},
+    routing::{Routing, runs_proxy},
+    scaling::{Loads, Scaler, TaskLoad, Traffic, list_scaled_services},
+    state::State,
+};
+use wharf_proto::v1::{LoadQuery, LoadReport, agent_message::Message};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a round with commands. It is short, because a service that has woken may depend on one that sleeps.
+const NEXT_ROUND: Duration = Duration::from_millis(10);
+/// Time for which a report with entries counts. An empty one counts as long as its session, so an idle node costs nothing.
+const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+/// Largest number of tasks, and of services, in a report.
+const MAX_ENTRIES: usize = 10_000;
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
+        loops.spawn(run(core.clone(), sessions.clone()));
+    }
+
+    fn intercept_message(&self, sessions: &Sessions, key: SessionKey, message: Message) -> Option<Message> {
+        let Message::LoadReport(report) = message else { return Some(message) };
+        sessions.extension::<ReportedLoads>().set_report(&sessions.core.published.state(), key, report);
+        None
+    }
+
+    fn on_session_closed(&self, sessions: &Sessions, key: SessionKey) {
+        sessions.extension::<ReportedLoads>().remove_report(key);
+    }
+}
+
+/// Loads that the agents have reported in one term, and the leases that keep services awake.
+#[derive(Default)]
+pub(crate) struct ReportedLoads {
+    reports: Mutex<BTreeMap<NodeId, NodeReport>>,
+    leases: leases::Leases,
+    /// Notified when a request or a lease waits for a sleeping service.
+    wake_due: Notify,
+}
+
+impl Extension<Sessions> for ReportedLoads {
+    fn create(_: &Sessions) -> Self {
+        Self::default()
+    }
+}
+
+struct NodeReport {
+    session: SessionKey,
+    received: Instant,
+    report: LoadReport,
+}
+
+impl ReportedLoads {
+    /// Replaces the report of a node.
+    pub(crate) fn set_report(&self, state: &State, session: SessionKey, mut report: LoadReport) {
+        report.tasks.truncate(MAX_ENTRIES);
+        // Only proxies count requests, so the numbers of other nodes are made up.
+        let has_proxy = state.node(session.node).is_some_and(|node| runs_proxy(state, node));
+        report.services.truncate(if has_proxy { MAX_ENTRIES } else { 0 });
+        let mut services =
+            report.services.iter().filter_map(|traffic| state.service(ServiceId(traffic.service)));
+        let is_wake_due = services.any(|service| service.spec.is_asleep());
+        self.reports.lock().insert(session.node, NodeReport { session, received: Instant::now(), report });
+        if is_wake_due {
+            self.wake_due.notify_one();
+        }
+    }
+
+    /// Forgets the report of a session that has ended.
+    pub(crate) fn remove_report(&self, session: SessionKey) {
+        let mut reports = self.reports.lock();
+        if reports.get(&session.node).is_some_and(|known| known.session == session) {
+            reports.remove(&session.node);
+        }
+    }
+
+    /// Adds up the reports that are not too old.
+    fn collect(&self, state: &State, routing: &Routing, query: &LoadQuery) -> Loads {
+        let routed = query.counted.iter().filter(|id| routing.table.services.contains_key(*id));
+        let mut loads = Loads::default();
+        loads.traffic.extend(routed.map(|id| (ServiceId(*id), Traffic::default())));
+        let mut reports = self.reports.lock();
+        reports.retain(|_, known| {
+            known.received.elapsed() < REPORT_LIFETIME
+                || known.report.tasks.is_empty() && known.report.services.is_empty()
+        });
+        for (node, NodeReport { report, .. }) in &*reports {
+            // A node speaks only for its own tasks.
+            let is_own = |id: u64| state.task(TaskId(id)).is_some_and(|task| task.node == Some(*node));
+            for load in report.tasks.iter().filter(|load| is_own(load.task)) {
+                loads
+                    .tasks
+                    .insert(TaskId(load.task), TaskLoad { nano_cpus: load.nano_cpus, memory: load.memory });
+            }
+            for part in &report.services {
+                if let Some(sum) = loads.traffic.get_mut(&ServiceId(part.service)) {
+                    sum.milli_requests = sum.milli_requests.saturating_add(part.milli_requests);
+                    sum.open = sum.open.saturating_add(part.open);
+                }
+            }
+        }
+        loads.has_all_traffic = loads.traffic.is_empty()
+            || list_proxy_nodes(state, routing)
+                .all(|node| reports.get(&node).is_some_and(|known| known.report.counts_requests));
+        loads
+    }
+}
+
+fn create_query(state: &State) -> LoadQuery {
+    let mut query = LoadQuery::default();
+    for (service, policy) in list_scaled_services(state) {
+        query.measured.extend(policy.measures_tasks().then_some(service.id.0));
+        query.counted.extend((policy.milli_requests > 0 || policy.min == 0).then_some(service.id.0));
+    }
+    query
+}
+
+/// Runs while this controller leads.
+async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    let (mut scaler, reported) = (Scaler::default(), sessions.extension::<ReportedLoads>());
+    loop {
+        let state = core.published.state();
+        let query = create_query(&state);
+        sessions.load_query.send_if_modified(|last| std::mem::replace(last, query.clone()) != query);
+        let mut loads = if query == LoadQuery::default() {
+            Loads::default()
+        } else {
+            let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
+            reported.collect(&state, &routing, &query)
+        };
+        loads.leases = reported.leases.collect();
+        let commands = scaler.decide(&state, &loads, core.proposer.now());
+        drop(state);
+        if commands.is_empty() {
+            // The next round is due after a timeout too.
+            let _ = tokio::time::timeout(INTERVAL, reported.wake_due.notified()).await;
+        } else {
+            core.proposer.propose_all(commands).await?;
+            tokio::time::sleep(NEXT_ROUND).await;
+        }
+    }
+}

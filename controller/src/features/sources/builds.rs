@@ -1,0 +1,394 @@
+//! Has nodes build the images of a commit, as `wharf apply --build` does. An image whose inputs are the same as before is not
+//! built again.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Read,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::SystemTime,
+};
+
+use tokio::sync::mpsc;
+use tonic::Code;
+
+use super::{
+    AttemptError,
+    parser::list_used_images,
+    project::{Checkout, MAX_POINTER_BYTES, refuse_pointer},
+    run_blocking,
+    shares::Share,
+};
+use wharf_build::{
+    context::{
+        EntryKind,
+        scan::{DigestCache, scan},
+    },
+    dockerfile::{MAX_DOCKERFILE_SIZE, RunNetwork},
+    events::Event,
+    graph::NamedContext,
+    ignore::IgnorePatterns,
+    settings::{CacheMode, CommandSettings},
+    upload::{ContextFiles, MissingSender, Upload},
+    wire::{BuildRequest, Decoder, ImageOutput, Message},
+};
+use wharf_client::{Client, ErrorKind, Session, apply::Stack, decryption::Keys, images::list_images};
+use wharf_cluster::{
+    access::{ImageWrite, Rights, check_image_write, find_image_store},
+    model::{FileKind, ImageParts, explicit_registry, image_registry, qualify_image_name},
+    state::State,
+};
+use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert::read_content};
+use wharf_identity::VaultKey;
+use wharf_proto::{
+    interact::FRAME_DATA_SIZE,
+    v1::{self, client_frame, interaction::What, server_frame::Frame},
+};
+
+/// Number of bytes at the end of a failed step's output that users see.
+const KEPT_OUTPUT_BYTES: usize = 1200;
+
+/// Inputs of the builds of one commit.
+pub(super) struct Builder<'a> {
+    pub(super) client: &'a Client,
+    pub(super) state: &'a State,
+    pub(super) share: &'a Share,
+    pub(super) checkout: &'a Arc<Checkout>,
+    pub(super) keys: &'a Keys,
+    pub(super) vault_key: &'a VaultKey,
+    /// Images of earlier builds that still exist, by the digests of their inputs.
+    pub(super) earlier: BTreeMap<String, String>,
+}
+
+impl Builder<'_> {
+    /// Gives the services with a build their images, with digests. Returns these by the digests of their inputs.
+    pub(super) async fn build_images(
+        &self,
+        stack: &mut Stack,
+    ) -> Result<BTreeMap<String, String>, AttemptError> {
+        let mut images: BTreeMap<String, String> = list_images(&mut stack.spec)
+            .iter()
+            .map(|image| (image.service.to_owned(), image.container.image.clone()))
+            .collect();
+        let mut built = BTreeMap::new();
+        for (service, build) in stack.project.sort_builds().map_err(AttemptError::permanent)? {
+            let Some(name) = images.get(service).cloned() else { continue };
+            let add_place = |error: AttemptError| {
+                let text =
+                    format!("cannot build {service}: {}", self.checkout.shorten_paths(&error.to_string()));
+                if matches!(error, AttemptError::Transient(_)) {
+                    AttemptError::Transient(text)
+                } else {
+                    AttemptError::Permanent(text)
+                }
+            };
+            let (key, image) =
+                self.build_image(&stack.project, build, &name, &images).await.map_err(add_place)?;
+            // Services without a build may use the image, too.
+            let shares_image =
+                |other: &str| stack.project.services.get(other).is_none_or(|other| other.build.is_none());
+            for (_, used) in images
+                .iter_mut()
+                .filter(|(other, used)| *other == service || **used == name && shares_image(other))
+            {
+                used.clone_from(&image);
+            }
+            built.insert(key, image);
+        }
+        for image in list_images(&mut stack.spec) {
+            image.container.image = images.remove(image.service).unwrap_or_default();
+        }
+        Ok(built)
+    }
+
+    /// Returns the full name under which an image is pushed.
+    fn name_image(&self, image: &str, stack: &str) -> Result<String, AttemptError> {
+        let name = match (explicit_registry(image), find_image_store(self.state)) {
+            (Some(_), _) => image.to_owned(),
+            (None, Some(registry)) => format!("{registry}/{image}"),
+            (None, None) => {
+                return Err(AttemptError::Transient(format!(
+                    "the cluster has no registry for {image}; write one into the image's name, or run: wharf registry set HOST --default"
+                )));
+            }
+        };
+        if !self.keys.previews {
+            return Ok(name);
+        }
+        // A branch must not move a tag that others pull, and needs a permit for the repositories of other stacks.
+        let repository = ImageParts::split(&name).repository;
+        let rights = Rights::ADMIN.confine_to(stack);
+        let is_refused = check_image_write(self.state, &rights, ImageWrite::Push(repository)).is_err();
+        Ok(match (find_image_store(self.state), repository.split_once('/')) {
+            (Some(store), Some((_, path))) if is_refused => format!("{store}/{stack}/{path}:{stack}"),
+            _ => format!("{repository}:{stack}"),
+        })
+    }
+
+    /// Returns the digest of a build's inputs, and its image. `images` are those of all services.
+    async fn build_image(
+        &self,
+        project: &Project,
+        build: &Build,
+        name: &str,
+        images: &BTreeMap<String, String>,
+    ) -> Result<(String, String), AttemptError> {
+        let mut request = self.create_request(project, build, name, images)?;
+        for used in &build.secrets {
+            let Some(stored) = project.secrets.get(&used.source) else { continue };
+            let read = |path: &Path, _: FileKind| self.checkout.create_loader().read(path);
+            let content = read_content(&used.source, stored, FileKind::Secret, &read)
+                .map_err(AttemptError::permanent)?;
+            let content = content.ok_or_else(|| {
+                AttemptError::Permanent(format!(
+                    "only tasks can read the external secret {}; use a file for the build",
+                    used.source
+                ))
+            })?;
+            let id = used.target.strip_prefix("/run/secrets/").unwrap_or(&used.target);
+            request
+                .secrets
+                .insert(id.to_owned(), self.client.decrypt_file(&used.source, content, self.keys).await?);
+        }
+        let (checkout, build) = (self.checkout.clone(), build.clone());
+        let (dockerfile, files) = run_blocking(move || read_inputs(&checkout, &build)).await?;
+        request.dockerfile = dockerfile;
+        // The times of files are those of the checkout.
+        let entries = files.iter().flat_map(|files| {
+            files.manifest.entries().map(|entry| (&files.name, &entry.path, &entry.kind, entry.mode))
+        });
+        let inputs =
+            serde_json::to_vec(&(&request, Vec::from_iter(entries))).map_err(AttemptError::permanent)?;
+        let key = self.vault_key.digest("source/build", &inputs);
+        if let Some(image) = self.earlier.get(&key) {
+            return Ok((key, image.clone()));
+        }
+        request.created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let name = request.names.first().cloned().unwrap_or_default();
+        let digest = self.run_build(name.clone(), request, files).await?;
+        Ok((key, format!("{name}@{digest}")))
+    }
+
+    /// Returns the request without its Dockerfile, secrets and time.
+    fn create_request(
+        &self,
+        project: &Project,
+        build: &Build,
+        name: &str,
+        images: &BTreeMap<String, String>,
+    ) -> Result<BuildRequest, AttemptError> {
+        let name_image = |image: &str| self.name_image(image, &project.name);
+        let mut names = vec![name_image(name)?];
+        for tag in build.tags.iter().filter(|_| !self.keys.previews) {
+            names.push(name_image(tag)?);
+        }
+        let mut contexts = BTreeMap::new();
+        for (name, context) in &build.additional_contexts {
+            let context = match context {
+                BuildContext::Directory(_) => NamedContext::Directory,
+                BuildContext::Image(image) => NamedContext::Image(image.clone()),
+                BuildContext::Service(service) => {
+                    NamedContext::Image(images.get(service).cloned().ok_or_else(|| {
+                        AttemptError::Permanent(format!(
+                            "build context {name}: there is no service {service}"
+                        ))
+                    })?)
+                }
+            };
+            contexts.insert(name.clone(), context);
+        }
+        let cache_to = build.cache_to.first().filter(|_| !self.keys.previews);
+        let cache_to =
+            cache_to.map(|text| CacheMode::parse_image(text)).transpose().map_err(AttemptError::permanent)?;
+        let parse_platform = |text: &String| {
+            text.parse().map_err(|_| AttemptError::Permanent(format!("{text} is no platform")))
+        };
+        let epoch = build.args.get("SOURCE_DATE_EPOCH").and_then(|text| text.parse().ok());
+        Ok(BuildRequest {
+            dockerfile: String::new(),
+            names,
+            args: build.args.clone(),
+            target: build.target.clone(),
+            platforms: build.platforms.iter().map(parse_platform).collect::<Result<_, _>>()?,
+            labels: build.labels.clone(),
+            secrets: BTreeMap::new(),
+            ssh: Vec::new(),
+            command_settings: CommandSettings {
+                network: match build.network {
+                    BuildNetwork::Default => RunNetwork::Default,
+                    BuildNetwork::Host => RunNetwork::Host,
+                    BuildNetwork::None => RunNetwork::None,
+                },
+                allow_host_network: build.allow_host_network,
+                hosts: build.extra_hosts.clone(),
+                shm_size: build.shm_size,
+                ulimits: build
+                    .ulimits
+                    .iter()
+                    .map(|(name, limit)| (name.clone(), (limit.soft, limit.hard)))
+                    .collect(),
+            },
+            contexts,
+            no_cache: build.no_cache,
+            pull: build.pull,
+            epoch,
+            created: String::new(),
+            output: ImageOutput::Push,
+            credentials: BTreeMap::new(),
+            cache_from: build.cache_from.iter().map(|image| name_image(image)).collect::<Result<_, _>>()?,
+            cache_to: cache_to.map(|(image, _)| name_image(image)).transpose()?,
+            cache_mode: cache_to.map_or_else(CacheMode::default, |(_, mode)| mode),
+        })
+    }
+
+    /// Has a node build and push an image, and returns its digest.
+    async fn run_build(
+        &self,
+        name: String,
+        request: BuildRequest,
+        files: Vec<ContextFiles>,
+    ) -> Result<String, AttemptError> {
+        let permit = self.share.files.acquire().await;
+        let used = list_used_images(&request).await?;
+        drop(permit);
+        let pushed: Vec<String> = request.names.iter().chain(&request.cache_to).cloned().collect();
+        let find_registry = |image: &String| {
+            image_registry(&qualify_image_name(image, self.state.default_registry())).to_owned()
+        };
+        let registries: BTreeSet<String> =
+            used.iter().chain(&pushed).chain(&request.cache_from).map(find_registry).collect();
+        let build = v1::Build {
+            name,
+            platform: request.platforms.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+            registries: registries.into_iter().collect(),
+            pushes: Some(v1::BuildPushes { images: pushed }),
+        };
+        // A node that can build may come later.
+        let session = self.client.interact("", What::Build(build)).await.map_err(|error| match error.kind {
+            ErrorKind::Denied | ErrorKind::Invalid => AttemptError::Permanent(error.message),
+            _ => AttemptError::Transient(error.message),
+        });
+        let Session { sender, frames } = session?;
+        let (missing_sender, missing) = mpsc::channel(1);
+        let upload = Upload {
+            sender,
+            create_frame: |bytes| client_frame::Frame::Input(bytes).into(),
+            frame_size: FRAME_DATA_SIZE,
+            files,
+            ssh_agent_messages: mpsc::channel(1).1,
+        };
+        tokio::select! {
+            Err(error) = upload.run(request, missing) => Err(AttemptError::transient(error)),
+            built = receive_result(frames, missing_sender) => built,
+        }
+    }
+}
+
+/// Follows a build to its end, and returns the digest of its image.
+async fn receive_result(
+    mut frames: wharf_client::Frames,
+    missing_sender: MissingSender,
+) -> Result<String, AttemptError> {
+    let (mut decoder, mut missing) = (Decoder::default(), Vec::new());
+    let (mut outputs, mut failed_step) = (BTreeMap::<u32, Vec<u8>>::new(), None);
+    loop {
+        match frames.next().await {
+            Ok(Some(Frame::Output(bytes))) => decoder.push(&bytes),
+            Ok(Some(Frame::Ended(_)) | None) => {
+                return Err(AttemptError::transient("the build has ended without a result"));
+            }
+            Ok(Some(_)) => {}
+            // A lost node, or a registry that refuses the image, is not the commit's fault.
+            Err(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
+                let output = failed_step.and_then(|step| outputs.remove(&step)).unwrap_or_default();
+                let (cause, output) = (status.message(), String::from_utf8_lossy(&output));
+                return Err(AttemptError::Permanent(format!("the build has failed\n{cause}\n{output}")));
+            }
+            Err(status) => return Err(AttemptError::transient(status.message())),
+        }
+        while let Some(message) = decoder.next().map_err(AttemptError::permanent)? {
+            match message {
+                Message::MissingContents(digests) => missing.extend(digests),
+                Message::EndOfMissingContents => {
+                    // An upload that has failed reports that itself.
+                    let _ = missing_sender.send(std::mem::take(&mut missing)).await;
+                }
+                Message::Event(Event::Log { step, bytes }) => {
+                    let output = outputs.entry(step).or_default();
+                    output.extend(bytes);
+                    output.drain(..output.len().saturating_sub(KEPT_OUTPUT_BYTES));
+                }
+                Message::Event(Event::Failed { step, .. }) => failed_step = failed_step.or(Some(step)),
+                Message::Built(summary) => return Ok(summary.digest.to_string()),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Reads the Dockerfile of a build, and lists the files of its contexts.
+fn read_inputs(checkout: &Checkout, build: &Build) -> Result<(String, Vec<ContextFiles>), AttemptError> {
+    let context = build.context.as_deref().map(Path::new);
+    let path = context.unwrap_or(Path::new("/")).join(build.dockerfile.as_deref().unwrap_or("Dockerfile"));
+    let dockerfile = match &build.dockerfile_inline {
+        Some(text) => text.clone(),
+        None => read_text(checkout, &path).map_err(|error| describe_unreadable(&path, &error))?,
+    };
+    let mut files = Vec::new();
+    if let Some(context) = context {
+        files.push(list_context(checkout, None, context, &path)?);
+    }
+    for (name, context) in &build.additional_contexts {
+        if let BuildContext::Directory(directory) = context {
+            let directory = Path::new(directory);
+            files.push(list_context(checkout, Some(name.clone()), directory, &directory.join("Dockerfile"))?);
+        }
+    }
+    Ok((dockerfile, files))
+}
+
+fn describe_unreadable(path: &Path, error: &std::io::Error) -> AttemptError {
+    AttemptError::Permanent(format!("cannot read {}: {error}", path.display()))
+}
+
+fn read_text(checkout: &Checkout, path: &Path) -> std::io::Result<String> {
+    let mut text = String::new();
+    // With one more byte, the parser rejects a text that is too long.
+    std::fs::File::open(checkout.locate(path)?)?
+        .take(MAX_DOCKERFILE_SIZE as u64 + 1)
+        .read_to_string(&mut text)?;
+    Ok(text)
+}
+
+/// Lists the files of a context. Links in it stay links, so only its own path and those of the ignore files have to be checked.
+fn list_context(
+    checkout: &Checkout,
+    name: Option<String>,
+    context: &Path,
+    dockerfile: &Path,
+) -> Result<ContextFiles, AttemptError> {
+    let root = checkout.locate(context).map_err(|error| describe_unreadable(context, &error))?;
+    let mut ignore = IgnorePatterns::default();
+    for path in
+        [PathBuf::from(format!("{}.dockerignore", dockerfile.display())), context.join(".dockerignore")]
+    {
+        let text = wharf_files::if_exists(read_text(checkout, &path))
+            .map_err(|error| describe_unreadable(&path, &error))?;
+        if let Some(text) = text {
+            ignore = IgnorePatterns::parse(&text)
+                .map_err(|error| AttemptError::Permanent(format!("{}: {error:#}", path.display())))?;
+            break;
+        }
+    }
+    let manifest =
+        scan(&root, &ignore, &mut DigestCache::default()).map_err(AttemptError::permanent)?.manifest;
+    for entry in manifest.entries() {
+        if matches!(entry.kind, EntryKind::File { size, .. } if size <= MAX_POINTER_BYTES) {
+            refuse_pointer(
+                &entry.path,
+                &std::fs::read(root.join(&entry.path)).map_err(AttemptError::transient)?,
+            )?;
+        }
+    }
+    Ok(ContextFiles { name, root, manifest })
+}

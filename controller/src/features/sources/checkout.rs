@@ -1,0 +1,324 @@
+//! Downloads the files of one commit, with its submodules, into a new directory. Nothing of an earlier commit is needed, so force
+//! pushes and new leaders need no special handling.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use walkdir::WalkDir;
+
+use super::{
+    AttemptError, clean_text,
+    git::{Git, Repository, Server},
+    run_blocking,
+};
+use wharf_cluster::{
+    model::{Commit, SourceSecret},
+    sources::Remote,
+};
+
+/// Longest time of one command.
+const TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// Largest size of the objects and files of a checkout, in bytes.
+const MAX_BYTES: u64 = 2 << 30;
+/// Free space that downloads leave to the Raft log, which is on the same disk.
+const MIN_FREE_BYTES: u64 = 512 << 20;
+/// Size that each file counts at least.
+const BLOCK_BYTES: u64 = 4096;
+/// Largest number of submodules, including nested submodules.
+const MAX_SUBMODULES: usize = 50;
+/// Longest name of an author, and longest subject, in characters.
+const MAX_AUTHOR_LENGTH: usize = 80;
+const MAX_SUBJECT_LENGTH: usize = 160;
+/// Largest file that is searched for paths, in bytes.
+const MAX_SEARCHED_BYTES: u64 = 1 << 20;
+
+/// Downloads a commit, and adds its author and its subject. Returns the directory with its files, which lasts as long as `git`.
+pub(super) async fn check_out(git: &Git, commit: &mut Commit) -> Result<PathBuf, AttemptError> {
+    let files = tokio::select! {
+        files = download_project(git, commit) => files?,
+        error = watch_size(git.home.path()) => return Err(error),
+    };
+    run_blocking(move || {
+        reset_modes(&files).map_err(AttemptError::transient)?;
+        Ok(files)
+    })
+    .await
+}
+
+async fn download_project(git: &Git, commit: &mut Commit) -> Result<PathBuf, AttemptError> {
+    let (spec, server) = (&git.source.spec, git.connect(&git.remote).await?);
+    let repository = Repository { data: git.home.path().join("data"), files: git.home.path().join("files") };
+    download(git, &server, &repository, &commit.id, &spec.directory).await?;
+    let described = git
+        .run(&server, Some(&repository), &["log", "-1", "--format=%an%n%s", "HEAD", "--"], TIMEOUT)
+        .await?;
+    let mut lines = described.lines();
+    commit.author = clean_text(lines.next().unwrap_or_default(), MAX_AUTHOR_LENGTH);
+    commit.subject = clean_text(lines.next().unwrap_or_default(), MAX_SUBJECT_LENGTH);
+    let mut count = 0;
+    download_submodules(git, &server, &repository, &mut count).await?;
+    if !spec.directory.is_empty() {
+        let directory = repository.files.join(&spec.directory);
+        let has_given_path =
+            spec.files.iter().chain(&spec.env_files).any(|file| has_parent_path(file.as_bytes()));
+        if has_given_path || run_blocking(move || Ok(may_need_rest(&directory))).await? {
+            select_files(&repository, "")?;
+            git.run(&server, Some(&repository), &["read-tree", "-mu", "HEAD"], TIMEOUT).await?;
+            download_submodules(git, &server, &repository, &mut count).await?;
+        }
+    }
+    Ok(repository.files)
+}
+
+/// Downloads one directory of a commit, or all of it.
+async fn download(
+    git: &Git,
+    server: &Server,
+    repository: &Repository,
+    commit: &str,
+    directory: &str,
+) -> Result<(), AttemptError> {
+    // Each way downloads more than the one before. With the filter, the checkout gets the contents that it needs. Old servers, and
+    // those that only serve files, send nothing but whole branches and tags.
+    let ways: [&[&str]; 3] = [
+        &["--filter=blob:none", "--depth=1", "origin", commit],
+        &["--depth=1", "origin", commit],
+        &["origin", "+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*"],
+    ];
+    let mut result = Ok(());
+    for way in ways.into_iter().skip(usize::from(directory.is_empty())) {
+        result = download_by(git, server, repository, commit, directory, way).await;
+        let is_unsupported = |text: &String| text.contains("unadvertised object") || text.contains("shallow");
+        if !matches!(&result, Err(AttemptError::Transient(text)) if is_unsupported(text)) {
+            break;
+        }
+        fs::remove_dir_all(&repository.data).map_err(AttemptError::transient)?;
+    }
+    result
+}
+
+/// Creates a repository, and checks a commit out. `way` are the arguments of `git fetch`.
+async fn download_by(
+    git: &Git,
+    server: &Server,
+    repository: &Repository,
+    commit: &str,
+    directory: &str,
+    way: &[&str],
+) -> Result<(), AttemptError> {
+    fs::create_dir_all(&repository.files).map_err(AttemptError::transient)?;
+    let format = if commit.len() == 64 { "--object-format=sha256" } else { "--object-format=sha1" };
+    let place = Some(repository);
+    git.run(server, place, &["init", "--quiet", "--template=", format], TIMEOUT).await?;
+    if !directory.is_empty() {
+        git.run(server, place, &["config", "core.sparseCheckout", "true"], TIMEOUT).await?;
+        select_files(repository, directory)?;
+    }
+    let fetch: Vec<&str> = ["fetch", "--quiet", "--no-tags"].into_iter().chain(way.iter().copied()).collect();
+    git.run(server, place, &fetch, TIMEOUT).await?;
+    git.run(server, place, &["checkout", "--quiet", "--force", "--detach", commit], TIMEOUT).await.map(drop)
+}
+
+/// Limits the files of a repository to a directory. An empty one means all.
+fn select_files(repository: &Repository, directory: &str) -> Result<(), AttemptError> {
+    let escaped: String =
+        directory.chars().flat_map(|c| "\\*?[ ".contains(c).then_some('\\').into_iter().chain([c])).collect();
+    let pattern = if directory.is_empty() { "/*\n".to_owned() } else { format!("/{escaped}\n") };
+    let info = repository.data.join("info");
+    fs::create_dir_all(&info)
+        .and_then(|()| fs::write(info.join("sparse-checkout"), pattern))
+        .map_err(AttemptError::transient)
+}
+
+/// Submodule whose directory is still empty.
+struct Submodule {
+    files: PathBuf,
+    remote: Remote,
+    commit: String,
+}
+
+/// Downloads the submodules among the files. `git submodule` would contact servers that nobody has checked.
+async fn download_submodules(
+    git: &Git,
+    server: &Server,
+    top: &Repository,
+    count: &mut usize,
+) -> Result<(), AttemptError> {
+    if !git.source.spec.submodules {
+        return Ok(());
+    }
+    let mut waiting = list_submodules(git, server, top, &git.remote).await?;
+    while let Some(Submodule { files, remote, commit }) = waiting.pop() {
+        *count += 1;
+        if *count > MAX_SUBMODULES {
+            return Err(AttemptError::Permanent(format!(
+                "the commit has more than {MAX_SUBMODULES} submodules"
+            )));
+        }
+        let repository = Repository { data: git.home.path().join(format!("data-{count}")), files };
+        let add_place = |error: AttemptError| {
+            let (path, name) =
+                (repository.files.strip_prefix(&top.files).unwrap_or(&repository.files), &git.source.name);
+            AttemptError::Transient(format!(
+                "submodule {}: {error}; without submodules: wharf source set {name} --submodules=false",
+                path.display()
+            ))
+        };
+        let (server, remote) =
+            download_submodule(git, &repository, remote, &commit).await.map_err(add_place)?;
+        waiting.extend(list_submodules(git, &server, &repository, &remote).await?);
+    }
+    Ok(())
+}
+
+/// Downloads one submodule, and returns the server and the address that have worked. For an SSH address at the host of the source,
+/// the token comes first, because GitHub allows a deploy key for only one repository.
+async fn download_submodule(
+    git: &Git,
+    repository: &Repository,
+    remote: Remote,
+    commit: &str,
+) -> Result<(Server, Remote), AttemptError> {
+    let download_from = |remote: Remote| async move {
+        let server = git.connect(&remote).await?;
+        download(git, &server, repository, commit, "").await?;
+        Ok::<_, AttemptError>((server, remote))
+    };
+    let has_token = git.source.secrets.contains_key(&SourceSecret::Token);
+    let Some(over_http) = git.remote.convert_ssh_address(&remote).filter(|_| has_token) else {
+        return download_from(remote).await;
+    };
+    match download_from(over_http).await {
+        // The token may be limited to the source's own repository.
+        Err(first) => download_from(remote)
+            .await
+            .map_err(|second| AttemptError::Transient(format!("{first}; {second}"))),
+        downloaded => downloaded,
+    }
+}
+
+async fn list_submodules(
+    git: &Git,
+    server: &Server,
+    repository: &Repository,
+    parent: &Remote,
+) -> Result<Vec<Submodule>, AttemptError> {
+    let tree = git.run(server, Some(repository), &["ls-tree", "-r", "-d", "-z", "HEAD"], TIMEOUT).await?;
+    // The checkout has created an empty directory for each submodule. A link on its path could lead anywhere.
+    let is_empty = |path: &Path| {
+        path.canonicalize().is_ok_and(|real| real == path)
+            && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+    };
+    let entries = tree.split('\0').filter_map(|entry| entry.strip_prefix("160000 commit ")?.split_once('\t'));
+    let links: Vec<(&str, &str)> =
+        entries.filter(|(_, path)| is_empty(&repository.files.join(path))).collect();
+    if links.is_empty() {
+        return Ok(Vec::new());
+    }
+    let list = ["config", "--no-includes", "--null", "--blob", "HEAD:.gitmodules", "--list"];
+    let listed = git.run(server, Some(repository), &list, TIMEOUT).await?;
+    let settings: BTreeMap<&str, &str> =
+        listed.split('\0').filter_map(|entry| entry.split_once('\n')).collect();
+    let mut found = Vec::new();
+    for (commit, path) in links {
+        let section =
+            settings.iter().find_map(|(key, value)| key.strip_suffix(".path").filter(|_| *value == path));
+        let get = |name: &str| settings.get(format!("{}.{name}", section?).as_str()).copied();
+        if get("update") == Some("none") {
+            continue;
+        }
+        let invalid = |reason: String| AttemptError::Permanent(format!("submodule {path}: {reason}"));
+        let url = get("url").ok_or_else(|| invalid(".gitmodules has no address for it".to_owned()))?;
+        let remote = parent.join(url).map_err(|error| invalid(error.0))?;
+        found.push(Submodule { files: repository.files.join(path), remote, commit: commit.to_owned() });
+    }
+    Ok(found)
+}
+
+/// Returns whether a text has `..` as a part of a path.
+fn has_parent_path(text: &[u8]) -> bool {
+    let is_in_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"._".contains(byte);
+    text.split(|byte| !is_in_name(byte)).any(|word| word == b"..")
+}
+
+/// Returns whether a project may name files outside of its directory, so that the rest of the repository is needed. A file that
+/// is missing in the checkout would be taken for data of a node.
+fn may_need_rest(directory: &Path) -> bool {
+    if !directory.canonicalize().is_ok_and(|real| real == directory) {
+        return true;
+    }
+    WalkDir::new(directory).into_iter().flatten().any(|entry| {
+        if entry.path_is_symlink() {
+            return fs::read_link(entry.path())
+                .is_ok_and(|target| has_parent_path(target.as_os_str().as_encoded_bytes()));
+        }
+        let name = entry.file_name().to_string_lossy();
+        let may_have_paths = [".yaml", ".yml", ".env", "compose"].iter().any(|part| name.contains(part));
+        may_have_paths
+            && entry.metadata().is_ok_and(|found| found.is_file() && found.len() <= MAX_SEARCHED_BYTES)
+            && fs::read(entry.path()).is_ok_and(|text| has_parent_path(&text))
+    })
+}
+
+/// Gives files the modes of a usual clone, whatever the controller's umask is. Containers see them.
+fn reset_modes(files: &Path) -> io::Result<()> {
+    for entry in WalkDir::new(files) {
+        let entry = entry?;
+        let mode = entry.metadata()?.permissions().mode() & 0o7777;
+        let usual = if mode & 0o100 == 0 { 0o644 } else { 0o755 };
+        if mode != usual && !entry.path_is_symlink() {
+            fs::set_permissions(entry.path(), Permissions::from_mode(usual))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns when a download has to stop, because it is too large or the disk nearly full.
+async fn watch_size(directory: &Path) -> AttemptError {
+    loop {
+        let directory = directory.to_owned();
+        let checked = run_blocking(move || {
+            let sizes =
+                WalkDir::new(&directory).into_iter().flatten().filter_map(|entry| entry.metadata().ok());
+            if sizes.map(|found| found.len().max(BLOCK_BYTES)).sum::<u64>() > MAX_BYTES {
+                return Err(AttemptError::Permanent(format!(
+                    "the commit has more than {} GiB; move the project into a directory of its own, and set --directory",
+                    MAX_BYTES >> 30
+                )));
+            }
+            let disk = rustix::fs::statvfs(&directory).map_err(AttemptError::transient)?;
+            match disk.f_bavail.saturating_mul(disk.f_frsize) < MIN_FREE_BYTES {
+                true => Err(AttemptError::Transient(format!(
+                    "the leader's disk has less than {} MiB left for a checkout",
+                    MIN_FREE_BYTES >> 20
+                ))),
+                false => Ok(()),
+            }
+        });
+        if let Err(error) = checked.await {
+            return error;
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paths_to_parents_need_the_rest_of_a_repository() {
+        for text in ["context: ..", "- ../shared/a:/a", "file: './../a'", "${BASE:-..}/a"] {
+            assert!(has_parent_path(text.as_bytes()), "{text}");
+        }
+        for text in ["echo waiting...", "range: 1..5", "- ./a:/a"] {
+            assert!(!has_parent_path(text.as_bytes()), "{text}");
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Takes a commit to its stack: downloads and loads it, builds and pins its images, makes the plan, and applies it with the rights
+//! of the source's author. Until that last step, an attempt changes no stack, so any leader can repeat it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use prost::Message;
+
+use super::{
+    AttemptError, MAX_MESSAGE_LENGTH, SourceWork,
+    builds::Builder,
+    checkout::check_out,
+    clean_text, find_rights,
+    git::Git,
+    parser::load_project,
+    project::{Checkout, ProjectRequest, change_spec},
+    propose,
+    shares::Share,
+};
+use crate::{
+    access::delegation::{Delegation, Preview, create_client},
+    core::Core,
+};
+use wharf_client::{
+    Client, ErrorKind,
+    apply::Stack,
+    decryption::Keys,
+    images::{self, CurrentImages, Image, PreferredRegistry, ShortNames},
+};
+use wharf_cluster::{
+    access::find_image_store,
+    command::{Command, DeploymentStep, Preparation, SourceChange},
+    keywords::Keyword,
+    model::{Commit, Deployment, PullPolicy, Source, SourceStack},
+    sources::{plan_skip, separate_networks},
+    state::State,
+};
+use wharf_proto::{
+    plans::has_changes,
+    v1::{self, PlanStackResponse},
+};
+
+/// Shortest and longest time between two attempts.
+const MIN_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
+/// Largest number of lines that describe a plan, and their largest length in characters.
+const MAX_CHANGES: usize = 30;
+const MAX_CHANGE_LENGTH: usize = 300;
+
+/// One attempt to prepare a deployment.
+struct Attempt<'a> {
+    core: &'a Arc<Core>,
+    source: &'a Arc<Source>,
+    /// Name of the stack.
+    name: &'a str,
+    stack: &'a SourceStack,
+    deployment: &'a Deployment,
+}
+
+/// Prepares the deployment with this number, until it has another state.
+pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
+    let began = Instant::now();
+    loop {
+        let Some(source) = core.published.state().find_source_of(&name).cloned() else { return };
+        let Some(stack) = source.stacks.get(&name) else { return };
+        let Some(deployment) = stack.find_preparation().filter(|found| found.number == number) else {
+            return;
+        };
+        let attempt = Attempt { core: &core, source: &source, name: &name, stack, deployment };
+        let mut commit = deployment.commit.clone();
+        let Err(error) = attempt.deploy(&mut commit).await else { return };
+        let message = clean_text(&error.to_string(), MAX_MESSAGE_LENGTH);
+        let step = match error {
+            AttemptError::Transient(_) if message == deployment.message => None,
+            AttemptError::Transient(_) => Some(DeploymentStep::Delay { commit, message }),
+            AttemptError::Permanent(_) => Some(DeploymentStep::Refuse { commit, message }),
+        };
+        if let Some(step) = step
+            && let Err(error) = attempt.take_step(step).await
+        {
+            tracing::debug!(stack = &*name, %error, "cannot record the trouble of a deployment; trying again");
+        }
+        tokio::time::sleep((began.elapsed() / 4).clamp(MIN_DELAY, MAX_DELAY)).await;
+    }
+}
+
+impl Attempt<'_> {
+    async fn take_step(&self, step: DeploymentStep) -> Result<(), AttemptError> {
+        let change = SourceChange::Advance {
+            stack: self.name.to_owned(),
+            number: self.deployment.number,
+            step: Box::new(step),
+        };
+        propose(self.core, self.source, change, None).await.map_err(AttemptError::transient)
+    }
+
+    fn describe_purpose(&self, commit: &Commit) -> Delegation {
+        let source = self.source.name.clone();
+        let purpose = Delegation::new(format!("source {source}: {}", commit.describe()));
+        let preview = self.is_preview().then(|| Preview { source, stack: self.name.to_owned() });
+        Delegation { preview, ..purpose }
+    }
+
+    fn is_preview(&self) -> bool {
+        *self.source.name != *self.name
+    }
+
+    /// Takes the deployment to its next state. Adds to `commit` what the download tells about it.
+    async fn deploy(&self, commit: &mut Commit) -> Result<(), AttemptError> {
+        let Attempt { core, source, name, deployment, .. } = *self;
+        let share = core
+            .extension::<SourceWork>()
+            .shares
+            .find(source, &find_rights(&core.published.state(), source, name)?);
+        let git = Git::new(core, source, name)?;
+        let permit = (share.files.acquire().await, core.extension::<SourceWork>().downloads.acquire().await);
+        let checkout = Arc::new(Checkout::new(check_out(&git, commit).await?, name));
+        drop(permit);
+        let client = create_client(core, &source.author, self.describe_purpose(commit));
+        let (mut stack, mut prepared) = self.load(&client, &share, &checkout, commit).await?;
+        drop(git);
+        if self.stack.is_unchanged_by(deployment, &prepared.fingerprint) {
+            let step = plan_skip(&core.published.state(), name, prepared, core.proposer.now());
+            return self.take_step(step).await;
+        }
+        self.pin_images(&client, &mut stack.spec).await?;
+        client.keep_restart_policies(&mut stack.spec, &stack.completing_services).await?;
+        let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
+        let plan = plan.map_err(|error| self.classify_failed_plan(error))?;
+        prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
+        if source.spec.needs_approval && has_changes(&plan) && !self.is_approved(&plan)? {
+            let plan = core
+                .vault
+                .encrypt_plan(&core.published.state(), name, &plan)
+                .map_err(wharf_client::Error::from)?;
+            return self.take_step(DeploymentStep::Wait { prepared, plan }).await;
+        }
+        let (stack_name, number) = (name.to_owned(), deployment.number);
+        let enclose = move |command: Command| -> Command {
+            let step =
+                Box::new(DeploymentStep::Apply { prepared: prepared.clone(), command: Box::new(command) });
+            SourceChange::Advance { stack: stack_name.clone(), number, step }.into()
+        };
+        let purpose = Delegation { enclose: Some(Box::new(enclose)), ..self.describe_purpose(commit) };
+        Ok(create_client(core, &source.author, purpose).apply_stack(stack.spec, plan.version).await?)
+    }
+
+    /// A preview may get its host names with the commit of the main stack that is being prepared.
+    fn classify_failed_plan(&self, error: wharf_client::Error) -> AttemptError {
+        let main = self.source.stacks.get(&self.source.name).filter(|_| self.is_preview());
+        match main.and_then(|main| main.find_preparation()) {
+            Some(_) if matches!(error.kind, ErrorKind::Denied) => AttemptError::Transient(error.message),
+            _ => error.into(),
+        }
+    }
+
+    /// Returns the stack of a checkout with its secrets and its built images, and what the state keeps about it.
+    async fn load(
+        &self,
+        client: &Client,
+        share: &Share,
+        checkout: &Arc<Checkout>,
+        commit: &Commit,
+    ) -> Result<(Stack, Preparation), AttemptError> {
+        let (state, vault) = (self.core.published.state(), &self.core.vault);
+        let variables =
+            vault.read_source_variables(&state, self.source).map_err(wharf_client::Error::from)?;
+        let vault_key = vault.key_for_stored_data(&state).map_err(wharf_client::Error::from)?;
+        let request = ProjectRequest {
+            files: checkout.directory().to_owned(),
+            source: self.source.name.to_string(),
+            spec: self.source.spec.clone(),
+            stack: self.name.to_owned(),
+            commit: commit.id.clone(),
+            variables,
+        };
+        let permit = share.files.acquire().await;
+        let mut stack = load_project(request).await?;
+        drop(permit);
+        let (keys, mut warnings) = match self.is_preview() {
+            true => (
+                Keys::of_previews(&self.source.name),
+                change_spec(&mut stack, |spec| separate_networks(&state, spec))?,
+            ),
+            false => (Keys::of_stack(self.name), Vec::new()),
+        };
+        warnings.extend(client.decrypt_stack(&mut stack, &keys).await?);
+        warnings.extend(stack.warnings.iter().map(|warning| checkout.shorten_paths(&warning.to_string())));
+        let earlier = self.list_earlier_builds(&state);
+        let builder =
+            Builder { client, state: &state, share, checkout, keys: &keys, vault_key: &vault_key, earlier };
+        let builds = builder.build_images(&mut stack).await?;
+        // The text of the Compose files is left out, so that a new comment undoes no change by hand.
+        let mut meaning = stack.spec.clone();
+        if let Some(project) = &mut meaning.project {
+            (project.listing, project.chunks) = (None, BTreeMap::new());
+        }
+        let fingerprint = vault_key.digest("source/stack", &meaning.encode_to_vec());
+        let changes = limit_lines(warnings.iter());
+        Ok((stack, Preparation { commit: commit.clone(), fingerprint, builds, changes }))
+    }
+
+    /// Returns the images that need no build. The registry keeps each image that a version of a service uses. An approved plan
+    /// means the images with which it was made.
+    fn list_earlier_builds(&self, state: &State) -> BTreeMap<String, String> {
+        let templates = state.services_of(self.name).flat_map(|service| service.templates.values());
+        let kept: BTreeSet<&String> = templates.map(|template| &template.spec.container.image).collect();
+        let earlier =
+            self.stack.deployments.iter().chain(&self.stack.running).flat_map(|earlier| &earlier.builds);
+        let usable = earlier.filter(|(_, image)| kept.contains(image) && !self.deployment.is_requested);
+        usable.chain(&self.deployment.builds).map(|(key, image)| (key.clone(), image.clone())).collect()
+    }
+
+    /// Gives the images their registries and digests. A commit that does not name another image does not update it.
+    async fn pin_images(&self, client: &Client, spec: &mut v1::StackSpec) -> Result<(), AttemptError> {
+        let (state, current) = (self.core.published.state(), CurrentImages::fetch(client, self.name).await?);
+        let (default_registry, mut problems) = (state.default_registry(), Vec::new());
+        let short_names = ShortNames::find(spec);
+        if let Some(host) = find_image_store(&state) {
+            let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
+            problems = preferred.apply(images::list_images(spec), &current, client).await;
+        }
+        images::qualify_images(images::list_images(spec), default_registry);
+        let registries: Vec<v1::Registry> =
+            state.registries().map(|registry| crate::access::views::convert_registry(registry)).collect();
+        problems.extend(short_names.list_moves(spec, &current, &registries));
+        let mut unpinned = images::list_unpinned(spec);
+        unpinned.retain_mut(|Image { service, container }| {
+            let kept = current.find(service, &container.image).filter(|_| !self.deployment.is_requested);
+            if let Some(kept) = kept {
+                container.image.clone_from(kept);
+            }
+            kept.is_none() && container.pull_policy != PullPolicy::Never.keyword()
+        });
+        problems.extend(images::pin_images(unpinned, &current, client).await);
+        // A pipeline may still be building the image.
+        match problems.into_iter().find(|problem| !problem.keeps_current) {
+            Some(problem) => {
+                Err(AttemptError::Transient(format!("service {}: {}", problem.service, problem.cause)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether somebody has approved a plan with the same changes. Their tasks may go to other nodes.
+    fn is_approved(&self, plan: &PlanStackResponse) -> Result<bool, AttemptError> {
+        let Some(approved) = &self.deployment.plan else { return Ok(false) };
+        let approved = self.core.vault.decrypt_plan(&self.core.published.state(), self.name, approved);
+        let approved = approved.map_err(wharf_client::Error::from)?;
+        let list_changes = |plan: &PlanStackResponse| -> Vec<v1::PlannedChange> {
+            plan.changes.iter().map(|change| v1::PlannedChange { tasks: 0, ..change.clone() }).collect()
+        };
+        Ok(approved.objects == plan.objects && list_changes(&approved) == list_changes(plan))
+    }
+}
+
+/// Returns a line for each change and note of a plan. It names settings, and no values.
+fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
+    let services = plan.changes.iter().filter(|change| change.action != "unchanged").map(|change| {
+        let mut settings: Vec<&str> =
+            change.differences.iter().filter_map(|text| Some(text.split_once(": ")?.0)).collect();
+        settings.dedup();
+        match change.action.as_str() {
+            "update" | "scale" => format!("{} {}: {}", change.action, change.service, settings.join(", ")),
+            action => format!("{action} {}", change.service),
+        }
+    });
+    let objects =
+        plan.objects.iter().map(|object| format!("{} {} {}", object.action, object.kind, object.name));
+    let notes = plan.notes.iter().map(|note| {
+        format!("{} on {}: {}", if note.is_warning { "warning" } else { "note" }, note.service, note.text)
+    });
+    services.chain(objects).chain(notes).collect()
+}
+
+/// Returns the beginnings of the first texts, which is what the state keeps.
+fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let lines = texts.filter_map(|text| text.lines().next()).take(MAX_CHANGES);
+    lines.map(|line| clean_text(line, MAX_CHANGE_LENGTH)).collect()
+}

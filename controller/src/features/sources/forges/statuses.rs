@@ -1,0 +1,238 @@
+//! Loop of the leader that shows the state of each deployment at its commit. A status that is set twice does no harm, so nothing
+//! is stored: a new leader sends the statuses of the last hours again. Each source has its own task, so a slow forge delays no other.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use backon::{BackoffBuilder, ExponentialBuilder};
+use reqwest::{
+    Method, StatusCode, Url,
+    header::{RETRY_AFTER, USER_AGENT},
+};
+use serde_json::Value;
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+
+use super::{
+    Forges,
+    api::{CommitStatus, Repository, read_reason},
+};
+use crate::{
+    access::outgoing::{prepare_request, read_body},
+    core::{Core, propose::WriteError},
+    raft::ProposeError,
+    replica::Change,
+};
+use wharf_cluster::{
+    event::Event,
+    ids::Timestamp,
+    model::{DeploymentState, Source, SourceSecret},
+};
+use wharf_tls::http::HttpError;
+
+/// Time after which a status is no longer sent, in milliseconds.
+const MAX_AGE: u64 = 6 * 3_600_000;
+/// Longest delay after failures.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+/// Longest time that a forge can make statuses wait.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+/// Size at which the rest of a response is ignored.
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
+
+/// States of a source's deployments, by stack and commit.
+type States = BTreeMap<(Arc<str>, String), Progress>;
+
+/// Content of a status about a deployment.
+#[derive(PartialEq, Eq)]
+struct Progress {
+    /// Full name of the branch or tag.
+    reference: String,
+    state: DeploymentState,
+}
+
+/// Sends statuses while this controller leads.
+pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
+    let mut changes = core.published.subscribe_to(|event| find_changed_source(event).is_some());
+    let (mut tasks, mut wakers) = (JoinSet::new(), BTreeMap::<Arc<str>, watch::Sender<()>>::new());
+    core.extension::<Forges>().errors.lock().clear();
+    let mut change = Change::Resync;
+    loop {
+        let state = core.published.state();
+        let names: Vec<Arc<str>> = match change {
+            Change::Resync => {
+                state.sources().map(|source| &source.name).chain(wakers.keys()).cloned().collect()
+            }
+            Change::Batch(batch) => batch.events.iter().filter_map(find_changed_source).collect(),
+        };
+        for name in names {
+            if !state
+                .source(&name)
+                .is_some_and(|source| source.secrets.contains_key(&SourceSecret::ForgeToken))
+            {
+                // This ends the task.
+                wakers.remove(&name);
+            } else if let Some(waker) = wakers.get(&name) {
+                waker.send_replace(());
+            } else {
+                let (waker, woken) = watch::channel(());
+                tasks.spawn(follow_source(core.clone(), name.clone(), woken));
+                wakers.insert(name, waker);
+            }
+        }
+        drop(state);
+        while tasks.try_join_next().is_some() {}
+        change = changes.next().await.ok_or(ProposeError::Stopped)?;
+    }
+}
+
+fn find_changed_source(event: &Event) -> Option<Arc<str>> {
+    match event {
+        Event::SourceRecorded { source } => Some(source.name.clone()),
+        Event::SourceRemoved { name } => Some(name.clone()),
+        _ => None,
+    }
+}
+
+/// Returns the state of the last deployment of each commit, if it is recent.
+fn list_states(source: &Source, now: Timestamp) -> States {
+    let deployments = source.stacks.iter().flat_map(|(name, stack)| {
+        let recent =
+            stack.deployments.iter().filter(move |deployment| now.millis_since(deployment.since) < MAX_AGE);
+        recent.map(move |deployment| {
+            let progress = Progress { reference: deployment.reference.clone(), state: deployment.state };
+            ((name.clone(), deployment.commit.id.clone()), progress)
+        })
+    });
+    let mut states = States::new();
+    // Later entries replace earlier ones.
+    states.extend(deployments);
+    states
+}
+
+/// Sends the statuses of a source whenever it has changed, and repeats those that fail.
+async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiver<()>) {
+    let backoff = ExponentialBuilder::new().with_max_delay(MAX_RETRY_DELAY).without_max_times();
+    let (mut sent, mut retry_delays) = (States::new(), backoff.build());
+    loop {
+        let now = core.proposer.now();
+        let states =
+            core.published.state().source(&name).map(|source| list_states(source, now)).unwrap_or_default();
+        sent.retain(|key, progress| states.get(key) == Some(&*progress));
+        let due: States = states.into_iter().filter(|(key, _)| !sent.contains_key(key)).collect();
+        let (is_due, mut failure, mut pause) = (!due.is_empty(), None, None);
+        for (key, progress) in due {
+            let Err(error) = send(&core, &name, &key.0, &key.1, &progress).await else {
+                sent.insert(key, progress);
+                continue;
+            };
+            // A commit that the forge has lost must not hold back the others.
+            failure = Some(format!("{error:#}"));
+            pause = error.downcast_ref::<Refusal>().and_then(|refusal| refusal.retry_after);
+            if pause.is_some() {
+                break;
+            }
+        }
+        let delay = match failure {
+            Some(error) => {
+                if core.extension::<Forges>().errors.lock().insert(name.clone(), error.clone()).as_ref()
+                    != Some(&error)
+                {
+                    tracing::warn!(source = %name, %error, "cannot set the status of a commit");
+                }
+                retry_delays.next().unwrap_or(MAX_RETRY_DELAY)
+            }
+            None => {
+                if is_due {
+                    core.extension::<Forges>().errors.lock().remove(&name);
+                }
+                retry_delays = backoff.build();
+                Duration::MAX
+            }
+        };
+        let is_removed = match pause {
+            // No change of the source shortens the pause for which the forge has asked.
+            Some(pause) => timeout(pause.max(delay), woken.wait_for(|()| false)).await.is_ok(),
+            None => matches!(timeout(delay, woken.changed()).await, Ok(Err(_))),
+        };
+        if is_removed {
+            core.extension::<Forges>().errors.lock().remove(&name);
+            return;
+        }
+    }
+}
+
+/// Response of a forge that has not accepted a request.
+#[derive(Debug, thiserror::Error)]
+#[error("{server} responds with {status}{}", explain_refusal(*.status, .reason))]
+struct Refusal {
+    server: String,
+    status: StatusCode,
+    /// Words of the forge; may be empty.
+    reason: String,
+    /// Time for which the forge wants no further request.
+    retry_after: Option<Duration>,
+}
+
+fn explain_refusal(status: StatusCode, reason: &str) -> String {
+    let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+    if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+        return reason;
+    }
+    format!("{reason}; check --forge, --forge-url, and that the token may write statuses")
+}
+
+async fn send(core: &Core, name: &str, stack: &str, commit: &str, progress: &Progress) -> Result<()> {
+    let (repository, link) = {
+        let cluster = core.published.state();
+        let source = cluster.source(name).context("the source was removed")?;
+        (
+            Repository::find(&source.spec)?,
+            cluster.find_console_url().map(|url| format!("{url}/stack?name={stack}")),
+        )
+    };
+    let status = CommitStatus { stack, commit, reference: &progress.reference, state: progress.state, link };
+    let earlier = match repository.locate_earlier_statuses(&status)? {
+        Some(url) => call(core, name, url, None).await?,
+        None => Value::Null,
+    };
+    let (url, body) = repository.build_request(&status, &earlier)?;
+    let Err(error) = call(core, name, url, Some(&body)).await else { return Ok(()) };
+    match error.downcast_ref::<Refusal>() {
+        Some(refusal) if repository.is_repetition(refusal.status, &refusal.reason) => Ok(()),
+        _ => Err(error),
+    }
+}
+
+/// Calls the forge of a source, with POST if there is a body. Returns the JSON of the response, or null.
+async fn call(core: &Core, name: &str, url: Url, body: Option<&Value>) -> Result<Value> {
+    let cluster = core.published.state();
+    let source = cluster.source(name).context("the source was removed")?;
+    let token = core.vault.read_source_secret(&cluster, source, SourceSecret::ForgeToken);
+    let token =
+        token.map_err(|status| anyhow::anyhow!("{}", status.message()))?.context("the token was removed")?;
+    let token = String::from_utf8_lossy(&token).trim().to_owned();
+    let (rights, server) = (source.author.find_rights(&cluster), url.origin().ascii_serialization());
+    let method = if body.is_some() { Method::POST } else { Method::GET };
+    let mut request = prepare_request(&cluster, &rights, Some(name), method, url, &source.ca_pem).await?;
+    // An old state must not be kept during a slow request.
+    drop(cluster);
+    if let Some(body) = body {
+        request = request.json(body);
+    }
+    let request = match token.split_once(':') {
+        // Bitbucket's API tokens belong to an address of mail.
+        Some((user, password)) => request.basic_auth(user, Some(password)),
+        None => request.bearer_auth(&token),
+    };
+    // GitHub refuses requests without this header.
+    let response = request.header(USER_AGENT, "wharf").send().await.map_err(HttpError::from);
+    let response = response.with_context(|| format!("cannot reach {server}"))?;
+    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let retry_after = seconds.map(|seconds| Duration::from_secs(seconds).min(MAX_RETRY_AFTER));
+    let status = response.status();
+    let answer: Value =
+        serde_json::from_slice(&read_body(response, MAX_RESPONSE_BYTES).await).unwrap_or_default();
+    if status.is_success() {
+        return Ok(answer);
+    }
+    Err(Refusal { server, status, reason: read_reason(&answer, &token), retry_after }.into())
+}

@@ -1,0 +1,123 @@
+//! Parses the files of commits in a process of its own. Variables let a short Compose file or Dockerfile stand for gigabytes, and each
+//! new leader would try the commit again.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, Read, Write},
+    process::Stdio,
+    time::Duration,
+};
+
+use prost::Message;
+use rustix::process::{Resource, Rlimit, setrlimit};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    process::Command,
+    sync::Semaphore,
+    time::timeout,
+};
+
+use super::{AttemptError, MAX_MESSAGE_LENGTH, clean_text, project::ProjectRequest, run_blocking};
+use wharf_build::wire::BuildRequest;
+use wharf_client::apply::Stack;
+
+/// Subcommand with which the controller's program runs [`run_source_parser`].
+pub(crate) const PARSER_COMMAND: &str = "parse-commit";
+const MAX_MEMORY_BYTES: u64 = 512 << 20;
+/// Largest encoded stack: the largest request that controllers accept, and the files of the largest project.
+const MAX_STACK_BYTES: usize = (8 + 24) << 20;
+const MAX_ANSWER_BYTES: u64 = 1 << 20;
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One file is parsed at a time.
+static PARSER_PERMIT: Semaphore = Semaphore::const_new(1);
+
+#[derive(Serialize, Deserialize)]
+enum Question {
+    /// Does this project stay within the limits?
+    Project(Box<ProjectRequest>),
+    /// Which images does this build use?
+    Build(Box<BuildRequest>),
+}
+
+/// Images of a build, or the reason why the files are invalid.
+type Answer = Result<BTreeSet<String>, String>;
+
+/// Reads a question about the files of a commit from standard input, and writes the answer to standard output.
+///
+/// # Errors
+/// If the limits cannot be set, the stack is too large, or the controller has left.
+pub fn run_source_parser() -> io::Result<()> {
+    // A core dump would contain the variables of the source.
+    for (resource, limit) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Core, 0)] {
+        setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
+    }
+    let mut input = Vec::new();
+    io::stdin().read_to_end(&mut input)?;
+    let answer: Answer = match serde_json::from_slice(&input)? {
+        Question::Project(request) => match request.load() {
+            Ok(stack) if stack.spec.encoded_len() > MAX_STACK_BYTES => {
+                return Err(io::ErrorKind::FileTooLarge.into());
+            }
+            loaded => loaded.map(|_| BTreeSet::new()).map_err(|error| error.to_string()),
+        },
+        Question::Build(request) => {
+            request.list_used_images().map_err(|error| format!("the Dockerfile is invalid\n{error}"))
+        }
+    };
+    let mut output = io::stdout();
+    serde_json::to_writer(&mut output, &answer.map_err(|text| clean_text(&text, MAX_MESSAGE_LENGTH)))?;
+    output.flush()
+}
+
+/// Loads a project within this process, after the parser has shown that it stays within the limits.
+pub(super) async fn load_project(request: ProjectRequest) -> Result<Stack, AttemptError> {
+    ask(&Question::Project(Box::new(request.clone())), "Compose project").await?;
+    let permit = PARSER_PERMIT.acquire().await;
+    run_blocking(move || {
+        let _permit = permit;
+        request.load()
+    })
+    .await
+}
+
+/// Returns the images that the Dockerfile of a build uses.
+pub(super) async fn list_used_images(request: &BuildRequest) -> Result<BTreeSet<String>, AttemptError> {
+    ask(&Question::Build(Box::new(request.clone())), "Dockerfile").await
+}
+
+async fn ask(question: &Question, subject: &str) -> Result<BTreeSet<String>, AttemptError> {
+    let _permit = PARSER_PERMIT.acquire().await;
+    match timeout(TIMEOUT, start_parser(question)).await.unwrap_or(Ok(None)) {
+        Ok(Some(answer)) => answer.map_err(AttemptError::Permanent),
+        Ok(None) => Err(AttemptError::Permanent(format!(
+            "the {subject} is too large; with its variables replaced, it must be readable with {} MiB of memory in {} seconds",
+            MAX_MEMORY_BYTES >> 20,
+            TIMEOUT.as_secs()
+        ))),
+        Err(error) => {
+            Err(AttemptError::Transient(format!("cannot run the parser for the {subject}: {error}")))
+        }
+    }
+}
+
+/// Returns `None` if the parser has reached a limit.
+async fn start_parser(question: &Question) -> io::Result<Option<Answer>> {
+    // This path is the running program, also after an upgrade has replaced its file.
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg(PARSER_COMMAND)
+        .env_clear()
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut parser = command.kill_on_drop(true).spawn()?;
+    let (mut input, output) =
+        parser.stdin.take().zip(parser.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+    input.write_all(&serde_json::to_vec(question)?).await?;
+    drop(input);
+    let mut answer = Vec::new();
+    output.take(MAX_ANSWER_BYTES).read_to_end(&mut answer).await?;
+    Ok(serde_json::from_slice(&answer).ok())
+}

@@ -1,0 +1,167 @@
+//! Polls the repository of a source. A webhook or a user only makes the next poll happen sooner.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep_until, timeout},
+};
+use tonic::Status;
+
+use super::{AttemptError, MAX_MESSAGE_LENGTH, SourceWork, clean_text, find_rights, git::Git, propose};
+use crate::core::{Core, propose::WriteError};
+use wharf_cluster::{
+    command::{Look, SourceChange},
+    model::{FormerPreview, Source, SourceSpec},
+    sources::{Listing, list_look_arguments, plan_cleanups, plan_look},
+};
+
+/// Shortest time between the beginnings of two polls, however many webhooks arrive.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval while a failure is new. Its user is probably adding the deploy key.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for which a failure is new, in milliseconds.
+const RETRY_TIME: u64 = 5 * 60 * 1000;
+/// Longest time for a server to list its references.
+const POLL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longest time for which the default branch is taken as known while no branch changes.
+const DEFAULT_BRANCH_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// Last listing with the default branch. A server names that branch only with all references, including those of pull requests.
+struct FullListing {
+    spec: SourceSpec,
+    listing: Listing,
+    time: Instant,
+}
+
+/// Connection between the task that polls a repository and the callers that request a poll.
+pub(super) struct Signals {
+    requested: Notify,
+    /// Beginning of the last poll whose result is in the state.
+    recorded: watch::Sender<Instant>,
+}
+
+fn find_signals(core: &Core, name: &str) -> Arc<Signals> {
+    let create =
+        || Arc::new(Signals { requested: Notify::new(), recorded: watch::Sender::new(Instant::now()) });
+    core.extension::<SourceWork>().signals.lock().entry(name.into()).or_insert_with(create).clone()
+}
+
+/// Has the leader poll the repository of a source soon.
+///
+/// # Errors
+/// When this controller is not the leader.
+pub(crate) fn request_poll(core: &Core, name: &str) -> Result<(), Status> {
+    if !core.is_leading() {
+        return Err(Status::unavailable("this controller is not the leader; try again"));
+    }
+    find_signals(core, name).requested.notify_one();
+    Ok(())
+}
+
+/// Waits up to `limit` for the result of a poll that begins after this call.
+pub(super) async fn poll_now(core: &Core, name: &str, limit: Duration) {
+    let (signals, asked) = (find_signals(core, name), Instant::now());
+    let mut recorded = signals.recorded.subscribe();
+    signals.requested.notify_one();
+    // A slow server delays the poll, and not the caller.
+    let _ = timeout(limit, recorded.wait_for(|began| *began > asked)).await;
+}
+
+/// Polls the repository of a source at its interval, and on request, until the source is removed.
+pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
+    let signals = find_signals(&core, &name);
+    let mut last_full = None;
+    loop {
+        let Some(source) = core.published.state().source(&name).cloned() else { return };
+        let began = Instant::now();
+        let listed = list_references(&core, &source, &mut last_full).await;
+        let is_failure_new = listed.is_err()
+            && source
+                .error
+                .as_ref()
+                .is_none_or(|error| core.proposer.now().millis_since(error.since) < RETRY_TIME);
+        let recorded = record(&core, &source, listed).await;
+        if recorded.is_ok() {
+            signals.recorded.send_replace(began);
+            clean_up(&core, &name).await;
+        }
+        sleep_until(began + MIN_INTERVAL).await;
+        if let Err(error) = recorded {
+            tracing::debug!(source = &*name, %error, "cannot record a look at a repository; looking again");
+            continue;
+        }
+        let interval = Duration::from_millis(source.spec.interval);
+        let interval = if is_failure_new { interval.min(RETRY_INTERVAL) } else { interval };
+        tokio::select! {
+            () = signals.requested.notified() => last_full = None,
+            () = sleep_until(began + interval) => {}
+        }
+    }
+}
+
+async fn list_references(
+    core: &Arc<Core>,
+    source: &Arc<Source>,
+    last_full: &mut Option<FullListing>,
+) -> Result<Listing, AttemptError> {
+    let rights = find_rights(&core.published.state(), source, &source.name)?;
+    let share = core.extension::<SourceWork>().shares.find(source, &rights);
+    let _user_permit = share.polls.acquire().await;
+    let _permit = core.extension::<SourceWork>().polls.acquire().await;
+    let git = Git::new(core, source, &source.name)?;
+    let server = git.connect(&git.remote).await?;
+    let is_valid =
+        |last: &&FullListing| last.spec == source.spec && last.time.elapsed() < DEFAULT_BRANCH_LIFETIME;
+    if let Some(last) = last_full.as_ref().filter(is_valid) {
+        let branches = git.run(&server, None, &["ls-remote", "--heads", "origin"], POLL_TIMEOUT).await?;
+        if last.listing.has_same_branches(&Listing::parse(&branches)) {
+            return Ok(last.listing.clone());
+        }
+    }
+    let arguments = list_look_arguments(&source.spec);
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let listing = Listing::parse(&git.run(&server, None, &arguments, POLL_TIMEOUT).await?);
+    let remember =
+        || FullListing { spec: source.spec.clone(), listing: listing.clone(), time: Instant::now() };
+    *last_full = listing.head.is_some().then(remember);
+    Ok(listing)
+}
+
+async fn record(
+    core: &Core,
+    source: &Source,
+    listed: Result<Listing, AttemptError>,
+) -> Result<(), WriteError> {
+    let listed = listed.map_err(|error| clean_text(&error.to_string(), MAX_MESSAGE_LENGTH));
+    let Some(change) = plan_look(&core.published.state(), source, listed) else { return Ok(()) };
+    let gone: Vec<&str> = match &change {
+        SourceChange::RecordLook { look: Look::Found { stacks, .. }, .. } => {
+            source.stacks.keys().map(|name| &**name).filter(|name| !stacks.contains_key(*name)).collect()
+        }
+        _ => Vec::new(),
+    };
+    let audited = (!gone.is_empty())
+        .then(|| ("stack.remove", gone.join(","), "no branch needs this preview".to_owned()));
+    propose(core, source, change, audited).await
+}
+
+/// Deletes what the former previews of a source have left, as far as that is due.
+async fn clean_up(core: &Core, name: &str) {
+    let Some(source) = core.published.state().source(name).cloned() else { return };
+    let changes = plan_cleanups(&core.published.state(), &source, core.proposer.now());
+    for change in changes {
+        let audited = match &change {
+            SourceChange::CleanUp { stack, .. }
+                if matches!(source.former_previews.get(stack.as_str()), Some(FormerPreview::Kept(_)))
+                    && core.published.state().stack(stack).is_none() =>
+            {
+                Some(("source.clean-up", stack.clone(), "deletes the data of this former preview".to_owned()))
+            }
+            _ => None,
+        };
+        if let Err(error) = propose(core, &source, change, audited).await {
+            tracing::debug!(source = name, %error, "cannot clean up after a preview; the next look tries again");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Limits the part of the leader's work on sources that one user can occupy, for example with a slow server. Work takes a permit of
+//! its share first, so it waits for the limits of all sources with at most a few others of the same user.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::{PARALLEL_DOWNLOADS, PARALLEL_POLLS};
+use wharf_cluster::{access::Rights, model::Source};
+
+/// Number of polls of one user at the same time.
+const POLLS_PER_USER: usize = 4;
+
+/// Permits of one user.
+pub(super) struct Share {
+    pub(super) polls: Semaphore,
+    /// For downloading and parsing the files of a commit.
+    pub(super) files: Semaphore,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Holder {
+    Admins,
+    Account(String),
+    /// Whoever pushes branches to the repository of an admin's source.
+    PreviewsOf(Arc<str>),
+}
+
+/// Shares that are in use.
+#[derive(Default)]
+pub(super) struct Shares(Mutex<BTreeMap<Holder, Weak<Share>>>);
+
+impl Shares {
+    /// Returns the share for work of a source that has these rights.
+    pub(super) fn find(&self, source: &Source, rights: &Rights) -> Arc<Share> {
+        let holder = match &source.author.account {
+            _ if rights.is_admin() => Holder::Admins,
+            Some(account) => Holder::Account(account.clone()),
+            None => Holder::PreviewsOf(source.name.clone()),
+        };
+        let mut shares = self.0.lock();
+        if let Some(share) = shares.get(&holder).and_then(Weak::upgrade) {
+            return share;
+        }
+        let (polls, files) =
+            if holder == Holder::Admins { (PARALLEL_POLLS, PARALLEL_DOWNLOADS) } else { (POLLS_PER_USER, 1) };
+        let share = Arc::new(Share { polls: Semaphore::new(polls), files: Semaphore::new(files) });
+        shares.retain(|_, share| share.strong_count() > 0);
+        shares.insert(holder, Arc::downgrade(&share));
+        share
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_cluster::model::Delegate;
+
+    #[test]
+    fn a_slow_download_holds_up_only_the_sources_of_its_user() {
+        let (shares, of_user) = (Shares::default(), Rights::ADMIN.confine_to("shop"));
+        let find = |name: &str, account: Option<&str>, rights: &Rights| {
+            let author = Delegate { account: account.map(str::to_owned), ..Delegate::default() };
+            shares.find(&Source { name: name.into(), author, ..Source::default() }, rights)
+        };
+        let busy =
+            [find("a", Some("bob"), &of_user), find("b", None, &of_user), find("b", None, &Rights::ADMIN)];
+        let _permits = busy.each_ref().map(|share| share.files.try_acquire().unwrap());
+        let is_free = |name, account, rights| find(name, account, rights).files.available_permits() > 0;
+        assert!(!is_free("c", Some("bob"), &of_user) && !is_free("b", None, &of_user));
+        assert!(is_free("c", Some("ann"), &of_user) && is_free("b", None, &Rights::ADMIN));
+    }
+}

@@ -1,0 +1,235 @@
+//! The leader's part in the standbys of volumes: answers their nodes, relays between nodes that do not reach each other, and
+//! proposes what [`Planner`] decides. A node without such volumes never calls.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::mpsc,
+    task::{AbortHandle, JoinSet},
+    time::{sleep, timeout},
+};
+use tonic::{Status, Streaming};
+
+use crate::{
+    core::{Core, Extension, propose::WriteError},
+    leader::{Feature, Loops, dispatcher::Sessions},
+};
+use wharf_cluster::{
+    ids::{NodeId, Timestamp},
+    standby::{Planner, Unit, grants_lease, is_home, judge_leftover},
+    state::State,
+};
+use wharf_proto::v1::{
+    self, BlobChunk, NodeImagesRequest, OpenStandby, PullNodeImage, StreamData, SyncStandbysRequest,
+    SyncStandbysResponse, node_images_request, open_stream::What, stream_data::Data,
+};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Interval while no volume has a standby.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time until a writer names the unit of a relay.
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time for which the leader follows a standby's pull.
+const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
+        loops.spawn(run(core.clone(), sessions.clone()));
+    }
+}
+
+/// What the leader of one term knows about standbys.
+pub(crate) struct NodeStandbys {
+    planner: Mutex<Planner>,
+    /// Ports at which the nodes accept other nodes.
+    ports: Mutex<BTreeMap<NodeId, u16>>,
+}
+
+impl Extension<Sessions> for NodeStandbys {
+    fn create(sessions: &Sessions) -> Self {
+        Self::new(sessions.leading_since)
+    }
+}
+
+impl NodeStandbys {
+    pub(crate) fn new(now: Timestamp) -> Self {
+        NodeStandbys { planner: Mutex::new(Planner::new(now)), ports: Mutex::default() }
+    }
+
+    fn find_address(&self, state: &State, node: NodeId) -> Option<SocketAddr> {
+        let port = self.ports.lock().get(&node).copied().filter(|port| *port != 0)?;
+        Some(SocketAddr::new(state.node(node)?.description.address.parse().ok()?, port))
+    }
+
+    fn convert_order(&self, state: &State, unit: &Unit<'_>, node: NodeId) -> v1::StandbyOrder {
+        let order = &unit.record.order;
+        let address = order.standby.and_then(|standby| self.find_address(state, standby));
+        let limits = unit
+            .volumes
+            .iter()
+            .filter_map(|volume| Some((volume.name.to_string(), volume.spec.size_limit()?)));
+        v1::StandbyOrder {
+            volumes: unit.volumes.iter().map(|volume| volume.name.to_string()).collect(),
+            size_limits: limits.collect(),
+            was_copied: unit.record.was_copied,
+            grants_lease: grants_lease(order, node),
+            address: address.map(|address| address.to_string()).unwrap_or_default(),
+            ..v1::StandbyOrder::from(order)
+        }
+    }
+}
+
+/// Takes the reports of a node, and returns its orders.
+pub(crate) async fn sync(
+    core: &Core,
+    sessions: &Sessions,
+    node: NodeId,
+    request: SyncStandbysRequest,
+) -> Result<SyncStandbysResponse, Status> {
+    let arrived = core.proposer.now();
+    // A lease is safe only if no takeover was committed before the request.
+    let state = core.read_latest().await?.state;
+    if state.node(node).is_none() {
+        return Err(Status::permission_denied("the node was removed from the cluster"));
+    }
+    let standbys = sessions.extension::<NodeStandbys>();
+    standbys.ports.lock().insert(node, u16::try_from(request.port).unwrap_or(0));
+    let mut response = SyncStandbysResponse::default();
+    for unit in state.list_standby_units() {
+        if unit.record.order.writer == node || unit.record.order.standby == Some(node) {
+            response.orders.push(standbys.convert_order(&state, &unit, node));
+        }
+    }
+    for report in &request.reports {
+        standbys.planner.lock().receive(&state, node, &report.unit, report.into(), arrived);
+        if response.orders.iter().all(|order| order.unit != report.unit)
+            && let Some(leftover) = judge_leftover(&state, node, report.epoch, &report.volumes)
+        {
+            response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
+        }
+    }
+    for name in request.volumes.into_iter().filter(|name| is_home(&state, node, name)) {
+        if state.volume(&name).is_none_or(|volume| state.find_standby_writer(volume).is_none()) {
+            response.plain_volumes.push(name.clone());
+        }
+        response.own_volumes.push(name);
+    }
+    Ok(response)
+}
+
+/// Passes messages between a writer and its standby. The first message of the writer is the id of their unit.
+pub(crate) async fn relay(
+    core: Arc<Core>,
+    sessions: Arc<Sessions>,
+    caller: NodeId,
+    mut from_writer: Streaming<BlobChunk>,
+    to_writer: mpsc::Sender<Result<BlobChunk, Status>>,
+) -> Result<(), Status> {
+    let first = timeout(FIRST_MESSAGE_TIMEOUT, from_writer.message()).await;
+    let first =
+        first.map_err(|_| Status::deadline_exceeded("the first message did not arrive in time"))??;
+    let unit = String::from_utf8_lossy(&first.unwrap_or_default().data).into_owned();
+    let order = core.published.state().find_standby_unit(&unit).map(|unit| unit.record.order.clone());
+    let standby = order.filter(|order| order.writer == caller).and_then(|order| order.standby);
+    let standby = standby.ok_or_else(|| Status::permission_denied("the node is no writer with a standby"))?;
+    let opened = sessions.open_stream(standby, What::Standby(OpenStandby { unit, caller: caller.0 })).await;
+    let mut stream = opened.map_err(|error| Status::unavailable(error.to_string()))?;
+    let forward = async {
+        while let Some(BlobChunk { data }) = from_writer.message().await? {
+            if stream.outbound.send(Ok(StreamData { data: Some(Data::Bytes(data)) })).await.is_err() {
+                break;
+            }
+        }
+        Ok::<(), Status>(())
+    };
+    let backward = async {
+        while let Some(StreamData { data: Some(Data::Bytes(data)) }) = stream.inbound.message().await? {
+            if to_writer.send(Ok(BlobChunk { data })).await.is_err() {
+                break;
+            }
+        }
+        Ok::<(), Status>(())
+    };
+    tokio::select! {
+        result = forward => result,
+        result = backward => result,
+    }
+}
+
+/// Runs while this controller leads.
+async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    let mut background = JoinSet::new();
+    let mut wakes: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
+    let mut requested_pulls = BTreeSet::new();
+    loop {
+        while background.try_join_next().is_some() {}
+        let (state, now) = (core.published.state(), core.proposer.now());
+        let commands = sessions.extension::<NodeStandbys>().planner.lock().decide(&state, now);
+        let units = state.list_standby_units();
+        wakes.retain(|_, wake| !wake.is_finished());
+        for node in list_silent_nodes(&sessions, &units, now) {
+            wakes.entry(node).or_insert_with(|| background.spawn(wake_node(sessions.clone(), node)));
+        }
+        let pulls = list_pulls(&state, &units);
+        for (node, _, image) in pulls.difference(&requested_pulls) {
+            background.spawn(pull_image(sessions.clone(), *node, image.clone()));
+        }
+        requested_pulls = pulls;
+        let is_idle = units.is_empty() && commands.is_empty();
+        drop(units);
+        drop(state);
+        core.proposer.propose_all(commands).await?;
+        sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL }).await;
+    }
+}
+
+/// Returns the connected nodes that have not reported their present order.
+fn list_silent_nodes(sessions: &Sessions, units: &[Unit<'_>], now: Timestamp) -> BTreeSet<NodeId> {
+    let mut silent = BTreeSet::new();
+    for order in units.iter().map(|unit| &unit.record.order) {
+        let planner = sessions.extension::<NodeStandbys>().planner.lock();
+        let nodes = order.standby.into_iter().chain([order.writer]);
+        silent.extend(nodes.filter(|node| !planner.is_followed(order, *node, now)));
+    }
+    silent.retain(|node| sessions.is_responding(*node));
+    silent
+}
+
+async fn wake_node(sessions: Arc<Sessions>, node: NodeId) {
+    // The loop repeats this while the node stays silent.
+    let stream = sessions.open_stream(node, What::Standby(OpenStandby::default())).await;
+    sleep(IDLE_INTERVAL).await;
+    drop(stream);
+}
+
+/// Returns the images that standbys need for a takeover, with the version of their order. So a takeover repeats the pull while
+/// it waits, in case the node has deleted the image.
+fn list_pulls(state: &State, units: &[Unit<'_>]) -> BTreeSet<(NodeId, u64, String)> {
+    let mut pulls = BTreeSet::new();
+    for unit in units.iter().filter(|unit| unit.record.has_copy) {
+        let Some(standby) = unit.record.order.standby else { continue };
+        let users = unit.volumes.iter().flat_map(|volume| state.services_using_volume(&volume.name));
+        let services =
+            users.filter_map(|name| state.service_named(&name)).filter(|service| !service.is_run());
+        let images = services.map(|service| service.spec.template.container.image.clone());
+        pulls.extend(images.map(|image| (standby, unit.record.order.version, image)));
+    }
+    pulls
+}
+
+/// After an error, the task pulls the image itself, and reports why that fails.
+async fn pull_image(sessions: Arc<Sessions>, node: NodeId, name: String) {
+    let what = Some(node_images_request::What::Pull(PullNodeImage { name }));
+    let request = What::Images(NodeImagesRequest { what, nodes: Vec::new() });
+    if let Ok(mut stream) = sessions.open_stream(node, request).await {
+        while let Ok(Ok(Some(_))) = timeout(PULL_TIMEOUT, stream.inbound.message()).await {}
+    }
+}

@@ -1,0 +1,153 @@
+//! Work on the data of volumes. The leader has the agents do it step by step, and keeps no data itself.
+//!
+//! * `api`, `state_api`: start jobs for clients; `schedule`: the leader's loop that starts the due jobs
+//! * `moves`: moves a volume to another node; `legacy_copy`: the same for older agents; `handover`: the same to a standby
+//! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two agents
+//! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings them back
+//! * `repositories`: lists, deletes and checks what repositories have
+//! * `state_backups`: stores the cluster's own state in its repository
+//! * `csi`: the same with the snapshots of CSI drivers; `csi_record`: changes the records of their volumes
+//! * `standbys`: gives restored data to the standby of its volume
+//! * `job`: what these have in common; `job_volume`: their volumes; `locks`: lets them wait for one another
+//! * `upload`: stores the existing data that a client has for a path of its project
+//! * `running`: lists all jobs, and cancels them
+//! * `agent_job`: the steps of one agent; `rounds`: decides when a copy is close enough to its volume
+
+mod agent_job;
+pub(crate) mod api;
+mod backups;
+mod capture;
+mod csi;
+mod csi_record;
+mod handover;
+mod job;
+mod job_volume;
+mod legacy_copy;
+mod locks;
+mod moves;
+mod repositories;
+mod restore;
+mod rounds;
+mod running;
+mod schedule;
+mod snapshots;
+mod standbys;
+pub(crate) mod state_api;
+mod state_backups;
+mod task_moves;
+mod transfer;
+mod upload;
+
+pub(crate) use csi_record::change_csi_record;
+pub(crate) use job::Job;
+pub(crate) use job_volume::JobVolume;
+pub(crate) use locks::ResourceLocks;
+pub(crate) use moves::VolumeMover;
+pub(crate) use running::RunningJobs;
+pub(crate) use state_backups::{StateWork, run_due_state_backup};
+pub(crate) use task_moves::TaskMover;
+pub(crate) use transfer::MoveClient;
+pub(crate) use upload::{Uploader, check_directory};
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+
+use crate::{
+    core::Core,
+    leader::{Feature, Loops, dispatcher::Sessions},
+};
+use restore::Origin;
+use running::RunningJob;
+use wharf_cluster::backup::{DueBackup, DueCheck};
+use wharf_proto::v1::{VolumeJobRequest, volume_job_request::What};
+
+/// Largest number of volumes of a job. Each needs one of the limited streams of its agent.
+pub(crate) const MAX_VOLUMES: usize = 32;
+
+pub(super) struct Hooks;
+
+impl Feature for Hooks {
+    fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
+        loops.spawn(schedule::run(core.clone(), sessions.clone()));
+    }
+}
+
+/// Returns the word for the job of a request in the list of jobs.
+pub(crate) fn name_kind(request: &VolumeJobRequest) -> &'static str {
+    match request.what {
+        Some(What::CreateSnapshot(_)) => "snapshot",
+        Some(What::CreateBackup(_)) => "backup",
+        Some(What::RestoreSnapshot(_) | What::RestoreBackup(_)) => "restore",
+        Some(What::RemoveSnapshot(_) | What::RemoveBackup(_) | What::CancelJob(_)) => "removal",
+        Some(What::CheckRepository(_)) => "check",
+        Some(What::ListSnapshots(_) | What::ListBackups(_) | What::ListJobs(_)) | None => running::LIST,
+    }
+}
+
+/// Runs the job that a client has requested, and sends it the result.
+pub(crate) async fn run_request(job: Job, volumes: Vec<JobVolume>, request: VolumeJobRequest) {
+    let work = match &request.what {
+        Some(What::CreateSnapshot(name)) => snapshots::create(&job, &volumes, name).boxed(),
+        Some(What::ListSnapshots(_)) => snapshots::list(&job, &volumes).boxed(),
+        Some(What::RemoveSnapshot(name)) => snapshots::remove(&job, &volumes, name).boxed(),
+        Some(What::RestoreSnapshot(name)) => restore::restore(&job, &volumes, Origin::Snapshot(name)).boxed(),
+        Some(What::CreateBackup(_)) => backups::create_by_hand(&job, &volumes, &request).boxed(),
+        Some(What::ListBackups(_)) => repositories::list(&job, &volumes).boxed(),
+        Some(What::RestoreBackup(id)) => restore::restore(&job, &volumes, Origin::Backup(id)).boxed(),
+        Some(What::RemoveBackup(id)) => repositories::remove(&job, &volumes, id).boxed(),
+        Some(What::CheckRepository(_)) => repositories::check(&job, &volumes).boxed(),
+        // The handler of the call answers these.
+        Some(What::ListJobs(_) | What::CancelJob(_)) | None => return,
+    };
+    job.run(work).await;
+}
+
+/// Makes the backups that a schedule demands, and records their results.
+pub(crate) async fn run_due_backup(core: Arc<Core>, sessions: Arc<Sessions>, backup: DueBackup) {
+    let job = Job::for_schedule(core, sessions, "scheduled backup", &backup.volumes);
+    job.run(backups::create_due(&job, &backup).boxed()).await;
+    // Without a result, the backup would begin again at once.
+    if let Err(reason) = job.running.check_not_cancelled() {
+        backups::record_cancellation(&job, &backup, &reason).await;
+    }
+}
+
+/// Makes a backup of each volume, before a service that uses them gets a new image.
+pub(crate) async fn back_up_before_update(
+    core: &Arc<Core>,
+    sessions: &Arc<Sessions>,
+    volumes: &[Arc<str>],
+) -> anyhow::Result<()> {
+    for names in volumes.chunks(MAX_VOLUMES) {
+        let job = Job::for_schedule(core.clone(), sessions.clone(), "backup before an update", names);
+        let mut failure = Some("the backup was interrupted".to_owned());
+        let work = async {
+            let result = backups::create_before_update(&job, names).await;
+            failure = result.as_ref().err().map(|error| format!("{error:#}"));
+            result
+        };
+        job.run(work.boxed()).await;
+        if let Some(reason) = failure {
+            anyhow::bail!(reason);
+        }
+    }
+    Ok(())
+}
+
+/// Checks a repository, and records the result.
+pub(crate) async fn run_due_check(core: Arc<Core>, sessions: Arc<Sessions>, check: DueCheck) {
+    let job = Job::for_schedule(core, sessions, "scheduled check", &check.volumes);
+    let state = job.core.published.state();
+    let found = check.volumes.iter().filter_map(|name| state.volume(name));
+    let failure = match found.map(|volume| JobVolume::find(&state, volume)).collect::<Result<Vec<_>, _>>() {
+        Ok(volumes) => {
+            job.run(repositories::check(&job, &volumes).boxed()).await;
+            job.running.check_not_cancelled().err()
+        }
+        Err(reason) => Some(reason),
+    };
+    if let Some(reason) = failure {
+        repositories::record_check(&job, job.running.volumes.clone(), Some(&reason)).await;
+    }
+}

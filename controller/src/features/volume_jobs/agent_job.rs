@@ -1,0 +1,163 @@
+//! Sends the steps of a job to the agent that has a volume, and receives its replies. Each error names the node.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Error, Result, anyhow, bail};
+use tokio::time::timeout;
+use tonic::Streaming;
+
+use super::RunningJob;
+use crate::leader::{
+    agent_errors,
+    dispatcher::{AgentStream, Sessions},
+};
+use wharf_cluster::{ids::NodeId, state::State};
+use wharf_proto::v1::{
+    OpenVolume, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data, volume_step::Step,
+};
+
+/// Longest time without progress. It is longer than the limits of agents, whose errors say more.
+pub(super) const MAX_SILENCE: Duration = Duration::from_secs(15 * 60);
+
+/// Job of an agent with one volume, or with one task that is moved. It ends when this is dropped.
+pub(super) struct AgentJob {
+    stream: AgentStream,
+    node: String,
+    /// False for agents that are silent until the end of each step.
+    reports_progress: bool,
+    /// Entry that shows the progress, and the name of the volume.
+    shown_in: Option<(Arc<RunningJob>, String)>,
+}
+
+/// Reason why a job was not started.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    /// The agent has refused it, usually because its version has no jobs.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0:#}")]
+    Unreachable(Error),
+}
+
+impl AgentJob {
+    pub(super) async fn open(
+        sessions: &Sessions,
+        state: &State,
+        id: NodeId,
+        node: &str,
+        volume: &str,
+        running: &Arc<RunningJob>,
+    ) -> Result<Self, OpenError> {
+        // The file system of a unit enforces the limit, so the node's own disk needs no quotas.
+        let keeps_standbys = state.node(id).is_some_and(|node| node.description.keeps_standbys);
+        let has_limit = state.volume(volume).is_some_and(|volume| {
+            volume.spec.size_limit().is_some() && !(keeps_standbys && volume.spec.standby.is_some())
+        });
+        let what = What::Volume(OpenVolume { name: volume.to_owned(), has_limit });
+        let job = Self::open_job(sessions, id, node, what).await?;
+        Ok(AgentJob { shown_in: Some((running.clone(), volume.to_owned())), ..job })
+    }
+
+    pub(super) async fn open_job(
+        sessions: &Sessions,
+        id: NodeId,
+        node: &str,
+        what: What,
+    ) -> Result<Self, OpenError> {
+        let mut stream = open_stream(sessions, id, node, what).await.map_err(OpenError::Unreachable)?;
+        match stream.inbound.message().await {
+            Ok(Some(StreamData { data: Some(Data::VolumeReply(reply)) })) => Ok(AgentJob {
+                stream,
+                node: node.to_owned(),
+                reports_progress: reply.reports_progress,
+                shown_in: None,
+            }),
+            Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => {
+                Err(OpenError::Refused(format!("node {node}: {reason}")))
+            }
+            _ => Err(OpenError::Unreachable(anyhow!("node {node}: the agent's stream was interrupted"))),
+        }
+    }
+
+    /// Has the agent take a step, and returns its reply.
+    pub(super) async fn run(&mut self, step: Step) -> Result<VolumeReply> {
+        // A command shows no progress, and the agent limits its time.
+        let has_limit = self.reports_progress && !matches!(step, Step::RunCommand(_));
+        self.send(step).await?;
+        loop {
+            let reply = self.receive_within(if has_limit { MAX_SILENCE } else { Duration::MAX }).await?;
+            if let Some(((running, volume), progress)) = self.shown_in.as_ref().zip(reply.progress) {
+                running.record_progress(volume, progress);
+            }
+            if reply.done {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Sends a step. The agent must have replied to all earlier steps that expect a reply.
+    pub(super) async fn send(&mut self, step: Step) -> Result<()> {
+        let message = StreamData { data: Some(Data::VolumeStep(VolumeStep { step: Some(step) })) };
+        tokio::select! {
+            biased;
+            // So the agent sends something now only if an earlier step has failed.
+            message = next_message(&mut self.stream.inbound) => {
+                Err(anyhow!("node {}: {:#}", self.node, message.err().unwrap_or_else(|| anyhow!("unexpected reply"))))
+            }
+            // If the agent has disconnected, the next read returns the reason.
+            sent = timeout(MAX_SILENCE, self.stream.outbound.send(Ok(message))) => sent.map(drop).map_err(|_| describe_silence(&self.node)),
+        }
+    }
+
+    pub(super) async fn receive(&mut self) -> Result<VolumeReply> {
+        self.receive_within(if self.reports_progress { MAX_SILENCE } else { Duration::MAX }).await
+    }
+
+    /// Shows that the job advances.
+    pub(super) fn note_activity(&self) {
+        self.shown_in.iter().for_each(|(running, _)| running.note_activity());
+    }
+
+    async fn receive_within(&mut self, limit: Duration) -> Result<VolumeReply> {
+        loop {
+            match timeout(limit, next_message(&mut self.stream.inbound))
+                .await
+                .map_err(|_| describe_silence(&self.node))?
+            {
+                Ok(Data::VolumeReply(reply)) => return Ok(reply),
+                Ok(_) => {}
+                Err(reason) => bail!("node {}: {reason:#}", self.node),
+            }
+        }
+    }
+}
+
+fn describe_silence(node: &str) -> Error {
+    anyhow!(
+        "node {node} has made no progress for {}: check its disks",
+        humantime::format_duration(MAX_SILENCE)
+    )
+}
+
+pub(super) async fn open_stream(
+    sessions: &Sessions,
+    id: NodeId,
+    node: &str,
+    what: What,
+) -> Result<AgentStream> {
+    sessions.open_stream(id, what).await.map_err(|error| anyhow!("cannot connect to node {node}: {error}"))
+}
+
+/// Returns the next message of an agent, or the reason why there is none.
+pub(super) async fn next_message(inbound: &mut Streaming<StreamData>) -> Result<Data> {
+    loop {
+        match inbound.message().await {
+            Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => bail!(reason),
+            Ok(Some(StreamData { data: Some(data) })) => return Ok(data),
+            // A newer agent may send messages that this version does not know.
+            Ok(Some(_)) => {}
+            Ok(None) => bail!("its agent ended the copy"),
+            Err(status) => bail!(agent_errors::describe_interruption(&status)),
+        }
+    }
+}

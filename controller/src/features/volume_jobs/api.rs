@@ -1,0 +1,344 @@
+//! Checks requests for moves, snapshots, backups and restores of volumes and for moves of tasks, and starts them ([`crate::features::volume_jobs`]).
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+
+use super::{MAX_VOLUMES, RunningJobs, name_kind, run_request};
+use crate::{
+    access::{
+        Call, ResponseStream,
+        audit::{describe_command, describe_volume_job},
+        refuse,
+        write_request::find_node,
+    },
+    core::propose::parse_request_id,
+    features::volume_jobs::{Job, JobVolume, MoveClient, TaskMover, VolumeMover},
+    leader::dispatcher::{Sessions, require_sessions},
+};
+use wharf_cluster::{
+    access::{Action, Refusal, Subject, check_backup_policy, find_service_owner},
+    backup::list_nodes_with_restic,
+    command::Command,
+    directories::{CopiedVolumes, list_companions, select_copied_volumes},
+    ids::NodeId,
+    model::{BackupPolicy, RUN_STACK, Volume},
+    state::State,
+    trust::choose_trusted_nodes,
+};
+use wharf_proto::{
+    convert::{check_snapshot_name, check_stored_volume_name, parse_copy_mode},
+    v1::{
+        Cause, MoveTaskRequest, MoveVolumeProgress, MoveVolumeRequest, VolumeJobProgress, VolumeJobRequest,
+        volume_job_request::What,
+    },
+};
+
+/// Starts the move of a volume to another node. The returned stream shows the progress.
+pub(crate) async fn move_volume(
+    call: &Call,
+    request: MoveVolumeRequest,
+) -> Result<ResponseStream<MoveVolumeProgress>, Status> {
+    let core = &call.core;
+    let sessions = require_sessions(core)?;
+    let (to, request_id) = (find_node(core, &request.to)?, parse_request_id(&request.request_id)?);
+    let (state, command) = (core.published.state(), Command::MoveVolume { name: request.name.clone(), to });
+    call.record_decision(describe_command(&state, &command), call.check(&state, &command)).await?;
+    check_followers(&state, &request, to)?;
+    let (sender, stream) = mpsc::unbounded_channel();
+    let client = MoveClient {
+        sender,
+        running: core.extension::<RunningJobs>().add(&state, "move", vec![request.name.clone()], None),
+    };
+    VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
+    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+/// Fails if a move would part a directory from the volumes around or within it, so that their services find no node.
+fn check_followers(state: &State, request: &MoveVolumeRequest, to: NodeId) -> Result<(), Status> {
+    let name = &request.name;
+    let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
+    let left = companions.iter().filter(|other| !other.nodes.contains_key(&to)).map(|other| &*other.name);
+    let left =
+        Vec::from_iter(left.filter(|other| !request.followers.iter().any(|follower| follower == other)));
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "services need volume {name} together with {}; name these volumes as followers and move them next, or run: wharf \
+         volume move {name} --to {}",
+        left.join(", "),
+        state.node_name(to)
+    )))
+}
+
+/// Starts the move of a running task to another node. The returned stream shows the progress.
+pub(crate) async fn move_task(
+    call: &Call,
+    request: &MoveTaskRequest,
+) -> Result<ResponseStream<MoveVolumeProgress>, Status> {
+    let core = &call.core;
+    let sessions = require_sessions(core)?;
+    let to = (!request.to.is_empty()).then(|| find_node(core, &request.to)).transpose()?;
+    let (request_id, state) = (parse_request_id(&request.request_id)?, core.published.state());
+    let task = request.task.parse().ok().and_then(|id| state.task(id));
+    let found = task.and_then(|task| Some((task, task.node?)));
+    let (task, from) =
+        found.ok_or_else(|| Status::not_found(format!("no node has a task with the id {}", request.task)))?;
+    let command = Command::MoveTask { task: task.id, to: to.unwrap_or(from) };
+    let mut entry = describe_command(&state, &command);
+    if to.is_none() {
+        // The new node is chosen later.
+        entry.detail.clear();
+    }
+    call.record_decision(entry, call.check(&state, &command)).await?;
+    let (sender, stream) = mpsc::unbounded_channel();
+    let stack = state
+        .service(task.service)
+        .map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
+    let volumes = state.volumes_of(task).into_iter().map(String::from).collect();
+    let running = core.extension::<RunningJobs>().add(&state, "task move", volumes, Some(stack));
+    let (name, client) = (state.task_name(task), MoveClient { sender, running });
+    let mover = TaskMover { core: core.clone(), sessions, task: task.id, name, from, request_id, client };
+    match (request.restart, to) {
+        (false, to) => tokio::spawn(mover.run(to)),
+        (true, Some(to)) => tokio::spawn(mover.run_with_restart(to)),
+        (true, None) => return Err(Status::invalid_argument("to: is needed for a restart")),
+    };
+    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+/// Starts a job with snapshots or backups. The returned stream shows the progress.
+pub(crate) async fn start_job(
+    call: &Call,
+    mut request: VolumeJobRequest,
+) -> Result<ResponseStream<VolumeJobProgress>, Status> {
+    let core = &call.core;
+    let sessions = require_sessions(core)?;
+    let complete = VolumeJobProgress { complete: true, ..Default::default() };
+    match &request.what {
+        Some(What::ListJobs(_)) => {
+            call.rights().check_anywhere(Action::Read).map_err(refuse)?;
+            let jobs = core
+                .extension::<RunningJobs>()
+                .list(call.rights())
+                .iter()
+                .map(|job| job.describe())
+                .collect();
+            let ended_jobs = core.extension::<RunningJobs>().list_ended(call.rights());
+            return Ok(Box::pin(tokio_stream::once(Ok(VolumeJobProgress { jobs, ended_jobs, ..complete }))));
+        }
+        Some(What::CancelJob(id)) => {
+            cancel_job(call, id).await?;
+            return Ok(Box::pin(tokio_stream::once(Ok(complete))));
+        }
+        _ => {}
+    }
+    let mut decision = check_job(call, &request);
+    let mut first_message = None;
+    // A refusal must not tell which volumes another stack has.
+    if decision.is_ok() && matches!(request.what, Some(What::CreateSnapshot(_) | What::CreateBackup(_))) {
+        let copied = select_copied_volumes(&core.published.state(), &request.names);
+        if copied.names != request.names || !copied.in_place.is_empty() {
+            first_message = Some(describe_selection(&copied));
+            request.names = copied.names;
+            decision = check_job(call, &request);
+        }
+    }
+    let entry = describe_volume_job(&core.published.state(), &request);
+    match entry {
+        Some(entry) => call.record_decision(entry, decision).await?,
+        None => decision?,
+    }
+    let volumes = find_volumes(call, &sessions, &request)?;
+    let what = request
+        .what
+        .as_ref()
+        .ok_or_else(|| Status::invalid_argument("what: is missing, or not supported by this controller"))?;
+    let state = core.published.state();
+    match what {
+        What::CreateSnapshot(name) | What::RemoveSnapshot(name) | What::RestoreSnapshot(name) => {
+            check_snapshot_name(name)?;
+        }
+        What::ListSnapshots(_) | What::ListJobs(_) | What::CancelJob(_) => {}
+        What::CreateBackup(_)
+        | What::ListBackups(_)
+        | What::RestoreBackup(_)
+        | What::RemoveBackup(_)
+        | What::CheckRepository(_) => {
+            if let Some(volume) = volumes.iter().find(|volume| volume.is_csi) {
+                let reason =
+                    format!("volume {} belongs to a CSI driver, so it only has snapshots", volume.name);
+                return Err(Status::failed_precondition(reason));
+            }
+            volumes
+                .iter()
+                .try_for_each(|volume| volume.check_policy(&state, Some(call.rights())))
+                .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        }
+    }
+    if matches!(what, What::RestoreBackup(_)) {
+        volumes
+            .iter()
+            .filter(|volume| volume.is_elsewhere)
+            .try_for_each(|volume| check_new_node(&state, volume))?;
+    }
+    let (client, stream) = mpsc::unbounded_channel();
+    if let Some(message) = first_message {
+        // This function still has the receiver.
+        let _ = client.send(Ok(message));
+    }
+    let names = volumes.iter().map(|volume| volume.name.clone()).collect();
+    let running = core.extension::<RunningJobs>().add(&state, name_kind(&request), names, None);
+    let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
+    tokio::spawn(run_request(job, volumes, request));
+    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+fn describe_selection(CopiedVolumes { names, unwritten, in_place }: &CopiedVolumes) -> VolumeJobProgress {
+    let omissions = [
+        (unwritten, "containers have only written to the volumes within"),
+        (in_place, "a directory that is used in place cannot be copied"),
+    ];
+    let notes = omissions.iter().filter(|(names, _)| !names.is_empty());
+    let notes = notes.map(|(names, reason)| format!("leaving out {}: {reason}", names.join(", ")));
+    VolumeJobProgress { note: Vec::from_iter(notes).join("; "), volumes: names.clone(), ..Default::default() }
+}
+
+/// Fails if a restore would put a directory on another node than the volumes around or within it.
+fn check_new_node(state: &State, restored: &JobVolume) -> Result<(), Status> {
+    let name = &restored.name;
+    let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
+    for other in companions.iter().filter(|other| !other.nodes.contains_key(&restored.node)) {
+        if let Some(node) = other.nodes.keys().find_map(|node| state.node(*node)) {
+            return Err(Status::failed_precondition(format!(
+                "services need volume {name} together with {}, which is on {1}: restore it with --node {1}, or if that node is \
+                 lost: wharf node rm {1}",
+                other.name, node.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Cancels a job, if the client could have started it.
+async fn cancel_job(call: &Call, id: &str) -> Result<(), Status> {
+    let job = call.core.extension::<RunningJobs>().list(call.rights()).into_iter().find(|job| job.id == id);
+    let job = job
+        .ok_or_else(|| Status::not_found(format!("there is no job {id}; to list them: wharf volume jobs")))?;
+    let decision = match job.is_allowed(call.rights(), Action::Deploy) {
+        true => Ok(()),
+        false => Err(refuse(Refusal(format!("to cancel job {id}, you need the role deploy in its stacks")))),
+    };
+    let request = VolumeJobRequest {
+        names: job.volumes.clone(),
+        what: Some(What::CancelJob(id.to_owned())),
+        ..Default::default()
+    };
+    match describe_volume_job(&call.published.state(), &request) {
+        Some(entry) => call.record_decision(entry, decision).await?,
+        None => decision?,
+    }
+    job.cancel().map_err(|error| Status::failed_precondition(format!("{error:#}")))
+}
+
+/// Checks that a client may start a job with its volumes, its source and its repository.
+fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
+    let (state, rights) = (call.published.state(), call.rights());
+    if rights.is_admin() {
+        return Ok(());
+    }
+    let action = match request.what {
+        Some(What::ListSnapshots(_) | What::ListBackups(_))
+            if request.backup.is_none() && request.node.is_empty() =>
+        {
+            Action::Read
+        }
+        _ => Action::Deploy,
+    };
+    let policy = request.backup.clone().map(BackupPolicy::try_from).transpose()?;
+    for name in request.names.iter().chain(Some(&request.source).filter(|source| !source.is_empty())) {
+        // Repositories keep the backups of removed volumes. The job leaves out the backups of other stacks.
+        let by_name = || {
+            name.match_indices('_').map(|(end, _)| &name[..end]).find(|stack| rights.allows(action, stack))
+        };
+        let stack = Subject::Volume(name).find_owner(&state).or_else(by_name).unwrap_or(RUN_STACK);
+        rights
+            .check(action, stack)
+            .map_err(|refusal| refuse(Refusal(format!("volume {name}: {refusal}"))))?;
+        policy
+            .iter()
+            .try_for_each(|policy| check_backup_policy(&state, rights, stack, policy))
+            .map_err(refuse)?;
+    }
+    Ok(())
+}
+
+/// Returns the volumes of a request with their settings.
+fn find_volumes(
+    call: &Call,
+    sessions: &Sessions,
+    request: &VolumeJobRequest,
+) -> Result<Vec<JobVolume>, Status> {
+    let mut names: Vec<&String> = request.names.iter().collect();
+    names.sort();
+    names.dedup();
+    if !(1..=MAX_VOLUMES).contains(&names.len()) {
+        return Err(Status::invalid_argument(format!("names: a job needs 1 to {} volumes", MAX_VOLUMES)));
+    }
+    let source = Some(&request.source).filter(|source| !source.is_empty());
+    if let Some(source) = source {
+        check_stored_volume_name(source)?;
+        if names.len() > 1 {
+            return Err(Status::invalid_argument("source: is only possible with a single volume"));
+        }
+    }
+    let policy = request.backup.clone().map(BackupPolicy::try_from).transpose()?.map(Arc::new);
+    let (mode, state) = (parse_copy_mode(&request.programs)?, call.published.state());
+    let is_list = matches!(request.what, Some(What::ListBackups(_)));
+    let node = match &request.what {
+        _ if request.node.is_empty() => None,
+        Some(
+            What::ListBackups(_) | What::RestoreBackup(_) | What::ListSnapshots(_) | What::RemoveSnapshot(_),
+        ) => Some(find_node(call, &request.node)?),
+        _ => {
+            return Err(Status::invalid_argument(
+                "node: is only possible to list or restore backups, and to list or remove snapshots",
+            ));
+        }
+    };
+    let find = |name: &String| {
+        let volume = state.volume(name).ok_or_else(|| {
+            Cause::missing("volume", name).attach(Status::not_found(format!(
+                "there is no volume {name}; to create an empty one: wharf volume create {name} --node NODE"
+            )))
+        })?;
+        let found = match node.or_else(|| is_list.then(|| choose_reader(&state, sessions, volume)).flatten())
+        {
+            Some(node) => JobVolume::find_for_node(&state, volume, node),
+            None => JobVolume::find(&state, volume),
+        };
+        let mut found = found.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        found.is_policy_requested = policy.is_some();
+        if let Some(source) = source {
+            found.policy =
+                state.volume(source).and_then(|source| source.spec.backup.clone()).or(found.policy);
+            found.source.clone_from(source);
+        }
+        Ok(JobVolume { policy: policy.clone().or(found.policy), mode: mode.unwrap_or(found.mode), ..found })
+    };
+    names.into_iter().map(find).collect()
+}
+
+/// Returns a trusted node that lists the backups of a volume whose own node cannot. It gets the password of the repository. Nodes
+/// that have made backups come first, because they have restic.
+fn choose_reader(state: &State, sessions: &Sessions, volume: &Volume) -> Option<NodeId> {
+    if volume.nodes.keys().any(|node| sessions.is_responding(*node)) {
+        return None;
+    }
+    let with_restic = list_nodes_with_restic(state);
+    let nodes = choose_trusted_nodes(state, |node| Some(with_restic.contains(&node.id)));
+    nodes.iter().map(|node| node.id).find(|node| sessions.is_responding(*node))
+}

@@ -1,0 +1,216 @@
+//! Makes backups: copies of volumes in a repository. The result for each volume is recorded in the state.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::{Context, Error, Result, anyhow, bail};
+
+use super::{
+    Job, JobVolume, MAX_VOLUMES,
+    capture::{OpenVolume, capture},
+    csi::DriverSnapshots,
+    repositories::{self, Access},
+};
+use wharf_cluster::{
+    access::Subject,
+    backup::{DueBackup, describe_pause, find_due_backups, list_cluster_names},
+    command::Command,
+    ids::Timestamp,
+    level::Level,
+    model::{BackupResult, CopyMode},
+    state::State,
+};
+use wharf_proto::v1::{UploadBackup, VolumeJobRequest, volume_step::Step};
+
+/// Longest time for a backup. It also ends one whose agent cannot notice a lack of progress.
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
+
+type ChooseAccess = fn(&Job, &JobVolume) -> Access;
+
+/// Makes the backups that a schedule demands.
+pub(super) async fn create_due(job: &Job, backup: &DueBackup) -> Result<()> {
+    let (state, mut volumes) = (job.core.published.state(), Vec::new());
+    // The others stay due.
+    for volume in backup.volumes.iter().take(MAX_VOLUMES).filter_map(|name| state.volume(name)) {
+        match JobVolume::find(&state, volume) {
+            Ok(found) => volumes.push(found),
+            Err(reason) => {
+                record(job, &volume.name, Some(backup.due), describe_failure(job, &reason), "").await;
+            }
+        }
+    }
+    create(job, &volumes, Some(backup.due), repositories::choose_access).await
+}
+
+/// Makes the backups that an update of an image needs. Fails unless all are good.
+pub(super) async fn create_before_update(job: &Job, names: &[Arc<str>]) -> Result<()> {
+    let state = job.core.published.state();
+    let found =
+        names.iter().filter_map(|name| state.volume(name)).map(|volume| JobVolume::find(&state, volume));
+    let volumes = found.collect::<Result<Vec<_>>>()?;
+    volumes.iter().try_for_each(|volume| check_not_paused(&state, volume))?;
+    create(job, &volumes, None, repositories::choose_access).await
+}
+
+/// Makes the backups that a user has requested.
+pub(super) async fn create_by_hand(
+    job: &Job,
+    volumes: &[JobVolume],
+    request: &VolumeJobRequest,
+) -> Result<()> {
+    for volume in volumes {
+        let checked = check_not_paused(&job.core.published.state(), volume);
+        if checked.is_err() && request.resume {
+            job.core.proposer.propose(None, volume.create_acceptance()).await?;
+        } else {
+            checked?;
+        }
+    }
+    let choose_access: ChooseAccess =
+        if request.new_repository { |_, _| Access::Create } else { repositories::choose_access };
+    create(job, volumes, None, choose_access).await
+}
+
+/// Makes a backup of each volume. A volume whose node or repository cannot be reached does not prevent the other backups.
+async fn create(
+    job: &Job,
+    volumes: &[JobVolume],
+    due: Option<Timestamp>,
+    choose_access: ChooseAccess,
+) -> Result<()> {
+    if job.core.published.state().level() < Level::FIFTH {
+        bail!("backups need feature level {}: upgrade all controllers", Level::FIFTH);
+    }
+    job.lock_resources(volumes.iter().flat_map(JobVolume::list_resources).collect()).await;
+    let mut results = Results { job, due, by_volume: BTreeMap::new() };
+    let ended =
+        tokio::time::timeout(MAX_DURATION, Box::pin(copy_and_upload(volumes, choose_access, &mut results)))
+            .await;
+    let too_long = |_| Err(anyhow!("it took longer than {}", humantime::format_duration(MAX_DURATION)));
+    if let Err(reason) = ended.unwrap_or_else(too_long) {
+        for volume in volumes {
+            if !results.by_volume.contains_key(&volume.name) {
+                results.add(volume, Err(anyhow!("{reason:#}"))).await;
+            }
+        }
+    }
+    let failures = results.by_volume.iter().filter(|(_, result)| result.id.is_none());
+    let failures: Vec<String> =
+        failures.map(|(name, result)| format!("no backup of volume {name}: {}", result.message)).collect();
+    if failures.is_empty() { Ok(()) } else { Err(anyhow!(failures.join("; "))) }
+}
+
+/// Results that were recorded so far.
+struct Results<'a> {
+    job: &'a Job,
+    due: Option<Timestamp>,
+    by_volume: BTreeMap<String, BackupResult>,
+}
+
+impl Results<'_> {
+    async fn add(&mut self, volume: &JobVolume, result: Result<BackupResult>) {
+        let result = result.unwrap_or_else(|reason| describe_failure(self.job, &reason));
+        let repository = volume.locate_repository().unwrap_or_default();
+        record(self.job, &volume.name, self.due, result.clone(), &repository).await;
+        self.by_volume.insert(volume.name.clone(), result);
+    }
+}
+
+async fn copy_and_upload(
+    volumes: &[JobVolume],
+    choose_access: ChooseAccess,
+    results: &mut Results<'_>,
+) -> Result<()> {
+    let (job, mut opened) = (results.job, Vec::new());
+    for volume in volumes {
+        match repositories::open(job, volume, choose_access(job, volume)).await {
+            Ok(agent) => opened.push((volume, agent)),
+            Err(reason) => results.add(volume, Err(reason)).await,
+        }
+    }
+    job.run_commands_before(&opened.iter().map(|(volume, _)| *volume).collect::<Vec<_>>()).await?;
+    // Volumes whose programs keep running need no copy. They are read before the commands after the copy run.
+    let (mut direct, mut copied): (Vec<_>, Vec<_>) =
+        opened.into_iter().partition(|(volume, _)| volume.mode == CopyMode::Run);
+    capture(job, copied.iter_mut().collect(), &mut DriverSnapshots::none()).await?;
+    let at = job.core.proposer.now();
+    let mut uploads = Vec::new();
+    for open in &mut direct {
+        uploads.push(upload(job, open, at).await);
+    }
+    let warning = job.resume_programs().await;
+    for (open, uploaded) in direct.iter_mut().zip(uploads) {
+        results.add(open.0, finish(job, open, uploaded, at, &warning).await).await;
+    }
+    for open in &mut copied {
+        let uploaded = upload(job, open, at).await;
+        results.add(open.0, finish(job, open, uploaded, at, &warning).await).await;
+    }
+    Ok(())
+}
+
+/// Uploads a volume or its copy, and returns the id of the backup.
+async fn upload(job: &Job, (volume, agent): &mut OpenVolume<'_>, at: Timestamp) -> Result<String> {
+    job.send_note(format!("storing {} in {}", volume.name, volume.locate_repository()?));
+    let state = job.core.published.state();
+    check_not_paused(&state, volume)?;
+    let request = UploadBackup {
+        cluster: list_cluster_names(&state).into_iter().next().unwrap_or_default(),
+        at: at.0,
+        stack: Subject::Volume(&volume.name).find_owner(&state).unwrap_or_default().to_owned(),
+        by_hand: job.rights.is_some(),
+        ..UploadBackup::default()
+    };
+    let copies = agent.run(Step::Upload(request)).await?.copies;
+    let id = copies.first().context("the agent has not named the backup")?.id.clone();
+    job.send_copies(copies);
+    Ok(id)
+}
+
+/// Deletes old backups after a good one, and returns its result.
+async fn finish(
+    job: &Job,
+    (volume, agent): &mut OpenVolume<'_>,
+    uploaded: Result<String>,
+    at: Timestamp,
+    warning: &str,
+) -> Result<BackupResult> {
+    let id = uploaded?;
+    let deleted = repositories::delete_expired(job, agent, volume).await;
+    if !deleted.is_empty() {
+        job.send_note(format!("{}: {deleted}", volume.name));
+    }
+    let parts: Vec<&str> = [warning, &deleted].into_iter().filter(|part| !part.is_empty()).collect();
+    Ok(BackupResult { at, id: Some(id.into()), message: parts.join("; ").into() })
+}
+
+fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
+    match state.volume(&volume.name).is_some_and(|volume| volume.backups.paused) {
+        true => {
+            Err(anyhow!("the backups of volume {} are paused: {}", volume.name, describe_pause(&volume.name)))
+        }
+        false => Ok(()),
+    }
+}
+
+pub(super) fn describe_failure(job: &Job, reason: &Error) -> BackupResult {
+    BackupResult { at: job.core.proposer.now(), id: None, message: format!("{reason:#}").into() }
+}
+
+async fn record(job: &Job, name: &str, due: Option<Timestamp>, result: BackupResult, repository: &str) {
+    let is_named = result.id.is_some() && job.core.published.state().level() >= Level::SIXTH;
+    let repository = if is_named { repository.to_owned() } else { String::new() };
+    // If this fails, the volume was removed, or the next leader repeats a backup that is due.
+    let _ = job
+        .core
+        .proposer
+        .propose_with_retry(Command::RecordBackup { name: name.to_owned(), due, result, repository })
+        .await;
+}
+
+/// Records a failure for the volumes whose backup is still due.
+pub(super) async fn record_cancellation(job: &Job, backup: &DueBackup, reason: &Error) {
+    let due = find_due_backups(&job.core.published.state(), job.core.proposer.now());
+    for name in due.iter().flat_map(|due| &due.volumes).filter(|name| backup.volumes.contains(name)) {
+        record(job, name, Some(backup.due), describe_failure(job, reason), "").await;
+    }
+}

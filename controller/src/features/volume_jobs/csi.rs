@@ -1,0 +1,228 @@
+//! Snapshots and restores of the volumes of CSI drivers. A job only changes their records and waits: the leader's loop makes
+//! the calls ([`crate::features::csi`]), and deletes what an interrupted job has left.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+
+use super::{Job, JobVolume, agent_job::AgentJob, job::wait_for_state};
+use crate::features::volume_jobs::change_csi_record;
+use wharf_cluster::{
+    csi::{add_snapshot, find_controller, finish_restore, plan_volume, start_restore},
+    error::Obstacle,
+    model::{CopyMode, CsiAttachment, CsiCopyState, CsiVolume},
+    state::State,
+};
+use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
+
+/// Longest time for which programs stay paused for a driver. Agents resume them after 30 seconds.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Snapshots of drivers that are to have the data of one moment.
+pub(super) struct DriverSnapshots<'a> {
+    pub(super) volumes: Vec<&'a JobVolume>,
+    name: &'a str,
+    /// Jobs of the agents that have mounted the volumes.
+    agents: Vec<(CopyMode, AgentJob)>,
+}
+
+impl<'a> DriverSnapshots<'a> {
+    /// Takes the CSI volumes among `volumes`, and checks that they can get a snapshot `name`.
+    pub(super) fn new(job: &Job, volumes: &'a [JobVolume], name: &'a str) -> Result<Self> {
+        let volumes: Vec<&JobVolume> = volumes.iter().filter(|volume| volume.is_csi).collect();
+        let state = job.core.published.state();
+        for volume in &volumes {
+            let (driver, mut csi) = find_record(&state, volume).map(|(driver, csi)| (driver, csi.clone()))?;
+            let failed = |reason: Obstacle| anyhow!("volume {} {reason}", volume.name);
+            add_snapshot(&mut csi, name, state.now()).map_err(failed)?;
+            let places = csi.storage.handle.map(|handle| handle.topology).unwrap_or_default();
+            if !find_controller(&state, driver, &places)?.1.can_snapshot {
+                return Err(failed(Obstacle(format!(
+                    "belongs to CSI driver {driver}, which has no snapshots"
+                ))));
+            }
+        }
+        Ok(DriverSnapshots { volumes, name, agents: Vec::new() })
+    }
+
+    /// Returns an empty set, for copies without drivers.
+    pub(super) fn none() -> Self {
+        DriverSnapshots { volumes: Vec::new(), name: "", agents: Vec::new() }
+    }
+
+    /// Pauses the programs, writes their data to the storage, and waits until the drivers have fixed the moment.
+    pub(super) async fn cut(&mut self, job: &Job) -> Result<()> {
+        let state = job.core.published.state();
+        for volume in &self.volumes {
+            let attachments = &find_record(&state, volume)?.1.attachments;
+            for (node, _) in attachments.iter().filter(|(_, own)| own.is_active()) {
+                self.agents.push((volume.mode, job.open_on(*node, volume).await?));
+            }
+        }
+        // Flushing before the pause leaves little to write during it.
+        self.run_step(Step::FlushMount(NoArguments {}), |_| true).await?;
+        self.run_step(Step::Pause(NoArguments {}), |mode| mode == CopyMode::Pause).await?;
+        self.run_step(Step::FlushMount(NoArguments {}), |mode| mode == CopyMode::Pause).await?;
+        let (name, now) = (self.name, job.core.proposer.now());
+        for volume in &self.volumes {
+            job.send_note(format!("asking the driver for a snapshot of {}", volume.name));
+            change_csi_record(&job.core, &volume.name, |_, csi| add_snapshot(csi, name, now)).await?;
+        }
+        let is_paused = self.agents.iter().any(|(mode, _)| *mode == CopyMode::Pause);
+        let answered = async {
+            for volume in &self.volumes {
+                wait_for_copy(job, volume, name, Progress::Exists).await?;
+            }
+            Ok(())
+        };
+        let timeout = if is_paused { PAUSE_TIMEOUT } else { Duration::MAX };
+        tokio::time::timeout(timeout, answered).await.unwrap_or_else(|_| {
+            Err(anyhow!(
+                "a driver has made no snapshot within {} s; try again, or with --programs stop",
+                timeout.as_secs()
+            ))
+        })?;
+        self.run_step(Step::Resume(NoArguments {}), |mode| mode == CopyMode::Pause).await?;
+        // A task on another node was not paused.
+        let current = job.core.published.state();
+        for volume in self.volumes.iter().filter(|volume| volume.mode == CopyMode::Pause) {
+            let (before, after) = (find_record(&state, volume)?.1, find_record(&current, volume)?.1);
+            let was_active = |node| before.attachments.get(node).is_some_and(CsiAttachment::is_active);
+            if after.attachments.iter().any(|(node, own)| own.is_active() && !was_active(node)) {
+                bail!("a task has started with volume {} during the snapshot; try again", volume.name);
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_step(&mut self, step: Step, is_needed: fn(CopyMode) -> bool) -> Result<()> {
+        for (_, agent) in self.agents.iter_mut().filter(|(mode, _)| is_needed(*mode)) {
+            agent.run(step.clone()).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the snapshots, and waits until the drivers have completed them. They go on with that if the job ends.
+    pub(super) async fn keep(self, job: &Job) -> Result<()> {
+        drop(self.agents);
+        for volume in &self.volumes {
+            set_state(job, volume, self.name, CsiCopyState::Pending, CsiCopyState::Kept).await?;
+        }
+        for volume in &self.volumes {
+            wait_for_copy(job, volume, self.name, Progress::IsComplete).await?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn list_snapshots(job: &Job, volume: &JobVolume) -> Result<Vec<SavedCopy>> {
+    let state = job.core.published.state();
+    let kept =
+        find_record(&state, volume)?.1.copies.iter().filter(|(_, copy)| copy.state == CsiCopyState::Kept);
+    let mut copies = Vec::from_iter(kept.map(|(name, copy)| SavedCopy {
+        volume: volume.name.clone(),
+        id: name.clone(),
+        created: copy.created.0,
+        ..SavedCopy::default()
+    }));
+    copies.sort_by_key(|copy| copy.created);
+    Ok(copies)
+}
+
+/// Deletes a snapshot, and waits until the driver has done it. The leader goes on with that if the job ends.
+pub(super) async fn remove_snapshot(job: &Job, volume: &JobVolume, name: &str) -> Result<()> {
+    set_state(job, volume, name, CsiCopyState::Kept, CsiCopyState::Removing).await?;
+    wait_for_record(job, volume, |csi| (!csi.copies.contains_key(name)).then_some(Ok(()))).await
+}
+
+/// Has the driver create a volume from a snapshot. Returns the name of the copy for [`replace`].
+pub(super) async fn load(job: &Job, volume: &JobVolume, snapshot: &str, previous: &str) -> Result<String> {
+    job.send_note(format!("asking the driver for a new volume from snapshot {snapshot} of {}", volume.name));
+    let now = job.core.proposer.now();
+    let start = |state: &State, csi: &mut CsiVolume| {
+        let found = state.volume(&volume.name).ok_or_else(|| Obstacle("was removed".to_owned()))?;
+        start_restore(csi, &found.spec, snapshot, previous, now)
+    };
+    let source = change_csi_record(&job.core, &volume.name, start).await?;
+    wait_for_copy(job, volume, &source, Progress::IsComplete).await.map(|()| source)
+}
+
+/// Waits until no node has a volume that the job holds.
+pub(super) async fn wait_until_detached(job: &Job, volume: &JobVolume) -> Result<()> {
+    let is_detached = |csi: &CsiVolume| csi.attachments.values().all(|own| !own.is_active());
+    wait_for_record(job, volume, |csi| is_detached(csi).then_some(Ok(()))).await
+}
+
+/// Makes the copy `source` the volume, and keeps the present data as the snapshot `previous`.
+pub(super) async fn replace(job: &Job, volume: &JobVolume, source: &str, previous: &str) -> Result<()> {
+    let now = job.core.proposer.now();
+    change_csi_record(&job.core, &volume.name, |_, csi| finish_restore(csi, source, previous, now)).await
+}
+
+async fn set_state(
+    job: &Job,
+    volume: &JobVolume,
+    name: &str,
+    from: CsiCopyState,
+    to: CsiCopyState,
+) -> Result<()> {
+    let change = |_: &State, csi: &mut CsiVolume| {
+        let copy = csi.copies.get_mut(name).filter(|copy| copy.state == from || copy.state == to);
+        copy.ok_or_else(|| Obstacle(format!("has no snapshot {name}")))?.state = to.clone();
+        Ok(())
+    };
+    change_csi_record(&job.core, &volume.name, change).await
+}
+
+/// Returns the driver and the record of a volume.
+fn find_record<'a>(state: &'a State, volume: &JobVolume) -> Result<(&'a str, &'a CsiVolume)> {
+    let found = state.volume(&volume.name).filter(|found| !found.removing);
+    let record = found.and_then(|found| Some((found.spec.driver.as_str(), found.csi.as_deref()?)));
+    record.with_context(|| format!("volume {} was removed", volume.name))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Exists,
+    IsComplete,
+}
+
+async fn wait_for_copy(job: &Job, volume: &JobVolume, name: &str, wanted: Progress) -> Result<()> {
+    let check = |csi: &CsiVolume| match csi.copies.get(name).map(|copy| (&copy.state, &copy.object.handle)) {
+        None | Some((CsiCopyState::Removing, _)) => Some(Err(anyhow!("snapshot {name} was removed"))),
+        Some((CsiCopyState::Refused(reason), _)) => {
+            Some(Err(anyhow!("the driver of volume {} refuses: {reason}", volume.name)))
+        }
+        Some((_, handle)) => {
+            let handle = handle.as_ref()?;
+            (wanted == Progress::Exists || !handle.is_incomplete).then_some(Ok(()))
+        }
+    };
+    wait_for_record(job, volume, check).await
+}
+
+/// Waits until `check` has a result for the record of a volume, and tells the client what holds the volume up.
+async fn wait_for_record(
+    job: &Job,
+    volume: &JobVolume,
+    check: impl Fn(&CsiVolume) -> Option<Result<()>>,
+) -> Result<()> {
+    let mut last_note = String::new();
+    let check_state = |state: &State| {
+        let csi = match find_record(state, volume) {
+            Ok((_, csi)) => csi,
+            Err(reason) => return Some(Err(reason)),
+        };
+        check(csi).or_else(|| {
+            let (users, has_job) = (Vec::from_iter(state.tasks_using_volume(&volume.name)), true);
+            let plan = plan_volume(state, state.volume(&volume.name)?, &users, has_job, state.now());
+            let note = plan.describe(csi);
+            if plan.is_stuck(csi) && note != last_note {
+                job.send_note(format!("volume {}: {note}", volume.name));
+                last_note = note;
+            }
+            None
+        })
+    };
+    wait_for_state(&job.core, check_state).await
+}

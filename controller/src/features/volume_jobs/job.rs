@@ -1,0 +1,356 @@
+//! State of a snapshot, backup or restore. However it ends, its volumes are released, and the commands after its copy run.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use anyhow::{Context, Error, Result, anyhow, bail, ensure};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use ring::rand::{SystemRandom, generate};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{
+    JobVolume, ResourceLocks, RunningJob, RunningJobs,
+    agent_job::AgentJob,
+    locks::{Resource, ResourceGuard},
+};
+use crate::{core::Core, features::scaling::Lease, leader::dispatcher::Sessions};
+use wharf_cluster::{
+    access::Rights,
+    backup::{
+        BackupCommand, CommandTime, find_commands, find_service_without_task, list_services_to_keep_awake,
+    },
+    command::Command,
+    ids::{NodeId, ServiceId},
+    model::{NodeState, TaskState},
+    scaling::Purpose,
+    sleep::is_about_to_run,
+    state::State,
+};
+use wharf_proto::v1::{RunCommand, SavedCopy, VolumeJobProgress, volume_step::Step};
+
+/// Largest number of tasks that a note names.
+const MAX_NAMED_TASKS: usize = 5;
+/// Time for services to start, so that the commands before and after a copy can run in them.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+
+type Client = mpsc::UnboundedSender<Result<VolumeJobProgress, Status>>;
+
+pub(crate) struct Job {
+    pub(super) core: Arc<Core>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) running: Arc<RunningJob>,
+    /// `None` if a schedule has started the job.
+    client: Option<Client>,
+    /// Roles of the client.
+    pub(super) rights: Option<Rights>,
+    /// Number of the hold, from before it is proposed until it is released.
+    hold: Mutex<Option<u64>>,
+    /// Services whose commands after the copy have not run yet, each with a volume that it uses.
+    pending_commands: Mutex<Vec<(ServiceId, JobVolume)>>,
+    /// Kept until these commands have run. They could otherwise delete the dump of the next job.
+    guard: Mutex<Option<ResourceGuard>>,
+    /// Keeps the services of the volumes awake until their commands after the copy have run.
+    leases: Mutex<Vec<Lease>>,
+}
+
+impl Job {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        sessions: Arc<Sessions>,
+        running: Arc<RunningJob>,
+        user: Option<(Client, Rights)>,
+    ) -> Self {
+        let (client, rights) = user.unzip();
+        Job {
+            core,
+            sessions,
+            running,
+            client,
+            rights,
+            hold: Mutex::default(),
+            pending_commands: Mutex::default(),
+            guard: Mutex::default(),
+            leases: Mutex::default(),
+        }
+    }
+
+    pub(super) fn for_schedule(
+        core: Arc<Core>,
+        sessions: Arc<Sessions>,
+        kind: &'static str,
+        volumes: &[Arc<str>],
+    ) -> Self {
+        let volumes = volumes.iter().map(ToString::to_string).collect();
+        let running = core.extension::<RunningJobs>().add(&core.published.state(), kind, volumes, None);
+        Job::new(core, sessions, running, None)
+    }
+
+    /// Runs `work` until it ends or is cancelled, and sends the result to the client.
+    pub(super) async fn run(&self, work: BoxFuture<'_, Result<()>>) {
+        let disconnected = async {
+            if let Some(client) = &self.client {
+                client.closed().await;
+                if !self.running.is_committed() {
+                    return;
+                }
+            }
+            std::future::pending::<()>().await;
+        };
+        let result = tokio::select! {
+            result = work => result,
+            () = disconnected => Err(anyhow!("the client has disconnected")),
+            reason = self.running.wait_until_cancelled() => Err(reason),
+            reason = wait_for_interruption(&self.core) => Err(reason),
+        };
+        self.resume_programs().await;
+        self.guard.lock().take();
+        if let Err(reason) = &result {
+            tracing::warn!(reason = format!("{reason:#}"), "a job with volumes has failed");
+        }
+        if self.client.is_some() {
+            self.core.extension::<RunningJobs>().record_end(&self.running, result.as_ref().err());
+        }
+        self.send(
+            result
+                .map(|()| VolumeJobProgress { complete: true, ..Default::default() })
+                .map_err(|reason| Status::aborted(format!("{reason:#}"))),
+        );
+    }
+
+    fn send(&self, message: Result<VolumeJobProgress, Status>) {
+        if let Some(client) = &self.client {
+            // If the client has disconnected, `run` notices it.
+            let _ = client.send(message);
+        }
+    }
+
+    pub(super) fn send_note(&self, note: String) {
+        self.running.begin_step(&note);
+        self.send(Ok(VolumeJobProgress { note, ..Default::default() }));
+    }
+
+    pub(super) fn send_copies(&self, copies: Vec<SavedCopy>) {
+        self.send(Ok(VolumeJobProgress { copies, ..Default::default() }));
+    }
+
+    pub(super) async fn lock_resources(&self, resources: BTreeSet<Resource>) {
+        let guard = self
+            .core
+            .extension::<ResourceLocks>()
+            .take(&self.running, resources, |note| self.send_note(note))
+            .await;
+        self.running.begin_step("starting");
+        *self.guard.lock() = Some(guard);
+    }
+
+    pub(super) async fn open(&self, volume: &JobVolume) -> Result<AgentJob> {
+        self.open_on(volume.node, volume).await
+    }
+
+    pub(super) async fn open_on(&self, node: NodeId, volume: &JobVolume) -> Result<AgentJob> {
+        let state = self.core.published.state();
+        volume.check_is_on_node(&state)?;
+        Ok(AgentJob::open(&self.sessions, &state, node, &state.node_name(node), &volume.name, &self.running)
+            .await?)
+    }
+
+    /// Rejects volumes whose tasks cannot be stopped, before any work is done.
+    pub(super) fn check_hold(&self, volumes: &[&JobVolume]) -> Result<()> {
+        let command = create_hold_command(volumes, 0);
+        Ok(wharf_cluster::state::derive_events(&self.core.published.state(), &command).map(drop)?)
+    }
+
+    /// Stops the tasks that use volumes, and waits until they have ended. None starts until [`Job::resume_programs`].
+    pub(super) async fn hold(&self, volumes: &[&JobVolume]) -> Result<()> {
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        let random =
+            generate(&SystemRandom::new()).ok().context("this controller cannot generate random numbers")?;
+        let number = u64::from_le_bytes(random.expose());
+        *self.hold.lock() = Some(number);
+        self.core.proposer.propose(None, create_hold_command(volumes, number)).await?;
+        for volume in volumes {
+            let nodes = volume.list_nodes(&self.core.published.state());
+            wait_until_unused(&self.core, &volume.name, &nodes, &|note| self.send_note(note)).await?;
+        }
+        self.check_still_held(volumes)
+    }
+
+    /// Fails if tasks may have used the volumes since [`Job::hold`].
+    pub(super) fn check_still_held(&self, volumes: &[&JobVolume]) -> Result<()> {
+        let (state, hold) = (self.core.published.state(), *self.hold.lock());
+        volumes.iter().try_for_each(|volume| {
+            volume.check_is_on_node(&state)?;
+            match state.volume(&volume.name).is_some_and(|volume| volume.hold == hold) {
+                true => Ok(()),
+                false => Err(anyhow!("volume {} was released too early; try again", volume.name)),
+            }
+        })
+    }
+
+    /// Keeps the services of the volumes from falling asleep, and wakes those that have a command to run.
+    async fn wake_services(&self, volumes: &[&JobVolume]) {
+        let state = self.core.published.state();
+        let services: BTreeSet<ServiceId> =
+            volumes.iter().flat_map(|volume| list_services_to_keep_awake(&state, &volume.name)).collect();
+        for service in &services {
+            let lease = Lease::take(&self.sessions, *service, Purpose::Backup).await;
+            self.leases.lock().push(lease);
+        }
+        let check =
+            |state: &State| (!services.iter().any(|id| is_about_to_run(state, *id))).then_some(Ok(()));
+        if check(&self.core.published.state()).is_none() {
+            self.send_note("waking a service that is asleep".to_owned());
+            // The caller reports a task that still does not run.
+            let _ = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, check)).await;
+        }
+    }
+
+    /// Waits for tasks that have a command to run but are not healthy yet. The first backup is due as soon as they start.
+    async fn wait_for_starting_tasks(&self, volumes: &[&JobVolume]) {
+        let check = |state: &State| {
+            let is_starting = volumes.iter().any(|volume| {
+                find_service_without_task(state, &volume.name).is_some()
+                    && state
+                        .tasks_using_volume(&volume.name)
+                        .any(|task| task.status.state == TaskState::Starting)
+            });
+            (!is_starting).then_some(Ok(()))
+        };
+        if check(&self.core.published.state()).is_none() {
+            self.send_note("waiting for a task that is starting".to_owned());
+            // The caller reports a task that still does not run.
+            let _ = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, check)).await;
+        }
+    }
+
+    /// Runs the commands that the services of the volumes want before a copy, once for each task.
+    pub(super) async fn run_commands_before(&self, volumes: &[&JobVolume]) -> Result<()> {
+        self.wake_services(volumes).await;
+        self.wait_for_starting_tasks(volumes).await;
+        let state = self.core.published.state();
+        let (mut services, mut tasks) = (BTreeSet::new(), BTreeSet::new());
+        for &volume in volumes {
+            if let Some(service) = find_service_without_task(&state, &volume.name) {
+                bail!(
+                    "service {service} has a command for the time before a copy, but no running task in which it may run"
+                );
+            }
+            let later = find_commands(&state, &volume.name, CommandTime::After).into_iter();
+            let later = later.filter(|command| services.insert(command.service));
+            self.pending_commands.lock().extend(later.map(|command| (command.service, volume.clone())));
+            for command in find_commands(&state, &volume.name, CommandTime::Before) {
+                if tasks.insert(command.task) {
+                    self.run_command(volume, command).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases the volumes, and runs the commands that their services want after a copy. Returns why a command has failed, or
+    /// an empty text.
+    pub(super) async fn resume_programs(&self) -> String {
+        self.release().await;
+        let mut warning = String::new();
+        loop {
+            let Some((service, volume)) = self.pending_commands.lock().last().cloned() else {
+                self.leases.lock().clear();
+                return warning;
+            };
+            if let Err(reason) = self.run_commands_after(service, &volume).await {
+                tracing::warn!(
+                    volume = volume.name,
+                    reason = format!("{reason:#}"),
+                    "a command after the copy of a volume has failed"
+                );
+                warning = format!("the command after the copy has failed: {reason:#}");
+                self.send_note(format!("warning: {warning}"));
+            }
+            self.pending_commands.lock().pop();
+        }
+    }
+
+    pub(super) async fn release(&self) {
+        let Some(number) = *self.hold.lock() else { return };
+        // If this fails, the next leader releases the volumes.
+        let _ = self.core.proposer.propose_with_retry(Command::ReleaseVolumes { number }).await;
+        *self.hold.lock() = None;
+    }
+
+    async fn run_commands_after(&self, service: ServiceId, volume: &JobVolume) -> Result<()> {
+        let find = |state: &State| {
+            let mut commands = find_commands(state, &volume.name, CommandTime::After);
+            commands.retain(|command| command.service == service);
+            Some(Ok(commands)).filter(|commands| commands.as_ref().is_ok_and(|commands| !commands.is_empty()))
+        };
+        let found = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, find)).await;
+        for command in found.ok().context("its service has no running task")?? {
+            self.run_command(volume, command).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_command(&self, volume: &JobVolume, command: BackupCommand) -> Result<()> {
+        let BackupCommand { task, command, user, .. } = command;
+        let state = self.core.published.state();
+        let name = state.task(task).map_or_else(|| task.to_string(), |task| state.task_name(task));
+        self.send_note(format!("running the command of {name}"));
+        let step = Step::RunCommand(RunCommand { task: task.to_string(), command, user });
+        let node = state.task(task).and_then(|task| task.node).unwrap_or(volume.node);
+        self.open_on(node, volume).await?.run(step).await.map(drop)
+    }
+}
+
+fn create_hold_command(volumes: &[&JobVolume], number: u64) -> Command {
+    Command::HoldVolumes { names: volumes.iter().map(|volume| volume.name.clone()).collect(), number }
+}
+
+/// Waits until this controller cannot continue a job, and returns the reason.
+pub(super) async fn wait_for_interruption(core: &Core) -> Error {
+    let mut leadership = core.leadership.clone();
+    tokio::select! {
+        _ = leadership.wait_for(|current| !current.leading) => anyhow!("the leader changed"),
+        () = core.stopping.cancelled() => anyhow!("this controller is stopping"),
+    }
+}
+
+/// Waits until `check` has a result for the state.
+pub(super) async fn wait_for_state<T>(
+    core: &Core,
+    mut check: impl FnMut(&State) -> Option<Result<T>>,
+) -> Result<T> {
+    let mut changes = core.published.subscribe();
+    loop {
+        if let Some(result) = check(&core.published.state()) {
+            return result;
+        }
+        ensure!(changes.next().await.is_some(), "this controller is stopping");
+    }
+}
+
+/// Waits until every task that uses a volume has ended. Fails if one of `nodes` does not respond.
+pub(super) async fn wait_until_unused(
+    core: &Core,
+    volume: &str,
+    nodes: &[NodeId],
+    send_note: &(dyn Fn(String) + Sync),
+) -> Result<()> {
+    // Number of tasks in the last note to the client.
+    let mut noted_count = 0;
+    let check = |state: &State| {
+        let is_lost =
+            |id: &&NodeId| state.node(**id).is_none_or(|node| node.status.state != NodeState::Ready);
+        if let Some(id) = nodes.iter().find(is_lost) {
+            return Some(Err(anyhow!("node {} does not respond", state.node_name(*id))));
+        }
+        let tasks: Vec<String> = state.tasks_using_volume(volume).map(|task| state.task_name(task)).collect();
+        if !tasks.is_empty() && tasks.len() != std::mem::replace(&mut noted_count, tasks.len()) {
+            send_note(format!("stopping {}", tasks[..tasks.len().min(MAX_NAMED_TASKS)].join(", ")));
+        }
+        tasks.is_empty().then_some(Ok(()))
+    };
+    wait_for_state(core, check).await
+}

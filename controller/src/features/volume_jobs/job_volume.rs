@@ -1,0 +1,228 @@
+//! Volume of a snapshot, backup or restore, with the settings of the job.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow};
+
+use super::{locks::Resource, repositories::Access};
+use crate::core::Core;
+use wharf_cluster::{
+    access::{Rights, Subject, check_backup_policy},
+    backup::{Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, choose_copy_mode},
+    command::Command,
+    ids::NodeId,
+    model::{BackupPolicy, ClusterRepository, CopyMode, RUN_STACK, Volume},
+    state::State,
+};
+use wharf_proto::v1::{OpenRepository, volume_step::Step};
+
+/// Volume whose data is in a directory of one node, or in a CSI driver.
+#[derive(Clone)]
+pub(crate) struct JobVolume {
+    pub(crate) name: String,
+    /// True for the volume of a CSI driver, for which `node` and `node_name` have no meaning.
+    pub(crate) is_csi: bool,
+    pub(crate) node: NodeId,
+    pub(crate) node_name: String,
+    /// Name under which its backups are looked for.
+    pub(crate) source: String,
+    pub(crate) policy: Option<Arc<BackupPolicy>>,
+    /// True if `policy` is that of the request, and not that of a stack.
+    pub(crate) is_policy_requested: bool,
+    /// The cluster's repository at the start of the job.
+    pub(crate) cluster_repository: Option<Arc<ClusterRepository>>,
+    pub(crate) mode: CopyMode,
+    /// True if the volume is not on `node`, which only reads its repository or gets the restored data.
+    pub(crate) is_elsewhere: bool,
+}
+
+impl JobVolume {
+    /// Returns a volume with its own settings, or the reason why it cannot be copied.
+    pub(crate) fn find(state: &State, volume: &Volume) -> Result<Self> {
+        let name = &volume.name;
+        let nodes: Vec<NodeId> = volume.nodes.keys().copied().collect();
+        let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
+        let reason = match nodes[..] {
+            _ if volume.csi.is_some() && !volume.removing => {
+                let found = JobVolume::new(state, volume, NodeId(0));
+                return Ok(JobVolume { is_csi: true, node_name: String::new(), ..found });
+            }
+            _ if state.is_csi_volume(volume) && !volume.removing => "has not been used yet".to_owned(),
+            _ if !volume.spec.is_directory() && !volume.removing => {
+                "has a driver or driver_opts: use the tools of the storage that has its data".to_owned()
+            }
+            _ if volume.removing => "is being removed".to_owned(),
+            _ if state.is_volume_lost(volume) => format!(
+                "was on a node that has left the cluster; {restore}to start with an empty one: wharf volume use {name} --node NODE"
+            ),
+            [] => format!(
+                "is on no node yet; {restore}to start with an empty one: wharf volume use {name} --node NODE"
+            ),
+            [node] => return Ok(JobVolume::new(state, volume, node)),
+            _ => "has different data on several nodes, which snapshots and backups do not support".to_owned(),
+        };
+        Err(anyhow!("volume {name} {reason}"))
+    }
+
+    /// Returns a volume for a job on a node that need not have it.
+    pub(crate) fn find_for_node(state: &State, volume: &Volume, node: NodeId) -> Result<Self> {
+        if volume.removing || !volume.spec.is_directory() || volume.nodes.contains_key(&node) {
+            return JobVolume::find(state, volume);
+        }
+        Ok(JobVolume { is_elsewhere: true, ..JobVolume::new(state, volume, node) })
+    }
+
+    fn new(state: &State, volume: &Volume, node: NodeId) -> Self {
+        let name = volume.name.to_string();
+        let cluster_repository = state.cluster_repository().cloned();
+        // The default settings use the cluster's repository.
+        let policy = volume.spec.backup.clone().or_else(|| cluster_repository.is_some().then(Arc::default));
+        let mode = policy
+            .as_ref()
+            .and_then(|policy| policy.programs)
+            .unwrap_or_else(|| choose_copy_mode(state, &name));
+        JobVolume {
+            source: name.clone(),
+            name,
+            is_csi: false,
+            node,
+            node_name: state.node_name(node),
+            policy,
+            is_policy_requested: false,
+            cluster_repository,
+            mode,
+            is_elsewhere: false,
+        }
+    }
+
+    /// Fails if the volume was moved or removed since the start of the job.
+    pub(super) fn check_is_on_node(&self, state: &State) -> Result<()> {
+        let is_in_place =
+            |volume: &Volume| self.is_csi || self.is_elsewhere || volume.nodes.keys().eq([&self.node]);
+        match state.volume(&self.name).is_some_and(|volume| !volume.removing && is_in_place(volume)) {
+            true => Ok(()),
+            false => Err(anyhow!("volume {} is no longer on {}; try again", self.name, self.node_name)),
+        }
+    }
+
+    /// Returns the command which declares that the job's node has the right data of the volume.
+    pub(super) fn create_acceptance(&self) -> Command {
+        Command::AcceptVolumeData { name: self.name.clone(), node: self.node }
+    }
+
+    /// Returns the nodes on which tasks may use the volume.
+    pub(super) fn list_nodes(&self, state: &State) -> Vec<NodeId> {
+        match self.is_csi {
+            true => state.tasks_using_volume(&self.name).filter_map(|task| task.node).collect(),
+            false => vec![self.node],
+        }
+    }
+
+    pub(crate) fn find_policy(&self) -> Result<&BackupPolicy> {
+        self.policy.as_deref().with_context(|| self.describe_missing_repository())
+    }
+
+    /// Returns the cluster's repository if the settings use it.
+    fn find_cluster_repository(&self) -> Result<Option<&ClusterRepository>> {
+        if !self.find_policy()?.uses_cluster_repository() {
+            return Ok(None);
+        }
+        self.cluster_repository.as_deref().map(Some).with_context(|| self.describe_missing_repository())
+    }
+
+    fn describe_missing_repository(&self) -> String {
+        format!(
+            "volume {} has no repository for backups: add x-wharf-backup to its Compose file, use --repository, or give the \
+             cluster a repository ({SET_REPOSITORY_COMMAND})",
+            self.source
+        )
+    }
+
+    /// Returns the location of the restic repository that the job opens.
+    pub(super) fn locate_repository(&self) -> Result<String> {
+        Ok(match self.find_cluster_repository()? {
+            Some(repository) => Section::Volume(&self.source).locate(&repository.policy.repository),
+            None => self.find_policy()?.repository.clone(),
+        })
+    }
+
+    /// Returns the volume and its repository.
+    pub(super) fn list_resources(&self) -> impl Iterator<Item = Resource> + use<> {
+        [Resource::Volume(self.name.clone())].into_iter().chain(self.find_repository_resource())
+    }
+
+    pub(super) fn find_repository_resource(&self) -> Option<Resource> {
+        Some(Resource::Repository(self.locate_repository().ok()?.trim_end_matches('/').to_owned()))
+    }
+
+    /// Returns whether both volumes open the same repository with the same secrets.
+    pub(super) fn shares_repository_with(&self, other: &JobVolume) -> bool {
+        let Some((own, theirs)) = self.policy.as_ref().zip(other.policy.as_ref()) else {
+            return self.name == other.name;
+        };
+        if own.uses_cluster_repository() {
+            return self.name == other.name;
+        }
+        let is_directory = Repository::parse(&own.repository) == Ok(Repository::Directory);
+        (&own.repository, &own.secrets) == (&theirs.repository, &theirs.secrets)
+            && (!is_directory || self.node == other.node)
+    }
+
+    /// Fails unless the job may read the secrets of its repository now. `rights` are those of the user who has started it.
+    pub(crate) fn check_policy(&self, state: &State, rights: Option<&Rights>) -> Result<()> {
+        let policy = self.find_policy()?;
+        let check_permits = || {
+            let Some(rights) = rights.filter(|rights| !rights.is_admin()) else { return Ok(()) };
+            let stack = Subject::Volume(&self.name).find_owner(state).unwrap_or(RUN_STACK);
+            check_backup_policy(state, rights, stack, policy).map_err(|refusal| anyhow!(refusal.0))
+        };
+        if self.is_policy_requested {
+            return check_permits();
+        }
+        // Secrets cannot be removed while a stack declares them for backups. Afterwards, anybody's secret can have their name.
+        let volumes = [&self.source, &self.name].into_iter().filter_map(|name| state.volume(name));
+        let mut declared = volumes.filter_map(|volume| state.active_backup_policy(volume));
+        if declared.any(|declared| {
+            (&declared.repository, &declared.secrets) == (&policy.repository, &policy.secrets)
+        }) {
+            return Ok(());
+        }
+        if policy.uses_cluster_repository() {
+            return check_permits();
+        }
+        let secrets: Vec<String> =
+            policy.secrets.keys().map(|purpose| format!(" --secret {purpose}=SECRET")).collect();
+        Err(anyhow!(
+            "no stack declares these backups of volume {} any more: apply its stack, or add --repository {}{}",
+            self.source,
+            policy.repository,
+            secrets.concat()
+        ))
+    }
+
+    /// Returns the step that opens the volume's repository, with the decrypted secrets.
+    pub(super) fn open_repository(
+        &self,
+        core: &Core,
+        rights: Option<&Rights>,
+        access: Access,
+    ) -> Result<Step> {
+        let (policy, state) = (self.find_policy()?, core.published.state());
+        // The job may have waited for a long time.
+        self.check_policy(&state, rights)?;
+        let read = |(purpose, name): (&String, &String)| {
+            Ok((purpose.clone(), core.vault.read_secret(&state, name)?.into()))
+        };
+        let request = match self.find_cluster_repository()? {
+            Some(repository) => {
+                core.vault.unlock_section(&state, repository, Section::Volume(&self.source), self.node)?
+            }
+            None => OpenRepository {
+                repository: policy.repository.clone(),
+                secrets: policy.secrets.iter().map(read).collect::<Result<_>>()?,
+                ..OpenRepository::default()
+            },
+        };
+        Ok(access.create_step(request))
+    }
+}

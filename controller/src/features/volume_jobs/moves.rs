@@ -1,0 +1,220 @@
+//! Moves a volume: copies its data in rounds while its tasks run, stops them, copies the last changes, and ends the move.
+//!
+//! The state contains the move only from the stop on. Until its end is committed, the volume stays on its old node. If the client
+//! or an agent disconnects or the leader changes, the move ends as incomplete. This controller or the next leader, which finds
+//! the move in the state, records that.
+//!
+//! ```text
+//!  lock --> pre-copy --MoveVolume--> tasks stop --> last copy --EndVolumeMove--> on the new node
+//!              | failure                 | failure      | failure
+//!              v                         v              v
+//!       nothing was recorded         EndVolumeMove (incomplete): on the old node
+//! ```
+//!
+//! The last copy waits until the tasks have stopped, or it could miss their last writes.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use anyhow::{Error, Result, bail};
+use futures::{FutureExt, future::BoxFuture};
+use tonic::Status;
+
+use super::{
+    ResourceLocks,
+    agent_job::{AgentJob, MAX_SILENCE, OpenError, next_message},
+    job::{wait_for_interruption, wait_until_unused},
+    locks::Resource,
+    transfer::{MoveClient, Transfer},
+};
+use crate::{
+    core::{Core, propose::WriteError},
+    leader::dispatcher::Sessions,
+};
+use wharf_cluster::{
+    command::Command,
+    event::Event,
+    ids::{NodeId, RequestId},
+    model::{CopyMode, VolumeMove},
+    state::derive_events,
+};
+use wharf_proto::v1::{
+    NoArguments, NodeImagesRequest, PullNodeImage, node_images_request, open_stream::What, volume_step::Step,
+};
+
+/// Move of one volume.
+pub(crate) struct VolumeMover {
+    pub(crate) core: Arc<Core>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) name: String,
+    pub(crate) to: NodeId,
+    pub(crate) request_id: RequestId,
+    pub(crate) client: MoveClient,
+}
+
+impl VolumeMover {
+    /// Starts the move in the background.
+    pub(crate) async fn start(self) -> Result<(), Status> {
+        if self.core.published.state().volume(&self.name).is_some_and(|volume| volume.standby.is_some()) {
+            return self.start_handover().await;
+        }
+        let events = derive_events(&self.core.published.state(), &self.create_command()).unwrap_or_default();
+        let from = events.iter().find_map(|event| match event {
+            Event::VolumeMoving { moving, .. } => Some(moving.as_ref()?.from),
+            _ => None,
+        });
+        // Otherwise, there is no data to copy, or the move is rejected, or this request is a repeated one.
+        let moving = if from.is_some() { None } else { self.propose_move().await? };
+        tokio::spawn(async move {
+            let result = match (from, moving) {
+                (Some(from), _) => self.run(from).boxed().await,
+                (None, Some(moving)) => self.finish(moving, None).boxed().await,
+                (None, None) => Ok(()),
+            };
+            if let Err(status) = &result {
+                tracing::warn!(volume = self.name, reason = status.message(), "a volume was not moved");
+            }
+            self.client.send_result(result);
+        });
+        Ok(())
+    }
+
+    pub(super) fn create_command(&self) -> Command {
+        Command::MoveVolume { name: self.name.clone(), to: self.to }
+    }
+
+    /// Records the move, which stops the volume's tasks. Returns `None` if the volume had no data, and is on the new node already.
+    async fn propose_move(&self) -> Result<Option<VolumeMove>, Status> {
+        self.core.proposer.propose(Some(self.request_id), self.create_command()).await?;
+        let state = self.core.published.state();
+        let volume = state.volume(&self.name);
+        match volume.and_then(|volume| volume.moving).filter(|moving| moving.to == self.to) {
+            Some(moving) => Ok(Some(moving)),
+            None if volume.is_some_and(|volume| volume.nodes.contains_key(&self.to)) => Ok(None),
+            None => {
+                Err(Status::aborted(format!("the move of volume {} was interrupted: try again", self.name)))
+            }
+        }
+    }
+
+    pub(super) async fn run(&self, from: NodeId) -> Result<(), Status> {
+        let prepare = async {
+            let on_wait = |note| self.client.send_note(note);
+            let guard = self
+                .core
+                .extension::<ResourceLocks>()
+                .take(&self.client.running, [Resource::Volume(self.name.clone())].into(), on_wait)
+                .await;
+            Ok((guard, self.copy_while_running(from).await?))
+        };
+        let (_guard, transfer) = self
+            .run_until_cancelled(prepare.boxed())
+            .await
+            .map_err(|reason| self.describe_failure(from, &reason))?;
+        // A cancelled proposal could still commit, and nobody would end that move. So it is not cancelled.
+        match self.propose_move().await? {
+            Some(moving) => self.finish(moving, transfer.filter(|_| moving.from == from)).boxed().await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn run_until_cancelled<T>(&self, work: BoxFuture<'_, Result<T>>) -> Result<T> {
+        tokio::select! {
+            result = work => result,
+            reason = self.client.wait_until_cancelled() => Err(reason),
+            reason = wait_for_interruption(&self.core) => Err(reason),
+        }
+    }
+
+    /// Copies most of the data. Returns `None` if an agent can only copy a volume as a whole.
+    async fn copy_while_running(&self, from: NodeId) -> Result<Option<Transfer>> {
+        let (from_name, to_name) = (self.find_node_name(from), self.find_node_name(self.to));
+        let state = self.core.published.state();
+        let source =
+            AgentJob::open(&self.sessions, &state, from, &from_name, &self.name, &self.client.running).await;
+        let target =
+            AgentJob::open(&self.sessions, &state, self.to, &to_name, &self.name, &self.client.running).await;
+        let mut transfer = match (source, target) {
+            (Ok(source), Ok(target)) => Transfer { source, target },
+            (Err(OpenError::Unreachable(reason)), _) | (_, Err(OpenError::Unreachable(reason))) => {
+                return Err(reason);
+            }
+            (Err(OpenError::Refused(reason)), _) | (_, Err(OpenError::Refused(reason))) => {
+                // Such an agent knows no limits, and would reject the volume's tasks.
+                if state.volume(&self.name).is_some_and(|volume| volume.spec.size_limit().is_some()) {
+                    bail!("it has a size limit, which needs newer agents ({reason})");
+                }
+                self.client.send_note(format!("the tasks stop during the whole copy ({reason})"));
+                return Ok(None);
+            }
+        };
+        let total = transfer.source.run(Step::PrepareMove(NoArguments {})).await?.bytes;
+        transfer.target.run(Step::StartCopy(total)).await?;
+        self.pull_images().await;
+        self.client.send_note(format!("copying it from {from_name} to {to_name} while its tasks run"));
+        transfer.copy_in_rounds(Some((&self.client, total))).await?;
+        Ok(Some(transfer))
+    }
+
+    /// Has the new node pull the images of the volume's tasks, so that their successors need not wait for them.
+    async fn pull_images(&self) {
+        let state = self.core.published.state();
+        let templates = state.tasks_using_volume(&self.name).filter_map(|task| state.template_of(task));
+        let images: BTreeSet<String> = templates.map(|template| template.container.image.clone()).collect();
+        for name in images {
+            let pull = node_images_request::What::Pull(PullNodeImage { name });
+            let request = What::Images(NodeImagesRequest { what: Some(pull), nodes: Vec::new() });
+            // After an error, the task pulls the image itself, and reports why that fails.
+            if let Ok(mut stream) = self.sessions.open_stream(self.to, request).await {
+                while let Ok(Ok(_)) =
+                    tokio::time::timeout(MAX_SILENCE, next_message(&mut stream.inbound)).await
+                {
+                }
+            }
+        }
+    }
+
+    /// Copies the rest while no task uses the volume, and records the end of the move.
+    async fn finish(&self, moving: VolumeMove, transfer: Option<Transfer>) -> Result<(), Status> {
+        let copy = async {
+            wait_until_unused(&self.core, &self.name, &[moving.from, moving.to], &|note| {
+                self.client.send_note(note);
+            })
+            .await?;
+            let Some(mut transfer) = transfer else {
+                return self.copy_whole_volume(moving).await;
+            };
+            self.client.send_note(format!(
+                "copying the last changes, and checking the copy on {}",
+                self.find_node_name(self.to)
+            ));
+            transfer.finish(CopyMode::Stop, moving.number, None).await
+        };
+        let copied = self.run_until_cancelled(copy.boxed()).await;
+        let end = Command::EndVolumeMove {
+            name: self.name.clone(),
+            number: moving.number,
+            complete: copied.is_ok(),
+        };
+        // If this fails, the next leader ends the move as incomplete.
+        match (copied, self.core.proposer.propose_with_retry(end).await) {
+            (Ok(()), Ok(_)) => Ok(()),
+            (Ok(()), Err(WriteError::Rejected(reason))) => {
+                Err(self.describe_failure(moving.from, &reason.into()))
+            }
+            (Ok(()), Err(error)) => Err(Status::aborted(format!(
+                "volume {} was copied, but the leader changed before the move was recorded ({error}); to see where the \
+                 volume is, run: wharf volume ls",
+                self.name
+            ))),
+            (Err(reason), _) => Err(self.describe_failure(moving.from, &reason)),
+        }
+    }
+
+    fn describe_failure(&self, from: NodeId, reason: &Error) -> Status {
+        Status::aborted(format!("volume {} stays on {}: {reason:#}", self.name, self.find_node_name(from)))
+    }
+
+    pub(super) fn find_node_name(&self, node: NodeId) -> String {
+        self.core.published.state().node_name(node)
+    }
+}

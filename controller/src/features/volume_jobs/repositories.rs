@@ -1,0 +1,179 @@
+//! Opens the repositories of volumes, lists and deletes their backups, and checks them.
+
+use anyhow::{Context, Error, Result, anyhow, bail};
+
+use super::{Job, JobVolume, agent_job::AgentJob, restore::format_time};
+use wharf_cluster::{
+    access::Action,
+    backup::{StoredBackup, find_expired, is_repository_known, list_cluster_names},
+    command::Command,
+    ids::Timestamp,
+    level::Level,
+    model::RepositoryCheck,
+};
+use wharf_proto::v1::{NoArguments, OpenRepository, RemoveBackups, SavedCopy, volume_step::Step};
+
+/// Largest number of backups that are deleted after a new one, so that the event can name them all. The others follow later.
+const MAX_DELETED: usize = 50;
+
+/// Use of a repository.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    /// It must exist.
+    Write,
+    /// It is created if it is missing.
+    Create,
+}
+
+impl Access {
+    /// Returns the step that opens a repository for this use.
+    pub(super) fn create_step(self, request: OpenRepository) -> Step {
+        Step::OpenRepository(OpenRepository {
+            create: self == Access::Create,
+            must_exist: self == Access::Write,
+            ..request
+        })
+    }
+}
+
+/// Returns the access for a new backup. Creating a repository that had backups would hide their loss.
+pub(super) fn choose_access(job: &Job, volume: &JobVolume) -> Access {
+    let state = job.core.published.state();
+    let found = state.volume(&volume.name).zip(volume.locate_repository().ok());
+    match found.is_some_and(|(volume, location)| is_repository_known(&state, volume, &location)) {
+        true => Access::Write,
+        false => Access::Create,
+    }
+}
+
+/// Starts the job of a volume's agent, and opens the repository in it.
+pub(super) async fn open(job: &Job, volume: &JobVolume, access: Access) -> Result<AgentJob> {
+    job.running.begin_step(&format!("opening {} on {}", volume.locate_repository()?, volume.node_name));
+    let mut agent = job.open(volume).await?;
+    agent.run(volume.open_repository(&job.core, job.rights.as_ref(), access)?).await?;
+    Ok(agent)
+}
+
+/// Returns the backups of a volume in the open repository with which the job's user may do something, the oldest first.
+pub(super) async fn read_list(
+    job: &Job,
+    agent: &mut AgentJob,
+    volume: &JobVolume,
+    action: Action,
+) -> Result<Vec<SavedCopy>> {
+    let mut copies = agent.run(Step::ListBackups(volume.source.clone())).await?.copies;
+    if let Some(rights) = &job.rights {
+        let state = job.core.published.state();
+        copies.retain(|copy| convert(copy).is_allowed(&state, rights, action, &volume.source));
+    }
+    Ok(copies)
+}
+
+pub(super) fn convert(copy: &SavedCopy) -> StoredBackup {
+    let SavedCopy { volume: _, id, created, cluster, stack, by_hand } = copy.clone();
+    StoredBackup { id, at: Timestamp(created), cluster, stack, by_hand }
+}
+
+pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
+    for volume in volumes {
+        let mut agent = open(job, volume, Access::Read).await?;
+        job.send_copies(read_list(job, &mut agent, volume, Action::Read).await?);
+    }
+    Ok(())
+}
+
+/// Deletes the backups that the rules of a volume do not keep. Returns a text that names them, or says why they stay.
+pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &JobVolume) -> String {
+    let Some(policy) = volume.policy.as_deref().filter(|policy| !policy.keep.is_empty()) else {
+        return String::new();
+    };
+    // Users make a backup by hand because they are about to need the others.
+    if policy.schedule.is_some() && job.rights.is_some() {
+        return String::new();
+    }
+    let delete = async {
+        job.running.begin_step(&format!("deleting old backups of {}", volume.name));
+        let copies = agent.run(Step::ListBackups(volume.name.clone())).await?.copies;
+        let (backups, state) = (Vec::from_iter(copies.iter().map(convert)), job.core.published.state());
+        // The data may have been replaced, or the rules changed, since the start of the job.
+        let current = state
+            .volume(&volume.name)
+            .filter(|found| !found.backups.paused && state.active_backup_policy(found) == Some(policy));
+        let own =
+            backups.iter().filter(|backup| current.is_some_and(|current| backup.is_own(&state, current)));
+        let expired = find_expired(policy, own, job.core.proposer.now());
+        delete_backups(agent, &expired).await
+    };
+    describe_deletion(delete.await)
+}
+
+/// Returns the text that names the expired backups which were deleted, or says why they stay.
+pub(super) fn describe_deletion(result: Result<String>) -> String {
+    result.unwrap_or_else(|reason| format!("warning: old backups were not deleted: {reason:#}"))
+}
+
+pub(super) async fn delete_backups(agent: &mut AgentJob, backups: &[&StoredBackup]) -> Result<String> {
+    let backups = &backups[..backups.len().min(MAX_DELETED)];
+    if backups.is_empty() {
+        return Ok(String::new());
+    }
+    let ids = backups.iter().map(|backup| backup.id.clone()).collect();
+    let warning = agent.run(Step::RemoveBackups(RemoveBackups { ids })).await?.warning;
+    let names: Vec<String> =
+        backups.iter().map(|backup| format!("{} of {}", backup.id, format_time(backup.at.0))).collect();
+    let warning = if warning.is_empty() { warning } else { format!("; warning: {warning}") };
+    Ok(format!("deleted backup {}{warning}", names.join(", ")))
+}
+
+/// Deletes the backup with this id.
+pub(super) async fn remove(job: &Job, volumes: &[JobVolume], id: &str) -> Result<()> {
+    job.lock_resources(volumes.iter().filter_map(JobVolume::find_repository_resource).collect()).await;
+    for volume in volumes {
+        let mut agent = open(job, volume, Access::Write).await?;
+        let copies = read_list(job, &mut agent, volume, Action::Deploy).await?;
+        let backup = copies.iter().find(|copy| copy.id == id).map(convert).with_context(|| {
+            format!("there is no backup {id}; to list them: wharf volume backups {}", volume.source)
+        })?;
+        let is_foreign = !list_cluster_names(&job.core.published.state()).contains(&backup.cluster);
+        if is_foreign && job.rights.as_ref().is_some_and(|rights| !rights.is_admin()) {
+            bail!("backup {id} belongs to another cluster: ask an admin to delete it");
+        }
+        job.send_note(delete_backups(&mut agent, &[&backup]).await?);
+    }
+    Ok(())
+}
+
+/// Checks the repositories of volumes, each one once, and records the results.
+pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
+    job.lock_resources(volumes.iter().filter_map(JobVolume::find_repository_resource).collect()).await;
+    let (mut rest, mut failures) = (Vec::from_iter(volumes), Vec::new());
+    while let Some(&first) = rest.first() {
+        let same: Vec<_> = rest.extract_if(.., |other| other.shares_repository_with(first)).collect();
+        let failure = check_repository(job, first).await.err();
+        // The result is that of the volumes' own repository only if the user has named no other.
+        if !first.is_policy_requested {
+            record_check(job, same.iter().map(|volume| volume.name.clone()).collect(), failure.as_ref())
+                .await;
+        }
+        failures.extend(failure.map(|reason| format!("the repository of {}: {reason:#}", first.name)));
+    }
+    if failures.is_empty() { Ok(()) } else { Err(anyhow!(failures.join("; "))) }
+}
+
+async fn check_repository(job: &Job, volume: &JobVolume) -> Result<()> {
+    let mut agent = open(job, volume, Access::Write).await?;
+    job.send_note(format!("checking {} on {}", volume.locate_repository()?, volume.node_name));
+    agent.run(Step::CheckRepository(NoArguments {})).await.map(drop)
+}
+
+pub(super) async fn record_check(job: &Job, names: Vec<String>, failure: Option<&Error>) {
+    if job.core.published.state().level() >= Level::SIXTH {
+        let check = RepositoryCheck {
+            at: job.core.proposer.now(),
+            failure: failure.map(|reason| format!("{reason:#}").into()),
+        };
+        // If this fails, the next leader repeats a check that is due.
+        let _ = job.core.proposer.propose_with_retry(Command::RecordRepositoryCheck { names, check }).await;
+    }
+}

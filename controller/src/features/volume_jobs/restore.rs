@@ -1,0 +1,290 @@
+//! Replaces the data of volumes by a snapshot or backup. The services run until the complete data is on the disks of the nodes.
+//! The previous data becomes a snapshot.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result, anyhow, bail};
+
+use super::{
+    Job, JobVolume,
+    capture::OpenVolume,
+    csi,
+    locks::Resource,
+    repositories::{self, Access},
+    standbys,
+};
+use wharf_cluster::{access::Action, backup::list_cluster_names, level::Level, state::derive_events};
+use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
+
+/// Word for the newest backup.
+const LATEST: &str = "latest";
+
+/// Data that is restored.
+#[derive(Clone, Copy)]
+pub(super) enum Origin<'a> {
+    /// Snapshot with this name.
+    Snapshot(&'a str),
+    /// Backup whose id begins like this, or the latest one.
+    Backup(&'a str),
+}
+
+pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>) -> Result<()> {
+    let resources = match origin {
+        Origin::Snapshot(_) => volumes.iter().map(|volume| Resource::Volume(volume.name.clone())).collect(),
+        Origin::Backup(_) => volumes.iter().flat_map(JobVolume::list_resources).collect(),
+    };
+    job.lock_resources(resources).await;
+    // The name has whole seconds, and the previous restore may have used the current one.
+    tokio::time::sleep(Duration::from_millis(1001 - job.core.proposer.now().0 % 1000)).await;
+    let snapshot =
+        format!("before-restore-{}", format_time(job.core.proposer.now().0).replace(['-', ':'], ""));
+    // Volumes of CSI drivers, each with the name of its new data.
+    let mut in_drivers = Vec::new();
+    let prepare = async {
+        let held = Vec::from_iter(volumes);
+        job.check_hold(&held)?;
+        check_new_nodes(job, volumes)?;
+        let loaded = Box::pin(load(job, volumes, origin)).await;
+        if loaded.is_err() && matches!(origin, Origin::Snapshot(_)) {
+            volumes.iter().for_each(|volume| standbys::name_former_nodes(job, volume));
+        }
+        let agents = loaded?;
+        if let Origin::Snapshot(name) = origin {
+            for volume in volumes.iter().filter(|volume| volume.is_csi) {
+                in_drivers.push((volume, csi::load(job, volume, name, &snapshot).await?));
+            }
+        }
+        job.hold(&held).await?;
+        for (volume, _) in &in_drivers {
+            csi::wait_until_detached(job, volume).await?;
+        }
+        check_new_nodes(job, volumes)?;
+        // Programs must not start with some volumes restored and others not.
+        job.running.commit()?;
+        anyhow::Ok(agents)
+    };
+    let mut agents = prepare.await.context("nothing was restored")?;
+    for index in 0..agents.len() {
+        if let Err(reason) = agents[index].1.run(Step::Replace(snapshot.clone())).await {
+            let failure = format!("cannot replace the data of {}: {reason:#}", agents[index].0.name);
+            bail!(failure + &undo(&mut agents[..index], &snapshot).await);
+        }
+    }
+    for volume in volumes {
+        standbys::invalidate_copy(job, &volume.name).await?;
+    }
+    if matches!(origin, Origin::Backup(_)) && job.core.published.state().level() >= Level::SIXTH {
+        for volume in volumes {
+            job.core.proposer.propose_with_retry(volume.create_acceptance()).await.map_err(|error| {
+                anyhow!(
+                    "the data of {} is on {}, but the cluster has not recorded that ({error}); try again",
+                    volume.name,
+                    volume.node_name
+                )
+            })?;
+        }
+    }
+    for (volume, source) in in_drivers {
+        // This only changes the state, so it fails only with the leader, which then cannot undo anything.
+        csi::replace(job, volume, &source, &snapshot).await?;
+        job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
+    }
+    for (volume, agent) in &mut agents {
+        let snapshots = agent.run(Step::ListSnapshots(NoArguments {})).await.unwrap_or_default().copies;
+        if snapshots.iter().any(|other| other.id == snapshot) {
+            job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
+        }
+    }
+    standbys::wait_for_copies(job, volumes).await
+}
+
+/// Fails if a volume cannot get the node on which it is restored.
+fn check_new_nodes(job: &Job, volumes: &[JobVolume]) -> Result<()> {
+    let state = job.core.published.state();
+    volumes.iter().filter(|volume| volume.is_elsewhere).try_for_each(|volume| {
+        if state.level() < Level::SIXTH {
+            bail!("--node needs feature level {}: upgrade all controllers", Level::SIXTH);
+        }
+        Ok(derive_events(&state, &volume.create_acceptance()).map(drop)?)
+    })
+}
+
+/// Gives volumes their previous data again, and returns the result for the end of a message.
+async fn undo(replaced: &mut [OpenVolume<'_>], snapshot: &str) -> String {
+    let mut results = Vec::new();
+    for (volume, agent) in replaced {
+        results.push(match agent.run(Step::UndoReplace(snapshot.to_owned())).await {
+            Ok(_) => format!("; {} has its previous data again", volume.name),
+            Err(reason) => format!(
+                "; {} stays restored, and its previous data is in snapshot {snapshot} ({reason:#})",
+                volume.name
+            ),
+        });
+    }
+    results.concat()
+}
+
+/// Has the agents put the data beside the volumes.
+async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Result<Vec<OpenVolume<'a>>> {
+    let (mut agents, mut steps) = (Vec::new(), Vec::new());
+    match origin {
+        Origin::Snapshot(name) => {
+            for volume in volumes.iter().filter(|volume| !volume.is_csi) {
+                agents.push((volume, job.open(volume).await?));
+                steps.push((
+                    format!("copying snapshot {name} of {}", volume.name),
+                    Step::LoadSnapshot(name.to_owned()),
+                ));
+            }
+        }
+        Origin::Backup(wanted) => {
+            let mut lists = Vec::new();
+            for volume in volumes {
+                let mut agent = repositories::open(job, volume, Access::Read).await?;
+                let mut backups = repositories::read_list(job, &mut agent, volume, Action::Deploy).await?;
+                let state = job.core.published.state();
+                let last_good =
+                    state.volume(&volume.source).and_then(|known| known.backups.last_good.as_ref());
+                if let Some(id) =
+                    last_good.and_then(|backup| backup.id.as_deref()).filter(|_| wanted == LATEST)
+                {
+                    drop_misdated(&mut backups, id, job.core.proposer.now().0);
+                }
+                lists.push((volume.source.as_str(), backups));
+                agents.push((volume, agent));
+            }
+            let clusters = list_cluster_names(&job.core.published.state());
+            for SavedCopy { volume, id, created, .. } in choose_backups(&lists, wanted, &clusters)? {
+                let newest =
+                    lists.iter().filter(|(name, _)| *name == volume).find_map(|(_, backups)| backups.last());
+                if let Some(newer) = newest.filter(|newest| wanted == LATEST && newest.created > created) {
+                    job.send_note(format!(
+                        "backup {} of {volume} is newer, but of another cluster or moment",
+                        newer.id
+                    ));
+                }
+                steps.push((
+                    format!("getting backup {id} of {volume} from {}", format_time(created)),
+                    Step::Download(id),
+                ));
+            }
+        }
+    }
+    for ((volume, agent), (note, step)) in agents.iter_mut().zip(steps) {
+        job.send_note(note);
+        for step in [step, Step::Sync(NoArguments {})] {
+            agent.run(step).await.with_context(|| format!("volume {}", volume.name))?;
+        }
+    }
+    Ok(agents)
+}
+
+/// Leaves out the backups that seem newer than the last good one only because the cluster's time was set back between them.
+fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: &str, now: u64) {
+    let Some(last) = backups.iter().find(|backup| backup.id == last_good).cloned() else { return };
+    backups.retain(|backup| backup.cluster != last.cluster || backup.created <= last.created.max(now));
+}
+
+/// Returns one backup of each list, all of the same moment. A list has the name of a volume and its backups, the oldest first.
+/// `wanted` is the id of one of them, or means the latest moment. Other clusters may use the same repository, so that is one of
+/// the first of `clusters` that has made any. Other backups count only if these have made none.
+fn choose_backups(
+    lists: &[(&str, Vec<SavedCopy>)],
+    wanted: &str,
+    clusters: &[String],
+) -> Result<Vec<SavedCopy>> {
+    let names = lists.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(" ");
+    let all = || lists.iter().flat_map(|(_, backups)| backups);
+    let own = clusters.iter().find(|cluster| all().any(|backup| backup.cluster == **cluster));
+    let is_wanted = |backup: &&SavedCopy| match wanted {
+        LATEST => own.is_none_or(|own| backup.cluster == *own),
+        "" => false,
+        // Users may have the long id that restic can print.
+        _ => backup.id.starts_with(wanted) || wanted.starts_with(&backup.id),
+    };
+    let mut candidates: Vec<&SavedCopy> = all().filter(is_wanted).collect();
+    candidates.sort_by_key(|backup| backup.created);
+    match candidates.len() {
+        0 => bail!("there is no such backup; to list them: wharf volume backups {names}"),
+        2.. if wanted != LATEST => {
+            bail!("several backups begin with {wanted}: write the whole id");
+        }
+        _ => {}
+    }
+    let find_same_moment = |chosen: &SavedCopy| {
+        let is_match = |other: &&SavedCopy| match other.volume == chosen.volume {
+            true => other.id == chosen.id,
+            false => (other.created, &other.cluster) == (chosen.created, &chosen.cluster),
+        };
+        lists.iter().map(|(_, backups)| backups.iter().find(is_match).cloned()).collect::<Option<Vec<_>>>()
+    };
+    let found = candidates.into_iter().rev().find_map(find_same_moment);
+    found.with_context(|| {
+        format!("the volumes {names} have no such backups of one moment: restore them one by one")
+    })
+}
+
+pub(super) fn format_time(millis: u64) -> String {
+    /// End of the year 9999, after which there is no such text.
+    const MAX_MILLIS: u64 = 253_402_300_799_000;
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(millis.min(MAX_MILLIS))).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_with_a_future_date_is_the_latest_only_until_the_next_one() {
+        let create = |created: u64| SavedCopy { id: created.to_string(), created, ..SavedCopy::default() };
+        for (last_good, kept) in [("70", 2), ("1", 1)] {
+            let mut backups = vec![create(1), create(70)];
+            drop_misdated(&mut backups, last_good, 2);
+            assert_eq!(backups.len(), kept);
+        }
+    }
+
+    /// Chooses among backups that are written as an id, a time and a cluster. This cluster is `own`, and
+    /// was restored from `original`.
+    fn choose(volumes: &[&[(&str, u64, &str)]], wanted: &str) -> Option<String> {
+        let lists = volumes.iter().zip(["a", "b"]).map(|(backups, volume)| {
+            let convert = |&(id, created, cluster): &(&str, u64, &str)| SavedCopy {
+                volume: volume.to_owned(),
+                id: id.to_owned(),
+                created,
+                cluster: cluster.to_owned(),
+                ..SavedCopy::default()
+            };
+            (volume, backups.iter().map(convert).collect())
+        });
+        let chosen =
+            choose_backups(&lists.collect::<Vec<_>>(), wanted, &["own", "original"].map(String::from))
+                .ok()?;
+        Some(chosen.into_iter().map(|backup| backup.id).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn a_backup_is_chosen_only_if_it_is_clear_which_one() {
+        let backups: &[_] = &[("ab12", 1, "own"), ("ab34", 2, "own"), ("ef56", 3, "staging")];
+        for (wanted, expected) in [("latest", "ab34"), ("ab1", "ab12"), ("ab12ffff", "ab12"), ("ef", "ef56")]
+        {
+            assert_eq!(choose(&[backups], wanted).as_deref(), Some(expected));
+        }
+        assert_eq!(["ab", "", "cd"].map(|wanted| choose(&[backups], wanted)), [None, None, None]);
+        assert_eq!(choose(&[&backups[2..]], "latest").as_deref(), Some("ef56"));
+        let before_restore: &[_] = &[("ab12", 1, "original"), ("ef56", 3, "drill")];
+        assert_eq!(choose(&[before_restore], "latest").as_deref(), Some("ab12"));
+        assert_eq!(
+            choose(&[&[("ab12", 1, "own"), ("cd34", 2, "original")]], "latest").as_deref(),
+            Some("ab12")
+        );
+    }
+
+    #[test]
+    fn the_backups_of_several_volumes_are_of_one_moment() {
+        let (first, second): (&[_], &[_]) = (&[("a1", 1, "own"), ("a2", 2, "own")], &[("b1", 1, "own")]);
+        assert_eq!(choose(&[first, second], "latest").as_deref(), Some("a1 b1"));
+        assert_eq!(choose(&[first, second], "b1").as_deref(), Some("a1 b1"));
+        assert_eq!(choose(&[first, second], "a2"), None);
+    }
+}

@@ -1,0 +1,60 @@
+//! Loop that starts the backups of the state and of volumes, and the checks of their repositories, when they are due. They end with this loop, and the next leader repeats them.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::{run_due_backup, run_due_check, run_due_state_backup};
+use crate::{
+    core::Core,
+    leader::{LoopResult, dispatcher::Sessions},
+};
+use wharf_cluster::backup::{find_due_backups, find_due_checks, find_due_state_backup};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time for agents to connect to a new leader. Until then, a backup waits for its nodes instead of failing.
+const CONNECT_TIME: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
+    let (started, mut jobs) = (Instant::now(), JoinSet::new());
+    // Each stack has one backup or check at a time.
+    let mut running: BTreeMap<Arc<str>, AbortHandle> = BTreeMap::new();
+    let mut state_backup: Option<AbortHandle> = None;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        while jobs.try_join_next().is_some() {}
+        running.retain(|_, job| !job.is_finished());
+        // This precedes the read of the state, which then has the result of a finished backup.
+        state_backup = state_backup.filter(|job| !job.is_finished());
+        let state = core.published.state();
+        if let Some(due) =
+            find_due_state_backup(&state, core.proposer.now()).filter(|_| state_backup.is_none())
+        {
+            let last_node = state.cluster_repository().and_then(|repository| repository.node);
+            if last_node.is_some_and(|node| sessions.is_responding(node)) || started.elapsed() > CONNECT_TIME
+            {
+                state_backup = Some(jobs.spawn(run_due_state_backup(core.clone(), sessions.clone(), due)));
+            }
+        }
+        let are_connected = |names: &[Arc<str>]| {
+            let volumes = names.iter().filter_map(|name| state.volume(name));
+            volumes.flat_map(|volume| volume.nodes.keys()).all(|node| sessions.is_responding(*node))
+        };
+        for backup in find_due_backups(&state, core.proposer.now()) {
+            if are_connected(&backup.volumes) || started.elapsed() > CONNECT_TIME {
+                let entry = running.entry(backup.stack.clone());
+                entry.or_insert_with(|| jobs.spawn(run_due_backup(core.clone(), sessions.clone(), backup)));
+            }
+        }
+        for check in find_due_checks(&state, core.proposer.now()) {
+            if are_connected(&check.volumes) {
+                let entry = running.entry(check.stack.clone());
+                entry.or_insert_with(|| jobs.spawn(run_due_check(core.clone(), sessions.clone(), check)));
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Creates, lists and removes snapshots: copies of volumes that stay on their nodes, or in their CSI drivers.
+
+use anyhow::{Context, Result, bail};
+
+use super::{Job, JobVolume, capture::capture, csi, locks::Resource, standbys};
+use wharf_proto::v1::{NoArguments, volume_step::Step};
+
+pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
+    job.lock_resources(volumes.iter().map(|volume| Resource::Volume(volume.name.clone())).collect()).await;
+    let (mut opened, mut drivers) = (Vec::new(), csi::DriverSnapshots::new(job, volumes, name)?);
+    for volume in volumes.iter().filter(|volume| !volume.is_csi) {
+        let mut agent = job.open(volume).await?;
+        if agent
+            .run(Step::ListSnapshots(NoArguments {}))
+            .await?
+            .copies
+            .iter()
+            .any(|snapshot| snapshot.id == name)
+        {
+            bail!("volume {} already has a snapshot {name}: choose another name", volume.name);
+        }
+        opened.push((volume, agent));
+    }
+    job.run_commands_before(&Vec::from_iter(volumes)).await?;
+    capture(job, opened.iter_mut().collect(), &mut drivers).await?;
+    job.resume_programs().await;
+    for (volume, agent) in &mut opened {
+        agent
+            .run(Step::KeepSnapshot(name.to_owned()))
+            .await
+            .with_context(|| format!("volume {}", volume.name))?;
+    }
+    drivers.keep(job).await
+}
+
+pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
+    for volume in volumes {
+        standbys::name_former_nodes(job, volume);
+        job.send_copies(match volume.is_csi {
+            true => csi::list_snapshots(job, volume)?,
+            false => job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies,
+        });
+    }
+    Ok(())
+}
+
+pub(super) async fn remove(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
+    for volume in volumes {
+        match volume.is_csi {
+            true => csi::remove_snapshot(job, volume, name).await?,
+            false => drop(job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?),
+        }
+    }
+    Ok(())
+}

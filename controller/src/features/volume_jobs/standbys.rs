@@ -1,0 +1,92 @@
+//! What restores and lists of snapshots have to do for volumes with a standby.
+
+use anyhow::{Result, bail};
+
+use super::{Job, JobVolume, job::wait_for_state};
+use crate::core::propose::WriteError;
+use wharf_cluster::{
+    command::Command,
+    ids::NodeId,
+    model::{NodeState, StandbyStep},
+    state::State,
+};
+
+/// Number of attempts to begin an epoch. The leader's own steps can come between reading the order and the proposal.
+const ATTEMPTS: usize = 3;
+
+/// Returns the command that begins a new epoch with the same standby, if the volume has one.
+fn create_new_epoch(state: &State, name: &str) -> Option<Command> {
+    let order = &state.volume(name)?.standby.as_ref()?.order;
+    let (unit, standby) = (state.find_standby_unit(&order.unit)?, state.node(order.standby?)?.id);
+    Some(Command::Standby { change: unit.create_change(StandbyStep::Choose(standby)) })
+}
+
+/// Keeps the standby from taking over with the data from before a restore. Only a copy of the new epoch counts.
+pub(super) async fn invalidate_copy(job: &Job, name: &str) -> Result<()> {
+    for _ in 0..ATTEMPTS {
+        let Some(command) = create_new_epoch(&job.core.published.state(), name) else { return Ok(()) };
+        match job.core.proposer.propose_with_retry(command).await {
+            Ok(_) => return Ok(()),
+            Err(WriteError::Rejected(_)) => {}
+            Err(_) => break,
+        }
+    }
+    bail!(
+        "{name} is restored on its node, but its standby may still take over with the previous data; try again"
+    )
+}
+
+/// End of the wait for a standby's copy.
+#[derive(PartialEq, Eq)]
+enum CopyOutcome {
+    Complete,
+    /// The volume has no standby, or the copy makes no progress.
+    Missing,
+}
+
+/// Returns `None` while the standby of a volume is still receiving its copy.
+fn check_copy(state: &State, name: &str) -> Option<CopyOutcome> {
+    let Some(record) = state.volume(name).and_then(|volume| volume.standby.as_ref()) else {
+        return Some(CopyOutcome::Missing);
+    };
+    let is_ready = |id: NodeId| state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+    let is_advancing =
+        record.delay.is_none() && is_ready(record.order.writer) && record.order.standby.is_some_and(is_ready);
+    if record.has_copy {
+        return Some(CopyOutcome::Complete);
+    }
+    (!is_advancing).then_some(CopyOutcome::Missing)
+}
+
+/// Waits until the standbys have the restored data, or warns that they do not have it. The tasks start meanwhile.
+pub(super) async fn wait_for_copies(job: &Job, volumes: &[JobVolume]) -> Result<()> {
+    for volume in volumes {
+        let name = volume.name.as_str();
+        if job.core.published.state().volume(name).is_none_or(|known| known.standby.is_none()) {
+            continue;
+        }
+        job.release().await;
+        job.send_note(format!("sending the restored data of {name} to its standby"));
+        let check = |state: &State| check_copy(state, name).map(Ok);
+        let outcome: CopyOutcome = wait_for_state(&job.core, check).await?;
+        if outcome == CopyOutcome::Missing {
+            job.send_note(format!(
+                "warning: {name} cannot fail over until its standby has the restored data"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Names the other nodes that have had a volume, because its snapshots do not follow it to its standby.
+pub(super) fn name_former_nodes(job: &Job, volume: &JobVolume) {
+    let state = job.core.published.state();
+    let Some(known) = state.volume(&volume.name).filter(|_| !volume.is_elsewhere) else { return };
+    let former = known.standby_history.former_nodes.iter().filter(|id| **id != volume.node);
+    for node in former.filter_map(|id| state.node(*id)) {
+        job.send_note(format!(
+            "{0} was on {1} before, which keeps the snapshots of that time: wharf volume snapshots {0} --node {1}",
+            volume.name, node.name
+        ));
+    }
+}

@@ -1,0 +1,56 @@
+//! Checks the requests of admins about the cluster's repository, and starts their jobs.
+
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+
+use super::RunningJobs;
+use crate::{
+    access::{Call, ResponseStream, audit},
+    core::propose::parse_request_id,
+    features::volume_jobs::{Job, StateWork},
+    leader::dispatcher::require_sessions,
+};
+use wharf_cluster::level::Level;
+use wharf_proto::{
+    convert::convert_cluster_repository,
+    v1::{BackupJobRequest, VolumeJobProgress, backup_job_request::What},
+};
+
+/// Starts a job. The returned stream shows the progress.
+pub(crate) async fn start_job(
+    call: &Call,
+    request: BackupJobRequest,
+) -> Result<ResponseStream<VolumeJobProgress>, Status> {
+    let core = &call.core;
+    let sessions = require_sessions(core)?;
+    let (request_id, state) = (parse_request_id(&request.request_id)?, core.published.state());
+    if state.level() < Level::SEVENTH {
+        return Err(Status::failed_precondition(format!(
+            "a repository for the cluster needs feature level {}: upgrade all controllers",
+            Level::SEVENTH
+        )));
+    }
+    let (work, location) = match request.what {
+        Some(What::SetRepository(new)) => {
+            let repository =
+                core.vault.encrypt_repository(&state, convert_cluster_repository(&new)?, &new)?;
+            (StateWork::SetRepository(Box::new(repository)), new.repository)
+        }
+        Some(What::RemoveRepository(_)) => (StateWork::RemoveRepository, String::new()),
+        Some(What::CreateBackup(_)) => (StateWork::CreateBackup, String::new()),
+        Some(What::ListBackups(_)) => (StateWork::ListBackups, String::new()),
+        None => {
+            return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
+        }
+    };
+    // The state leaves the controllers even if the settings are not stored in the end.
+    if matches!(work, StateWork::SetRepository(_) | StateWork::CreateBackup) {
+        call.record_decision(audit::describe("cluster.backup", location), Ok(())).await?;
+    }
+    let (client, stream) = mpsc::unbounded_channel();
+    let running = core.extension::<RunningJobs>().add(&state, work.name_kind(), Vec::new(), None);
+    let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
+    tokio::spawn(work.run(job, call.clone(), request_id));
+    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}

@@ -1,0 +1,264 @@
+//! Stores the state in the cluster's repository. Controllers run without privileges and often without restic, so a trusted node
+//! runs it. The leader encrypts the state first, with a key that no node has.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Error, Result, anyhow, bail};
+use bytes::Bytes;
+use futures::FutureExt;
+use tonic::Status;
+
+use super::{
+    Job,
+    agent_job::AgentJob,
+    backups::describe_failure,
+    locks::Resource,
+    repositories::{self, Access},
+    running::LIST,
+};
+use crate::{
+    access::Call,
+    core::Core,
+    features::disaster::backup_file::{create_header, write_backup},
+    leader::dispatcher::Sessions,
+};
+use wharf_cluster::{
+    backup::{
+        SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names, list_nodes_with_restic,
+    },
+    command::Command,
+    event::Event,
+    ids::{NodeId, RequestId, Timestamp},
+    model::{BackupHistory, BackupPolicy, BackupResult, ClusterRepository},
+    state::{State, apply},
+    trust::choose_trusted_nodes,
+};
+use wharf_proto::v1::{NoArguments, OpenRepository, UploadBackup, volume_step::Step};
+
+/// Largest number of nodes that try to open the repository. Each may wait a minute for its server.
+const MAX_NODES: usize = 3;
+/// Largest number of bytes of the state in one step.
+const CHUNK_SIZE: usize = 256 << 10;
+
+/// Request of an admin.
+pub(crate) enum StateWork {
+    SetRepository(Box<ClusterRepository>),
+    RemoveRepository,
+    CreateBackup,
+    ListBackups,
+}
+
+impl StateWork {
+    /// Returns the word for the job in the list of jobs.
+    pub(crate) fn name_kind(&self) -> &'static str {
+        match self {
+            StateWork::SetRepository(_) | StateWork::CreateBackup => "backup of the state",
+            StateWork::RemoveRepository => "removal",
+            StateWork::ListBackups => LIST,
+        }
+    }
+
+    /// Does the work, and sends the result to the client of `job`.
+    pub(crate) async fn run(self, job: Job, call: Call, request: RequestId) {
+        let work = match self {
+            StateWork::SetRepository(repository) => set_repository(&job, &call, request, *repository).boxed(),
+            StateWork::RemoveRepository => remove_repository(&job, &call, request).boxed(),
+            StateWork::CreateBackup => create(&job, None).boxed(),
+            StateWork::ListBackups => list(&job).boxed(),
+        };
+        job.run(work).await;
+    }
+}
+
+/// Makes the backup for a time of the schedule, and records its result.
+pub(crate) async fn run_due_state_backup(core: Arc<Core>, sessions: Arc<Sessions>, due: Timestamp) {
+    let job = Job::for_schedule(core, sessions, "scheduled backup of the state", &[]);
+    job.run(create(&job, Some(due)).boxed()).await;
+    // Without a result, the backup would begin again at once.
+    if let Err(reason) = job.running.check_not_cancelled() {
+        record(&job, Some(due), describe_failure(&job, &reason), None).await;
+    }
+}
+
+/// Stores the settings after a good backup, so that a mistake in them cannot end working backups.
+async fn set_repository(
+    job: &Job,
+    call: &Call,
+    request: RequestId,
+    mut repository: ClusterRepository,
+) -> Result<()> {
+    job.lock_resources([Resource::StateBackups].into()).await;
+    repository.history = BackupHistory { handled_until: job.core.proposer.now(), ..BackupHistory::default() };
+    repository.node = job.core.published.state().cluster_repository().and_then(|previous| previous.node);
+    let stored = store(job, Arc::new(repository.clone()), Access::Create).await;
+    let (result, node) =
+        stored.context("the cluster's settings were not changed, because the first backup has failed")?;
+    (repository.history.last_good, repository.node) = (Some(result), Some(node));
+    let command = Command::SetClusterRepository { repository: Some(Arc::new(repository)) };
+    call.propose(request, command).await.map(drop).map_err(|status| convert_status(&status))
+}
+
+async fn remove_repository(job: &Job, call: &Call, request: RequestId) -> Result<()> {
+    job.lock_resources([Resource::StateBackups].into()).await;
+    let command = Command::SetClusterRepository { repository: None };
+    call.propose(request, command).await.map(drop).map_err(|status| convert_status(&status))
+}
+
+/// Makes a backup, and records its result. `due` is its time in the schedule, or `None` if a user has started it.
+async fn create(job: &Job, due: Option<Timestamp>) -> Result<()> {
+    job.lock_resources([Resource::StateBackups].into()).await;
+    // The repository has had its first backup. Creating it again would hide the loss of its content.
+    match store(job, find_repository(job)?, Access::Write).await {
+        Ok((result, node)) => {
+            record(job, due, result, Some(node)).await;
+            Ok(())
+        }
+        Err(reason) => {
+            record(job, due, describe_failure(job, &reason), None).await;
+            Err(reason)
+        }
+    }
+}
+
+async fn list(job: &Job) -> Result<()> {
+    let repository = find_repository(job)?;
+    let BackupPolicy { repository: location, schedule, keep, .. } = &repository.policy;
+    let rules: Vec<String> = keep.iter().map(|(rule, count)| format!("{rule}={count}")).collect();
+    let cron = schedule.as_ref().map_or("", |schedule| schedule.cron.as_str());
+    job.send_note(format!("repository {location}, schedule {cron}, keep {}", rules.join(",")));
+    let (mut agent, _) = open(job, &repository, Access::Write).await?;
+    job.send_copies(agent.run(Step::ListBackups(STATE_TAG.to_owned())).await?.copies);
+    Ok(())
+}
+
+fn find_repository(job: &Job) -> Result<Arc<ClusterRepository>> {
+    let repository = job.core.published.state().cluster_repository().cloned();
+    repository
+        .with_context(|| format!("the cluster has no repository; to give it one: {SET_REPOSITORY_COMMAND}"))
+}
+
+/// Uploads the state, deletes old backups, and checks the repository. Returns the result, and the node that has done the work.
+async fn store(
+    job: &Job,
+    repository: Arc<ClusterRepository>,
+    access: Access,
+) -> Result<(BackupResult, NodeId)> {
+    let (mut agent, node) = open(job, &repository, access).await?;
+    let state = job.core.published.state();
+    let location = Section::State.locate(&repository.policy.repository);
+    job.send_note(format!("storing the state in {location} on {}", state.node_name(node)));
+    let cluster = list_cluster_names(&state).into_iter().next().unwrap_or_default();
+    let at = job.core.proposer.now();
+    let mut encrypted = encrypt_state(&job.core, repository.clone()).await?;
+    while !encrypted.is_empty() {
+        let chunk = encrypted.split_to(encrypted.len().min(CHUNK_SIZE));
+        agent.run(Step::AppendState(chunk)).await?;
+    }
+    let upload = UploadBackup {
+        cluster: cluster.clone(),
+        at: at.0,
+        by_hand: job.rights.is_some(),
+        ..UploadBackup::default()
+    };
+    let copies = agent.run(Step::Upload(upload)).await?.copies;
+    let id = copies.first().context("the agent has not named the backup")?.id.clone();
+    // A damaged repository must not lose its older backups as well.
+    job.running.begin_step("checking the repository");
+    let checked = agent.run(Step::CheckRepository(NoArguments {})).await;
+    checked.with_context(|| format!("backup {id} was stored, but the repository has failed its check"))?;
+    let deleted =
+        repositories::describe_deletion(delete_expired(job, &mut agent, &repository.policy, &cluster).await);
+    if !deleted.is_empty() {
+        job.send_note(deleted.clone());
+    }
+    job.send_copies(copies);
+    Ok((BackupResult { at, id: Some(id.into()), message: deleted.into() }, node))
+}
+
+/// Returns the encrypted backup file of the latest state.
+async fn encrypt_state(core: &Core, repository: Arc<ClusterRepository>) -> Result<Bytes> {
+    let view = core.read_latest().await.map_err(|status| convert_status(&status))?;
+    let key = core.vault.read_repository_key(&view.state, &repository)?;
+    let header = create_header(core, &view.state, view.index).map_err(|status| convert_status(&status))?;
+    let mut state = State::clone(&view.state);
+    // The first backup precedes the change of the settings. A cluster that is restored from it needs them for its volumes.
+    if state.cluster_repository() != Some(&repository) {
+        apply(&mut state, &Event::ClusterRepositorySet { repository: Some(repository) });
+    }
+    let encrypt = move || -> Result<Bytes> {
+        let mut file = Vec::new();
+        write_backup(&mut file, &header, &state)?;
+        Ok(key.encrypt_state(&file)?.into())
+    };
+    tokio::task::spawn_blocking(encrypt).await?
+}
+
+/// Deletes the backups of this cluster that no rule keeps, and returns a text that names them.
+async fn delete_expired(
+    job: &Job,
+    agent: &mut AgentJob,
+    policy: &BackupPolicy,
+    cluster: &str,
+) -> Result<String> {
+    job.running.begin_step("deleting old backups of the state");
+    let copies = agent.run(Step::ListBackups(STATE_TAG.to_owned())).await?.copies;
+    let own: Vec<_> =
+        copies.iter().filter(|copy| copy.cluster == cluster).map(repositories::convert).collect();
+    // No command deletes a backup of the state. Without a schedule, the rules also apply to backups by hand, after a day.
+    let rules = BackupPolicy { schedule: None, ..policy.clone() };
+    let expired = find_expired(&rules, &own, job.core.proposer.now());
+    repositories::delete_backups(agent, &expired).await
+}
+
+/// Starts the job of a node that can open the repository.
+async fn open(job: &Job, repository: &ClusterRepository, access: Access) -> Result<(AgentJob, NodeId)> {
+    let state = job.core.published.state();
+    let mut failures = Vec::new();
+    for node in choose_nodes(&state, &job.sessions, repository) {
+        match open_on(job, repository, access, node).await {
+            Ok(agent) => return Ok((agent, node)),
+            Err(reason) => failures.push(format!("{reason:#}")),
+        }
+    }
+    if failures.is_empty() {
+        bail!("no trusted node responds, and only those store the state; to list the nodes: wharf get nodes");
+    }
+    Err(anyhow!(failures.join("; ")))
+}
+
+async fn open_on(
+    job: &Job,
+    repository: &ClusterRepository,
+    access: Access,
+    node: NodeId,
+) -> Result<AgentJob> {
+    let state = job.core.published.state();
+    let name = state.node_name(node);
+    job.running.begin_step(&format!("opening {} on {name}", repository.policy.repository));
+    let request = job.core.vault.unlock_section(&state, repository, Section::State, node)?;
+    let request = OpenRepository { recreate_command: SET_REPOSITORY_COMMAND.to_owned(), ..request };
+    let mut agent = AgentJob::open(&job.sessions, &state, node, &name, STATE_TAG, &job.running).await?;
+    agent.run(access.create_step(request)).await?;
+    Ok(agent)
+}
+
+/// Returns the nodes to try: first the node of the last backup, because only it may have the directory, and then nodes that are
+/// known to have restic. An untrusted node could claim a backup that it has not stored.
+fn choose_nodes(state: &State, sessions: &Sessions, repository: &ClusterRepository) -> Vec<NodeId> {
+    let with_restic = list_nodes_with_restic(state);
+    let nodes = choose_trusted_nodes(state, |node| {
+        sessions
+            .is_responding(node.id)
+            .then(|| (repository.node == Some(node.id), with_restic.contains(&node.id)))
+    });
+    nodes.iter().take(MAX_NODES).map(|node| node.id).collect()
+}
+
+async fn record(job: &Job, due: Option<Timestamp>, result: BackupResult, node: Option<NodeId>) {
+    // If this fails, the next leader repeats a backup that is due.
+    let _ = job.core.proposer.propose_with_retry(Command::RecordStateBackup { due, result, node }).await;
+}
+
+fn convert_status(status: &Status) -> Error {
+    anyhow!("{}", status.message())
+}

@@ -1,0 +1,328 @@
+//! Tracks the other controllers: the address, version and feature level that each of them sends when it opens a stream,
+//! and the gRPC channels to them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, OnceLock},
+};
+
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, sync::Notify};
+use tokio_util::sync::CancellationToken;
+use tonic::{
+    Status,
+    metadata::{MetadataMap, MetadataValue},
+    transport::Channel,
+};
+
+use super::{error_message::describe_error, link::Link};
+use crate::replica::{PublishedState, Raft};
+use wharf_cluster::{ids::ControllerId, level::Level};
+use wharf_identity::{CredentialsCell, DialError, channel, connect, raft_channel};
+use wharf_proto::v1::{Greeting, raft_api_client::RaftApiClient};
+
+// Metadata with which a controller introduces itself when it opens a stream.
+const ADDRESS: &str = "wharf-address";
+const VERSION: &str = "wharf-version";
+const LEVEL: &str = "wharf-level";
+/// Metadata key that marks the rejection of a removed controller.
+const REMOVED: &str = "wharf-removed";
+/// Longest metadata value that is accepted from a peer.
+const MAX_METADATA_BYTES: usize = 300;
+
+/// Version of this program.
+pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Returns the error for a call to a controller without a known address.
+pub(super) fn unknown_address_error(id: ControllerId) -> Status {
+    Status::unavailable(format!("the address of controller {id} is not known"))
+}
+
+/// Metadata of a peer's latest stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerInfo {
+    /// Address at which other controllers reach it.
+    pub address: String,
+    /// Program version.
+    pub version: String,
+    /// Highest feature level that it supports.
+    pub level: Level,
+    /// True if the stream is still open, so that the peer is still the same process.
+    pub connected: bool,
+}
+
+/// Data about a peer.
+struct PeerRecord {
+    info: PeerInfo,
+    /// Number of the peer's latest stream. Increases with each stream.
+    latest_stream: u64,
+    /// True if the address that the peer has sent does not answer.
+    is_address_stale: bool,
+}
+
+/// The other controllers.
+pub struct Peers {
+    /// Address at which other machines reach this controller.
+    advertise: String,
+    /// Highest feature level that this controller supports.
+    level: Level,
+    credentials: CredentialsCell,
+    /// Replicated state with the table of controllers.
+    published: Arc<PublishedState>,
+    /// Replica that is notified of lost messages.
+    raft: OnceLock<Raft>,
+    runtime: Handle,
+    records: Mutex<HashMap<u64, PeerRecord>>,
+    /// New addresses at which peers have answered, by id. Each is used until its peer opens a stream.
+    found_addresses: Mutex<HashMap<u64, String>>,
+    info_changed: Notify,
+    /// Cancelled when a peer reports that this controller was removed.
+    removal: CancellationToken,
+    /// Shared channels by controller id, each with the address to which it connects.
+    channels: Mutex<HashMap<u64, (String, Channel)>>,
+    /// Queues of Raft messages by controller id.
+    pub(super) links: Mutex<HashMap<u64, Link>>,
+}
+
+impl Peers {
+    /// Creates the peers of a controller with the address `advertise` and the highest level `level`. Calls to
+    /// peers and snapshot transfers run on the current runtime.
+    #[must_use]
+    pub fn new(
+        advertise: &str,
+        level: Level,
+        credentials: CredentialsCell,
+        published: Arc<PublishedState>,
+    ) -> Arc<Self> {
+        Arc::new(Peers {
+            advertise: advertise.to_owned(),
+            level,
+            credentials,
+            published,
+            raft: OnceLock::new(),
+            runtime: Handle::current(),
+            records: Mutex::default(),
+            found_addresses: Mutex::default(),
+            info_changed: Notify::new(),
+            removal: CancellationToken::new(),
+            channels: Mutex::default(),
+            links: Mutex::default(),
+        })
+    }
+
+    /// Sets the replica that is notified of lost messages. Its handle exists only after it has started, so
+    /// earlier losses are not reported. Raft repeats the messages anyway.
+    pub fn set_replica(&self, raft: Raft) {
+        // Only the first call counts; each replica has peers of its own.
+        let _ = self.raft.set(raft);
+    }
+
+    pub(super) async fn report_unreachable_to_raft(&self, peer: u64) {
+        if let Some(raft) = self.raft.get() {
+            raft.report_unreachable(peer).await;
+        }
+    }
+
+    /// Informs the replica if a peer whose stream has ended is its leader, and accepts no connections. The streams of a running
+    /// leader can end too, and at all followers together: when its certificate expires, or the authority changes.
+    async fn report_lost_leader(&self, peer: u64) {
+        let raft = self.raft.get().filter(|raft| raft.status().borrow().leader == Some(peer));
+        if let (Some(raft), Some(address)) = (raft, self.address(peer))
+            && let Err(DialError::Unreachable { .. }) = connect(&address, &self.credentials).await
+        {
+            raft.report_disconnected(peer).await;
+        }
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Returns the shared channel to a controller. It connects on demand and reconnects by itself.
+    ///
+    /// # Errors
+    /// When the address is unknown or invalid.
+    pub fn channel(&self, id: u64) -> Result<Channel, Status> {
+        let address = self.address(id).ok_or_else(|| unknown_address_error(ControllerId(id)))?;
+        let mut channels = self.channels.lock();
+        if let Some((known, channel)) = channels.get(&id)
+            && *known == address
+        {
+            return Ok(channel.clone());
+        }
+        // The channel's background task runs on this runtime, whichever thread calls.
+        let _runtime = self.runtime.enter();
+        let created =
+            channel(&address, &self.credentials).map_err(|error| Status::unavailable(error.to_string()))?;
+        channels.insert(id, (address, created.clone()));
+        Ok(created)
+    }
+
+    /// Creates another channel to a controller, on the current runtime. Raft uses it, so that its messages do
+    /// not wait behind other calls.
+    pub(super) fn create_channel(&self, address: &str) -> Result<Channel, DialError> {
+        raft_channel(address, &self.credentials)
+    }
+
+    /// Returns the address of a controller. The address that the peer itself has sent takes precedence over
+    /// the replicated table, which may be stale, or empty on a controller that has just joined.
+    pub(crate) fn address(&self, id: u64) -> Option<String> {
+        if let Some(address) = self.found_addresses.lock().get(&id) {
+            return Some(address.clone());
+        }
+        if let Some(record) = self.records.lock().get(&id).filter(|record| !record.is_address_stale) {
+            return Some(record.info.address.clone());
+        }
+        let state = self.published.state();
+        state.controller(ControllerId(id)).map(|controller| controller.address.clone())
+    }
+
+    /// Uses a new address of a peer, which has answered there.
+    pub(crate) fn use_address(&self, id: u64, address: String) {
+        self.found_addresses.lock().insert(id, address);
+        self.info_changed.notify_one();
+    }
+
+    /// Marks the address that a peer has sent as stale, if it is the one that has failed. The address in the replicated table is used instead. If
+    /// the table has none, the peer's own address stays in use.
+    pub(super) fn mark_address_stale(&self, id: u64, failed: &str) {
+        if self.published.state().controller(ControllerId(id)).is_some()
+            && let Some(record) = self.records.lock().get_mut(&id)
+            && record.info.address == failed
+        {
+            record.is_address_stale = true;
+        }
+        self.found_addresses.lock().retain(|peer, address| *peer != id || address != failed);
+        self.channels.lock().remove(&id);
+    }
+
+    /// Adds this controller's address, version and level to a stream's metadata.
+    pub(super) fn add_metadata(&self, metadata: &mut MetadataMap) {
+        let level = self.level.to_string();
+        for (key, value) in [(ADDRESS, self.advertise.as_str()), (VERSION, OWN_VERSION), (LEVEL, &level)] {
+            // An address that is invalid in a header is rejected when the controller is configured.
+            if let Ok(value) = value.parse() {
+                metadata.insert(key, value);
+            }
+        }
+    }
+
+    /// Stores the metadata of a stream that a peer has opened. The peer counts as connected until the result
+    /// is dropped. Returns `None` if the address or the version is missing or too long.
+    pub(crate) fn register_stream(self: &Arc<Self>, id: u64, metadata: &MetadataMap) -> Option<StreamGuard> {
+        let value = |key| metadata.get(key)?.to_str().ok().filter(|value| value.len() <= MAX_METADATA_BYTES);
+        let (address, version) = (value(ADDRESS)?.to_owned(), value(VERSION)?.to_owned());
+        // Versions that have no feature levels yet do not send this value.
+        let level = value(LEVEL).and_then(|level| level.parse().ok()).map_or(Level::FIRST, Level);
+        let reported_info = PeerInfo { address, version, level, connected: true };
+        self.found_addresses.lock().remove(&id);
+        let mut records = self.records.lock();
+        let previous = records.get(&id);
+        let stream = previous.map_or(0, |previous| previous.latest_stream) + 1;
+        if previous.is_none_or(|previous| previous.info != reported_info || previous.is_address_stale) {
+            self.info_changed.notify_one();
+        }
+        records
+            .insert(id, PeerRecord { info: reported_info, latest_stream: stream, is_address_stale: false });
+        Some(StreamGuard { peers: self.clone(), id, stream })
+    }
+
+    /// Returns the metadata of all known peers, by id.
+    #[must_use]
+    pub fn infos(&self) -> BTreeMap<u64, PeerInfo> {
+        self.records.lock().iter().map(|(id, record)| (*id, record.info.clone())).collect()
+    }
+
+    /// Returns the addresses that peers have sent, by id, without those that do not answer.
+    #[must_use]
+    pub fn addresses(&self) -> BTreeMap<u64, String> {
+        let found = self.found_addresses.lock().clone();
+        let records = self.records.lock();
+        let reachable = records.iter().filter(|(_, record)| !record.is_address_stale);
+        reachable.map(|(id, record)| (*id, record.info.address.clone())).chain(found).collect()
+    }
+
+    /// Rejects a controller that was removed from the cluster, with metadata that tells it so. Call this only
+    /// for controllers outside the Raft group: one that is being removed still takes part.
+    ///
+    /// # Errors
+    /// When the controller was removed.
+    pub(crate) fn reject_removed(&self, id: ControllerId) -> Result<(), Status> {
+        let state = self.published.state();
+        // If this controller has just joined, it has no state yet, and cannot know who was removed. An id that the state has
+        // not assigned belongs to a controller that is joining now.
+        let has_controllers = state.controllers().next().is_some();
+        if !has_controllers || state.controller(id).is_some() || !state.has_assigned_id(id.0) {
+            return Ok(());
+        }
+        let mut rejection =
+            Status::permission_denied(format!("controller {id} was removed from the cluster"));
+        rejection.metadata_mut().insert(REMOVED, MetadataValue::from_static("yes"));
+        Err(rejection)
+    }
+
+    /// Checks whether a peer's rejection says that this controller was removed, and if so completes
+    /// [`Peers::wait_until_removed`].
+    pub(crate) fn check_removal(&self, rejection: &Status) {
+        if rejection.metadata().contains_key(REMOVED) {
+            self.removal.cancel();
+        }
+    }
+
+    /// Requests a peer's status report.
+    ///
+    /// # Errors
+    /// When the peer does not answer, or rejects the request because this controller was removed (see
+    /// [`Peers::check_removal`]).
+    pub async fn request_status(&self, id: u64) -> Result<Greeting, Status> {
+        let channel = self.channel(id)?;
+        let status = self.greet(channel).await?;
+        // Older versions do not report their id.
+        if status.id != 0 && status.id != id {
+            return Err(Status::unavailable(format!("controller {} answers there", ControllerId(status.id))));
+        }
+        Ok(status)
+    }
+
+    /// Requests the status report of whichever controller has this address.
+    pub(crate) async fn request_status_at(&self, address: &str) -> anyhow::Result<Greeting> {
+        let channel = self.create_channel(address)?;
+        self.greet(channel).await.map_err(|status| anyhow::anyhow!(describe_error(&status)))
+    }
+
+    async fn greet(&self, channel: Channel) -> Result<Greeting, Status> {
+        let request = Greeting { address: self.advertise.clone(), ..Greeting::default() };
+        Ok(RaftApiClient::new(channel).greet(request).await?.into_inner())
+    }
+
+    /// Waits until a peer reports that this controller was removed.
+    pub async fn wait_until_removed(&self) {
+        self.removal.cancelled().await;
+    }
+
+    /// Waits until a peer connects, or opens a stream with other metadata. Supports one waiter.
+    pub async fn wait_for_change(&self) {
+        self.info_changed.notified().await;
+    }
+}
+
+/// Guard of a stream that a peer has opened. When dropped, marks the peer as disconnected, unless it has
+/// opened another stream since.
+pub(crate) struct StreamGuard {
+    peers: Arc<Peers>,
+    id: u64,
+    stream: u64,
+}
+
+impl Drop for StreamGuard {
+    fn drop(&mut self) {
+        let mut records = self.peers.records.lock();
+        let Some(record) = records.get_mut(&self.id).filter(|record| record.latest_stream == self.stream)
+        else {
+            return;
+        };
+        record.info.connected = false;
+        let (peers, peer) = (self.peers.clone(), self.id);
+        self.peers.runtime.spawn(async move { peers.report_lost_leader(peer).await });
+    }
+}
