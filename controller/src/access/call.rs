@@ -18,14 +18,13 @@ use crate::{
     },
 };
 use wharf_cluster::{
-    access::{
-        Refusal, Rights, SocketUpdate, assign_socket_account, check_command, check_quotas, record_author,
-    },
+    access::{Refusal, Rights, SocketUpdate, assign_socket_account, record_author},
     command::Command,
+    handlers::{check_command, check_quotas, derive_events},
     ids::RequestId,
     model::{AuditEntry, Delegate, NetworkSpec, ServiceName, ServiceSpec},
     routing::needs_ingress,
-    state::{State, derive_events},
+    state::State,
 };
 use wharf_traces::SpanContext;
 

@@ -2,7 +2,7 @@
 //! feature level. The exception is in `authors`.
 //!
 //! * `grants`: roles and patterns as text; `rights`: the roles of a caller; `actions`: the role that each action needs
-//! * `owners`: the stack to which an object belongs
+//! * `forward_auth`: the services that decide who may pass a route
 //! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that admins have made
 //! * `commands`: checks that the rules of commands use; `objects`: those about volumes, networks, secrets and configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
@@ -16,10 +16,10 @@ mod authors;
 mod commands;
 mod connections;
 mod containers;
+mod forward_auth;
 mod grants;
 mod images;
 mod objects;
-mod owners;
 mod permits;
 mod privileges;
 mod pulls;
@@ -28,31 +28,31 @@ mod rights;
 mod routes;
 mod sockets;
 
+pub use crate::model::{
+    ROLE_LABEL, STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner,
+    find_owner, find_service_owner, find_volume_owner, mounts_socket,
+};
 pub use actions::Action;
 pub use authors::record_author;
-pub(crate) use authors::{
-    check_as_authors, check_automatic_rollback, check_late_entry, check_late_volume, may_labels_control,
-};
+pub(crate) use authors::{check_late_entry, check_late_volume, may_labels_control};
 pub(crate) use commands::User;
-pub use commands::{check_command, find_operation};
+pub use commands::find_operation;
 pub(crate) use connections::is_public;
 pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
+pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
 pub use images::{ImageWrite, check_image_write, find_image_store, is_own_registry, may_refresh_image};
-pub use objects::{Subject, check_backup_policy};
+pub use objects::{Subject, check_backup_policy, label_with_stack};
 pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};
-pub use owners::{
-    STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_owner,
-    find_service_owner, find_volume_owner, label_with_stack,
-};
 pub(crate) use permits::is_permitted;
 pub use permits::{check_privilege, is_permitted_for};
 pub use privileges::{PRIVILEGE_KINDS, Privilege};
 pub use pulls::{find_pinned_digest, may_get_image};
-pub use quotas::{Usage, check_new_limits, check_quotas, list_missing_limits, measure_usage};
+pub(crate) use quotas::check_usage;
+pub use quotas::{Usage, check_new_limits, list_missing_limits, measure_usage};
 pub use rights::{Refusal, Rights};
 pub(crate) use routes::{
     check_proxy_ports, check_rename, has_limited_routes, limit_routes, may_borrow_middleware, may_have_router,
 };
 pub use routes::{is_password_label, is_route_label};
-pub use sockets::{ROLE_LABEL, SocketUpdate, assign_socket_account, find_socket_rights, mounts_socket};
+pub use sockets::{SocketUpdate, assign_socket_account, find_socket_rights};

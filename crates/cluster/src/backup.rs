@@ -9,6 +9,7 @@ mod origin;
 mod repository;
 mod retention;
 
+pub use crate::state::describe_pause;
 pub use checks::{DueCheck, find_due_checks, is_repository_known};
 pub use cluster_repository::{
     SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup, locate_repository,
@@ -76,15 +77,6 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
 
 fn has_data(volume: &Volume) -> bool {
     volume.nodes.keys().any(|node| !volume.unused_on.contains(node))
-}
-
-/// Returns why the backups of a volume are paused, and how they go on.
-#[must_use]
-pub fn describe_pause(name: &str) -> String {
-    format!(
-        "its data was replaced since the last backup; to get that back: wharf volume restore {name} --backup latest; to go on \
-         with the present data: wharf volume backup {name} --resume"
-    )
 }
 
 /// Returns the command that brings back a volume without a node, if it may have a backup.

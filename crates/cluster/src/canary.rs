@@ -5,8 +5,8 @@
 //! measure: the canary does not pass by failing as often, nor fail by answering later.
 
 use crate::{
-    access::check_automatic_rollback,
     command::Command,
+    handlers::check_automatic_rollback,
     ids::Timestamp,
     model::{Canary, CanaryVerdict, Mode, Service, TaskState},
     routing::read_declarations,

@@ -6,7 +6,6 @@
 
 mod displacement;
 mod envelope;
-mod handlers;
 mod new_task;
 mod reports;
 mod source_changes;

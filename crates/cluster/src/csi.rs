@@ -61,20 +61,3 @@ pub fn give_up_nodes(state: &State, csi: &mut CsiVolume, nodes: &[NodeId]) {
         }
     }
 }
-
-/// Returns the action and the message with which the history shows a change of a record, if users need one.
-pub(crate) fn describe_change(old: &CsiVolume, new: &CsiVolume) -> Option<(&'static str, String)> {
-    let mut failures = new.failures.iter().filter(|(purpose, _)| !old.failures.contains_key(*purpose));
-    if let Some((purpose, reason)) = failures.next() {
-        return Some(("driver failed", format!("cannot {purpose}: {reason}")));
-    }
-    let find_only_in = |first: &CsiVolume, second: &CsiVolume| {
-        let is_attached =
-            |csi: &CsiVolume, node| csi.attachments.get(node).is_some_and(|found| found.context.is_some());
-        let mut attachments = first.attachments.iter();
-        let found = attachments.find(|(node, _)| is_attached(first, *node) && !is_attached(second, *node));
-        found.map(|(_, attachment)| attachment.node_name.clone())
-    };
-    let attached = find_only_in(new, old).map(|node| ("attached", node));
-    attached.or_else(|| Some(("detached", find_only_in(old, new)?)))
-}

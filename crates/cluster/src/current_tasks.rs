@@ -2,10 +2,9 @@
 //! of the placement rules alone replaces no task whose node still meets them.
 
 use crate::{
-    feasibility::{Candidate, check_placement_rules},
     ids::{NodeId, TaskId},
     model::{Service, Task},
-    state::State,
+    state::{Candidate, State, check_placement_rules},
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,12 +11,6 @@ use crate::{
         Registry, Rollout, Rotation, ServiceName, ServiceSpec, Slot, Subnet, TaskMove, Token, VolumeMove,
         VolumeSpec,
     },
-    state::{
-        access::Accounts, audit::Audit, certificates::Certificates, cluster::Cluster,
-        directories::Directories, domain::Domain, files::Files, networks::Networks, nodes::Nodes,
-        proxy::Proxies, registries::Registries, services::events::Services, tasks::events::Tasks,
-        volumes::events::Volumes,
-    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -278,116 +272,6 @@ pub enum Event {
     TaskDisconnected { id: TaskId, network: Arc<str> },
     /// The record of a task was deleted.
     TaskRemoved { id: TaskId },
-}
-
-impl Event {
-    /// Returns the domain that applies and describes the event.
-    pub(crate) fn find_domain(&self) -> &'static dyn Domain {
-        match self {
-            Event::ClusterInitialized { .. }
-            | Event::TokenRotated { .. }
-            | Event::LevelRaised { .. }
-            | Event::TimeSetBack { .. }
-            | Event::ControllerRecorded { .. }
-            | Event::ControllerRemoved { .. }
-            | Event::SubnetPoolSet { .. }
-            | Event::VaultSet { .. } => &Cluster,
-            Event::NodeRegistered { .. }
-            | Event::NodeRemoved { .. }
-            | Event::NodeRenamed { .. }
-            | Event::NodeDescribed { .. }
-            | Event::NodeStateChanged { .. }
-            | Event::AvailabilityChanged { .. }
-            | Event::NodeLabelled { .. } => &Nodes,
-            Event::StackUpdated { .. }
-            | Event::StackRemoved { .. }
-            | Event::ServiceCreated { .. }
-            | Event::ServiceUpdated { .. }
-            | Event::ServiceRenamed { .. }
-            | Event::ServiceRemoving { .. }
-            | Event::ServiceRemoved { .. }
-            | Event::RolloutChanged { .. }
-            | Event::RunSkipped { .. }
-            | Event::RollbackAccepted { .. }
-            | Event::ExecutionRecorded { .. }
-            | Event::UnplacedExplained { .. } => &Services,
-            Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {
-                &crate::state::services::scaling::Scaling
-            }
-            Event::ImageHistoryChanged { .. } | Event::ImageLabelsSet { .. } => {
-                &crate::state::services::image_updates::ImageUpdates
-            }
-            Event::TaskRebalancing { .. } | Event::BalanceSet { .. } => &crate::state::balance::Balance,
-            Event::ConsoleSessionOpened { .. } | Event::ConsoleSessionEnded { .. } => {
-                &crate::state::console_sessions::ConsoleSessions
-            }
-            Event::TaskCreated { .. }
-            | Event::TaskPending { .. }
-            | Event::TaskPlaced { .. }
-            | Event::TaskMoving { .. }
-            | Event::TaskMoved { .. }
-            | Event::TaskDesired { .. }
-            | Event::TaskDisplaced { .. }
-            | Event::RoomClaimed { .. }
-            | Event::TaskLost { .. }
-            | Event::TaskReported { .. }
-            | Event::TaskEnded { .. }
-            | Event::TaskConnected { .. }
-            | Event::TaskDisconnected { .. }
-            | Event::TaskRemoved { .. } => &Tasks,
-            Event::FileStored { .. } | Event::FilePruned { .. } | Event::FileRemoved { .. } => &Files,
-            Event::ProjectContentsStored { .. } | Event::ProjectApplied { .. } => {
-                &crate::state::projects::Projects
-            }
-            Event::VolumeRecorded { .. }
-            | Event::VolumePlaced { .. }
-            | Event::VolumeReserved { .. }
-            | Event::VolumeUsed { .. }
-            | Event::VolumeRemoving { .. }
-            | Event::VolumeDeletedOnNode { .. }
-            | Event::VolumeRemoved { .. }
-            | Event::VolumesReported { .. }
-            | Event::VolumeFound { .. }
-            | Event::VolumeUnplaced { .. }
-            | Event::VolumeDeletionRequested { .. }
-            | Event::VolumeDeletionConfirmed { .. }
-            | Event::VolumeConflictsChanged { .. }
-            | Event::VolumeMoving { .. }
-            | Event::VolumeHeld { .. }
-            | Event::CsiVolumeChanged { .. }
-            | Event::BackupRecorded { .. }
-            | Event::RepositoryUsed { .. }
-            | Event::RepositoryChecked { .. }
-            | Event::BackupsPaused { .. } => &Volumes,
-            Event::StandbyChanged { .. } | Event::StandbyPromoted { .. } => {
-                &crate::state::volumes::standbys::Standbys
-            }
-            Event::DirectoryAssigned { .. } | Event::DirectoryReleased { .. } => &Directories,
-            Event::NetworkRecorded { .. }
-            | Event::NodeSubnetAssigned { .. }
-            | Event::NodeSubnetReleased { .. }
-            | Event::NetworkJoined { .. }
-            | Event::NetworkLeft { .. }
-            | Event::NetworkRemoving { .. }
-            | Event::NetworkRemoved { .. } => &Networks,
-            Event::RegistryRecorded { .. } | Event::RegistryRemoved { .. } => &Registries,
-            Event::ClusterRepositorySet { .. } | Event::StateBackupRecorded { .. } => {
-                &crate::state::cluster_repository::StateBackups
-            }
-            Event::SourceRecorded { .. } | Event::SourceRemoved { .. } | Event::DeploymentChanged { .. } => {
-                &crate::state::sources::Sources
-            }
-            Event::AccessStored { .. } | Event::AccessRemoved { .. } => &Accounts,
-            Event::AuditRecorded { .. } | Event::AuditServerSet { .. } => &Audit,
-            Event::TargetRecorded { .. } | Event::TargetRemoved { .. } | Event::SilencesSet { .. } => {
-                &crate::state::notify::Notifications
-            }
-            Event::HolderRecorded { .. } | Event::RotationStarted { .. } | Event::RotationFinished => {
-                &Certificates
-            }
-            Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => &Proxies,
-        }
-    }
 }
 
 /// Reason why a service's tasks should run another template.

@@ -1,8 +1,8 @@
 //! Tells users which published ports are open, and to whom.
 
-use crate::{
+use crate::model::{
+    AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceName, ServiceSpec,
     keywords::Keyword,
-    model::{AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceName, ServiceSpec},
 };
 use std::{fmt, net::IpAddr};
 

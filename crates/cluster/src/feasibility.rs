@@ -1,138 +1,36 @@
 //! Checks whether a task may run on a node. The scheduler and the state machine use the same check, so that
 //! neither accepts a placement that the other rejects.
 
+mod csi;
+mod locations;
+mod moves;
+mod namespaces;
+mod node_subnets;
+mod preemption;
+mod shared_paths;
+
+pub use crate::state::{
+    Candidate, DirectoryElsewhere, Reason, check_eligibility, check_placement_rules, find_eligible_slots,
+    get_property,
+};
+pub use locations::Locations;
+pub(crate) use locations::MAX_NAMED_NODES;
+pub(crate) use moves::{
+    check_move, count_free_turns, find_service_obstacle, find_task_obstacle, is_moving, is_replicated,
+    list_claimed_nodes, list_neighbour_nodes,
+};
+pub(crate) use node_subnets::NodeSubnets;
+pub(crate) use preemption::{Displacer, add_if_feasible, is_protected};
+pub use shared_paths::SplitPath;
+
 use crate::{
-    docker_socket::SOCKET_NODE_LABEL,
-    ids::ServiceId,
     model::{
-        Allocation, Availability, Comparison, Constraint, DeviceRequest, NetworkMode, Node, NodeProperty,
-        NodeState, PortMode, PortRange, Protocol, Reservation, Service, Slot, TaskTemplate, WHOLE_DEVICE,
+        Allocation, DeviceRequest, Node, PortMode, PortRange, Reservation, TaskTemplate, WHOLE_DEVICE,
         choose_devices,
     },
-    state::{Locations, NodeLoad, State},
-    trust::TRUST_LABEL,
+    state::NodeLoad,
 };
-use std::{borrow::Cow, fmt, sync::Arc};
-
-/// Reason why a node cannot run a task: that of the first filter that rejects the node. Explanations list
-/// reasons with the same number of nodes in the order of these variants, which is not the order of the filters.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
-    /// The node is not ready.
-    NotReady,
-    /// The node is cordoned or drained.
-    Unavailable,
-    /// The node's agent reports trouble that prevents new tasks.
-    Trouble(String),
-    /// The task of a global service is for another node.
-    OtherNode,
-    /// The image does not support the node's platform.
-    Platform,
-    /// The node does not have the requested OCI runtime.
-    Runtime(String),
-    /// A placement constraint does not hold.
-    Constraint(String),
-    /// A required affinity does not hold.
-    Affinity(String),
-    /// Not enough unreserved CPUs.
-    Cpus,
-    /// Not enough unreserved memory.
-    Memory,
-    /// A published port is in use, or all ports of its range are.
-    HostPort(PortRange, Protocol),
-    /// The node has the largest allowed number of the service's tasks.
-    MaxReplicas,
-    /// A volume is on another node, or is being removed or moved.
-    Volume(String),
-    /// The data of a bind mount is on another node.
-    Directory(DirectoryElsewhere),
-    /// A network has no free address or subnet for the node, or its CNI plugin list is missing there.
-    Network(String),
-    /// The task whose namespaces the new task would use is not on the node.
-    NamespaceOwner(String),
-    /// A task that will use the namespaces of the new task cannot run on the node.
-    NamespaceUser(String, Box<Reason>),
-    /// Devices are missing or in use.
-    Devices(String),
-    /// The task mounts the socket of the cluster's endpoint, which an admin allows only on other nodes.
-    ClusterSocket,
-    /// The task mounts that socket, and the node is not trusted.
-    UntrustedForSocket,
-    /// The task uses files of its project, and the node's agent is too old for that.
-    ProjectFiles,
-    /// The task publishes limited ports on its own node, and the node's agent is too old for that.
-    AllowedSources,
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reason::NotReady => f.write_str("not ready"),
-            Reason::Unavailable => f.write_str("cordoned or drained"),
-            Reason::Trouble(text) => f.write_str(text),
-            Reason::OtherNode => f.write_str("the task is for another node"),
-            Reason::Platform => f.write_str("image is for another platform"),
-            Reason::Runtime(name) => write!(f, "no runtime \"{name}\""),
-            Reason::Constraint(text) => write!(f, "constraint {text}"),
-            Reason::Cpus => f.write_str("not enough cpus"),
-            Reason::Memory => f.write_str("not enough memory"),
-            Reason::HostPort(port, Protocol::Tcp) => write!(f, "port {port}/tcp is taken"),
-            Reason::HostPort(port, Protocol::Udp) => write!(f, "port {port}/udp is taken"),
-            Reason::MaxReplicas => f.write_str("max_replicas_per_node reached"),
-            Reason::ClusterSocket => {
-                let (name, value) = SOCKET_NODE_LABEL;
-                write!(f, "no label {name}={value} for Docker's socket")
-            }
-            Reason::UntrustedForSocket => write!(f, "not trusted with Docker's socket (label {TRUST_LABEL})"),
-            Reason::ProjectFiles => {
-                f.write_str("its agent is too old for the files of a project (wharf upgrade)")
-            }
-            Reason::AllowedSources => f.write_str("its agent is too old for x-wharf-allow (wharf upgrade)"),
-            Reason::Directory(elsewhere) => elsewhere.fmt(f),
-            Reason::Affinity(text)
-            | Reason::Volume(text)
-            | Reason::Network(text)
-            | Reason::NamespaceOwner(text)
-            | Reason::Devices(text) => f.write_str(text),
-            Reason::NamespaceUser(service, reason) => {
-                write!(f, "{reason} (needed by {service}, which uses its namespaces)")
-            }
-        }
-    }
-}
-
-/// Directory with the data of a slot that is not on the checked nodes.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DirectoryElsewhere {
-    /// Name of the slot, such as `shop/db.1`.
-    pub slot: String,
-    /// The directory and the node that has it, as the beginning of a sentence.
-    pub location: String,
-    /// Names of the nodes that were checked.
-    pub rejected: Vec<String>,
-}
-
-impl fmt::Display for DirectoryElsewhere {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let DirectoryElsewhere { slot, location, rejected } = self;
-        let (nodes, first) = (rejected.join(" or "), rejected.first().map_or("NODE", String::as_str));
-        write!(
-            f,
-            "{location}, not on {nodes} (after you have copied it to {first}: wharf volume use {slot} --node {first})"
-        )
-    }
-}
-
-/// Task whose nodes are checked: what a check needs to know about it. The task may not exist yet.
-#[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
-    /// Template.
-    pub template: &'a TaskTemplate,
-    /// Service.
-    pub service: ServiceId,
-    /// Slot.
-    pub slot: Slot,
-}
+use std::sync::Arc;
 
 /// Checks whether the task `candidate` may run on `node`, which has `load`. `locations` contains the nodes of volumes
 /// and networks.
@@ -231,124 +129,4 @@ fn assign_devices(
         choose(&requests.iter().copied().chain(user_requests).collect::<Vec<_>>())?;
     }
     choose(&requests)
-}
-
-/// Checks whether `candidate` could run on `node` if the node had no other tasks: the part of
-/// [`check_feasibility`] that does not depend on the node's load. A global service has a task on each
-/// eligible node.
-///
-/// # Errors
-/// Returns the reason of the first filter that rejects the node.
-pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
-    if node.status.state != NodeState::Ready {
-        return Err(Reason::NotReady);
-    }
-    // A cordoned node keeps its containers, so commands in them still run.
-    let is_command = candidate.template.container.exec_in.is_some();
-    if node.availability != Availability::Active
-        && !(is_command && node.availability == Availability::Cordoned)
-    {
-        return Err(Reason::Unavailable);
-    }
-    if !node.description.trouble.is_empty() {
-        return Err(Reason::Trouble(node.description.trouble.clone()));
-    }
-    let container = &candidate.template.container;
-    if !node.description.has_project_files && container.uses_project_files()
-        || !node.description.has_directories && container.directory_mounts().next().is_some()
-    {
-        return Err(Reason::ProjectFiles);
-    }
-    // A global service has no task where its directory cannot be. For replicas, the check of the volumes says more.
-    if matches!(candidate.slot, Slot::Node(_))
-        && let Some(volume) = state.find_directory_elsewhere(container, node.id)
-    {
-        return Err(Reason::Volume(format!("volume {} is on another node", volume.name)));
-    }
-    let has_limits = |service: &Arc<Service>| {
-        service.spec.allowed_sources.limits_host_ports(&candidate.template.container)
-    };
-    if !node.description.limits_sources && state.service(candidate.service).is_some_and(has_limits) {
-        return Err(Reason::AllowedSources);
-    }
-    check_placement_rules(candidate, node)?;
-    // This is no placement rule, because those also stop tasks that run.
-    state.check_socket_node(candidate, node)
-}
-
-/// Checks the placement rules of `candidate`: platform, runtime, network mode and constraints. Unlike [`check_eligibility`], this
-/// ignores whether the node is down, cordoned or drained, so it also tells whether a running task may stay.
-///
-/// # Errors
-/// Returns the reason of the first filter that rejects the node.
-pub fn check_placement_rules(candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
-    if let Slot::Node(id) = candidate.slot
-        && id != node.id
-    {
-        return Err(Reason::OtherNode);
-    }
-    let template = candidate.template;
-    let platforms = &template.placement.platforms;
-    if !platforms.is_empty() && !platforms.contains(&node.description.platform) {
-        return Err(Reason::Platform);
-    }
-    if let Some(runtime) = &template.container.runtime
-        && !node.description.runtimes.contains(runtime)
-    {
-        return Err(Reason::Runtime(runtime.clone()));
-    }
-    if node.description.host_network_only && template.container.network_mode == NetworkMode::Bridge {
-        return Err(Reason::Network("no network for containers".to_owned()));
-    }
-    match template.placement.constraints.iter().find(|constraint| !is_met(constraint, node)) {
-        Some(constraint) => Err(Reason::Constraint(constraint.to_string())),
-        None => Ok(()),
-    }
-}
-
-/// Returns the value that constraints compare, or an empty string if the node has no such label.
-#[must_use]
-pub fn get_property<'a>(property: &NodeProperty, node: &'a Node) -> Cow<'a, str> {
-    let find_label = |labels: &'a std::collections::BTreeMap<String, String>, name: &str| {
-        labels.get(name).map_or("", String::as_str)
-    };
-    Cow::Borrowed(match property {
-        NodeProperty::Id => return Cow::Owned(node.id.to_string()),
-        NodeProperty::Hostname => &node.description.hostname,
-        NodeProperty::Os => &node.description.platform.os,
-        NodeProperty::Architecture => &node.description.platform.architecture,
-        // Swarm's other role, `manager`, is that of controllers, which run no tasks.
-        NodeProperty::Role => "worker",
-        NodeProperty::Label(name) => find_label(&node.labels, name),
-        NodeProperty::EngineLabel(name) => find_label(&node.description.labels, name),
-    })
-}
-
-/// Returns whether a node meets a constraint.
-pub(crate) fn is_met(constraint: &Constraint, node: &Node) -> bool {
-    let value = get_property(&constraint.key, node);
-    // Both Docker's and the kernel's names of architectures are accepted.
-    let is_equal = if constraint.key == NodeProperty::Architecture {
-        normalise_architecture(&value) == normalise_architecture(&constraint.value)
-    } else {
-        value.eq_ignore_ascii_case(&constraint.value)
-    };
-    is_equal == (constraint.comparison == Comparison::Equal)
-}
-
-fn normalise_architecture(name: &str) -> &str {
-    match name {
-        "x86_64" | "x86-64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
-/// Returns the slots of a global service: one for each node that may run its tasks.
-pub fn find_eligible_slots<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = Slot> + 'a {
-    state.nodes().filter_map(move |node| {
-        let slot = Slot::Node(node.id);
-        let candidate = Candidate { template: &service.spec.template, service: service.id, slot };
-        check_eligibility(state, candidate, node).is_ok().then_some(slot)
-    })
 }

@@ -19,15 +19,15 @@ pub use kept_images::keep_followed_images;
 pub use policy::{WATCHTOWER_PREFIX, find_policy};
 
 use crate::{
-    access::{Refusal, check_as_authors},
+    access::Refusal,
     command::Command,
-    dependency::is_one_shot,
+    handlers::check_as_authors,
     ids::Timestamp,
     model::{
         ExcludedImage, Exclusion, ImageCandidate, ImageParts, ImagePolicy, Service, TaskState,
         has_same_digest,
     },
-    state::State,
+    state::{State, dependency::is_one_shot},
 };
 use companions::list_companions;
 use std::{collections::BTreeSet, fmt, sync::Arc};

@@ -5,8 +5,6 @@
 //! a higher one, and never falls. Commands of a higher level are proposed only after that. The effect of a
 //! command of a lower level must not change, because replicas of different versions apply it.
 
-mod spec;
-
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

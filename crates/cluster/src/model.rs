@@ -14,9 +14,11 @@ mod allowed_sources;
 mod audit;
 mod backup;
 mod balance;
+mod branch_preview;
 mod canary;
 mod certificate;
 mod change;
+mod cluster_socket;
 mod console_session;
 mod container;
 mod controller;
@@ -26,16 +28,22 @@ mod dependency;
 mod device;
 mod directory;
 mod encrypted_values;
+pub mod expand;
 mod file;
 mod hooks;
 mod image_updates;
 mod isolation;
 mod kernel_settings;
+pub mod keywords;
+mod levels;
+pub mod local_name;
 mod log_driver;
 mod network;
 mod node;
 mod notify;
+mod owners;
 mod parameters;
+mod peer_path;
 mod placement;
 mod project;
 mod project_directory;
@@ -56,6 +64,7 @@ mod subnet;
 mod task;
 mod template;
 mod token;
+mod trust;
 mod volume;
 mod volume_limit;
 
@@ -71,10 +80,13 @@ pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, ClusterRepository, CopyMode, REPOSITORY_SECRETS,
     RETENTION_RULES, RepositoryCheck,
 };
-pub use balance::{BalanceSettings, RebalanceGoal, RebalanceMove};
+pub use balance::{BalanceSettings, MOVE_TIMEOUT, RebalanceGoal, RebalanceMove};
+pub(crate) use branch_preview::name_host_prefix;
+pub use branch_preview::{PREVIEW_MARK, find_preview_label};
 pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
 pub use change::{Baseline, ChangeRecord, FinishedChange};
+pub use cluster_socket::{ROLE_LABEL, mounts_socket};
 pub use console_session::ConsoleSession;
 pub use container::{
     ContainerSpec, Dns, HealthCheck, HealthTest, LogConfig, Mount, MountKind, NetworkMode, Port, PortMode,
@@ -118,7 +130,12 @@ pub use notify::{
     MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem,
     SentMessage, Silence, Target, TargetSpec, TargetUpdate,
 };
+pub use owners::{
+    STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_owner,
+    find_service_owner, find_volume_owner,
+};
 pub use parameters::{KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, Values, check_parameter_name, check_values};
+pub use peer_path::Way;
 pub use placement::{
     Comparison, Constraint, MAX_PRIORITY, NodeProperty, PRIORITY_LABEL, Placement, Preference, Strategy,
     parse_priority,
@@ -137,6 +154,7 @@ pub use registry::{
     explicit_registry, image_registry, qualify_image_name,
 };
 pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
+pub(crate) use scaling::count_replicas;
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};
 pub use schedule::{Execution, ExecutionState, KEPT_EXECUTIONS, Overlap, Schedule};
 pub use service::{
@@ -153,12 +171,13 @@ pub use standalone_container::{
 };
 pub use standby::{
     Failover, Standby, StandbyChange, StandbyDelay, StandbyHistory, StandbyOrder, StandbyPhase,
-    StandbyPolicy, StandbyStep,
+    StandbyPolicy, StandbyStep, name_kept_snapshot,
 };
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
 pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus};
 pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, TaskTemplate};
 pub use token::{JoinRole, Token};
+pub use trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 pub use volume::{
     LOCAL_DRIVER, MASK, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec, mask_mount_flags,
     mask_mount_options, mask_volume_options,

@@ -20,7 +20,6 @@
 //! * `reaper`: deletes the records of ended tasks and removed services
 //! * `unreplaced_tasks`: finds failed tasks that get no successor, for users
 //! * `context`: queries that these modules share; `reconciliation`: collects their changes
-//! * `reconcile_queue`: finds the services that events concern
 
 mod backoff;
 mod canary;
@@ -36,7 +35,6 @@ mod node_trouble;
 mod queued_job;
 mod reaper;
 mod rebalanced;
-mod reconcile_queue;
 mod reconciliation;
 mod replicated;
 mod restart;
@@ -46,8 +44,8 @@ mod scheduled_job;
 mod stop_order;
 mod unreplaced_tasks;
 
+pub use crate::state::{ReconcileQueue, Scope};
 pub use backoff::calculate_restart_delay;
-pub use reconcile_queue::{ReconcileQueue, Scope};
 pub(crate) use unreplaced_tasks::explain_lasting_failure;
 pub use unreplaced_tasks::find_unreplaced_tasks;
 

@@ -1,19 +1,17 @@
 //! Predicts the effects of applying a stack, on a copy of the state: which services change, and where each
 //! task goes.
 
-mod diff;
 mod displaced;
 mod drain;
 mod drain_plan;
 mod listing;
 mod node_loss;
 mod notes;
-mod settings;
 mod simulation;
 mod sleepers;
 mod standbys;
 
-pub use diff::{Difference, diff_specs, diff_templates};
+pub use crate::diff::{Difference, diff_specs, diff_templates};
 pub use displaced::{DisplacedTask, list_displaced};
 pub use drain::{DrainImpact, preview_drain};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
@@ -26,11 +24,13 @@ use crate::{
     command::Command,
     current_tasks::CurrentTasks,
     event::Event,
+    handlers::derive_events,
     ids::NodeId,
-    keywords::Keyword,
-    model::{INGRESS_NETWORK, Mode, Service, ServiceName, Slot, StackSpec, Task, TaskState},
+    model::{
+        INGRESS_NETWORK, Mode, Service, ServiceName, Slot, StackSpec, Task, TaskState, keywords::Keyword,
+    },
     scheduler::explain_no_eligible_node,
-    state::{Rejection, State, derive_events},
+    state::{Rejection, State},
 };
 use simulation::simulate;
 use std::{

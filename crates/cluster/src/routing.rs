@@ -22,7 +22,7 @@ mod ports;
 mod reach;
 mod shadows;
 
-pub(crate) use helpers::would_be_asked;
+pub use crate::state::{list_declaring_services, read_declarations};
 pub(crate) use notes::write_notes;
 pub(crate) use ports::publishes_port;
 pub use ports::{PortOwner, runs_proxy};
@@ -34,7 +34,7 @@ use crate::{
     event::Event,
     ids::{NodeId, ServiceId},
     level::Level,
-    model::{FileKind, ProxyRecord, Service, ServiceName, ServiceSpec, Task, TaskState},
+    model::{FileKind, ProxyRecord, ServiceName, Task, TaskState},
     state::State,
 };
 use std::{
@@ -42,7 +42,7 @@ use std::{
     sync::Arc,
 };
 use wharf_routes::{
-    labels::{Declarations, Router, has_route_labels, read_labels},
+    labels::{Declarations, Router, has_route_labels},
     table::{Reach, Table},
 };
 
@@ -172,45 +172,9 @@ impl Routing {
         // A network may have no free subnet.
         commands
             .filter(|command| {
-                crate::state::derive_events(state, command).is_ok_and(|events| !events.is_empty())
+                crate::handlers::derive_events(state, command).is_ok_and(|events| !events.is_empty())
             })
             .collect()
-    }
-}
-
-/// Returns what the labels of a spec declare, if it has such labels. `name` is the service's name within its stack.
-#[must_use]
-pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
-    let labels = [&spec.template.container.labels, &spec.labels];
-    // The containers of one service of Docker Compose need equal routers.
-    let name = spec.run.and(labels[0].get("com.docker.compose.service")).map_or(name, String::as_str);
-    may_have_routes(spec).then(|| read_labels(name, labels, reads_traefik))
-}
-
-/// Returns the services whose labels may declare something, oldest first.
-pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
-    // When the level rises, the cluster decides whether the labels of existing containers are meant for Traefik.
-    let serves_containers = state.level() >= Level::SIXTH;
-    state.services().filter(move |service| {
-        !service.removing && (serves_containers || !service.is_run()) && may_have_routes(&service.spec)
-    })
-}
-
-/// Returns whether a spec has route labels that count.
-fn may_have_routes(spec: &ServiceSpec) -> bool {
-    may_get_requests(spec) && has_route_labels([&spec.template.container.labels, &spec.labels])
-}
-
-/// Returns whether proxies may send requests to the tasks of a spec. Jobs and single commands only have the labels and names of their
-/// service as a copy. Users of a node's socket have no rights in the cluster.
-fn may_get_requests(spec: &ServiceSpec) -> bool {
-    let container = &spec.template.container;
-    let is_single_command =
-        container.labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True");
-    match spec.run {
-        // A standalone container is stored as a job.
-        Some(run) => container.is_standalone() && !run.created_by_node_user && !is_single_command,
-        None => !spec.mode.is_job(),
     }
 }
 

@@ -5,23 +5,20 @@
 //! removed below 100 %, so a load that jitters changes nothing.
 //!
 //! * `need`: the tasks that the present load needs; `keepers`: what keeps a service awake
-//! * `kept_numbers`: keeps `apply` from resetting the number
 
 mod keepers;
-mod kept_numbers;
 mod need;
 
-pub(crate) use kept_numbers::keep_number;
-pub use kept_numbers::keep_scaled_numbers;
+pub use crate::handlers::keep_scaled_numbers;
 
 use crate::{
-    access::check_quotas,
     command::Command,
+    handlers::{check_quotas, derive_events},
     ids::{ServiceId, TaskId, Timestamp},
     level::Level,
-    model::{Mode, ScalePolicy, ScalingObstacle, Service, ServiceSpec},
+    model::{ScalePolicy, ScalingObstacle, Service, count_replicas},
     sleep::find_needed,
-    state::{State, apply, derive_events},
+    state::{State, apply},
 };
 use keepers::{Keeper, describe_wakefulness, find_keeper};
 use need::find_need;
@@ -231,9 +228,4 @@ pub fn list_scaled_services(state: &State) -> impl Iterator<Item = (&Arc<Service
 
 fn is_updating(service: &Service) -> bool {
     service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active())
-}
-
-/// Returns the number of tasks of a replicated service, and 0 for other modes.
-pub(crate) fn count_replicas(spec: &ServiceSpec) -> u32 {
-    if let Mode::Replicated { replicas } = spec.mode { replicas } else { 0 }
 }

@@ -9,13 +9,7 @@ mod leftovers;
 mod member;
 mod planner;
 
-pub use crate::state::volumes::standby_units::Unit;
+pub use crate::{model::name_kept_snapshot, state::volumes::standby_units::Unit};
 pub use leftovers::{Leftover, is_home, judge_leftover};
 pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
 pub use planner::Planner;
-
-/// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.
-#[must_use]
-pub fn name_kept_snapshot(epoch: u64) -> String {
-    format!("before-failover-{epoch}")
-}

@@ -1,67 +1,66 @@
 //! Replicated state, made of persistent maps: a copy is a few pointers, so readers and snapshots never block
-//! changes. This file lists the parts of the state, and their items in snapshots.
+//! changes. The fields are private to this module, so [`crate::handlers`] can change them only through
+//! events.
 //!
-//! Each domain has a module with its queries, its commands (each a `handler`: effects, rights, feature level, audit
-//! entry and secrets) and its events (a `domain`). The domains are `cluster`, `nodes`, `services`, `tasks`, `files`, `projects`,
-//! `volumes`, `directories`, `networks`, `registries`, `access`, `audit`, `certificates` and `proxy`.
+//! Each kind of object has a module with its queries and its `Domain`, which applies its events. The other
+//! modules:
 //!
-//! * `notify`: the domain of targets of messages, and of silences
-//! * `cluster_repository`: the domain of the cluster's repository for backups
-//! * `balance`: the domain of rebalancing
-//! * `sources`: the domain of Git repositories that stacks follow
-//! * `time_reset`: sets the time back
-//! * `recovery`: repairs states; `first_snapshot`: the snapshot format of the first feature level
-//! * `history`: events as text for users; `requests`: stored responses to clients' requests
-//! * `load`: resources that a node's tasks use; `device_needs`: what the tasks with devices need
-//! * `locations`: nodes of volumes and networks; `node_subnets`: addresses that nodes have in networks
-//! * `namespaces`: tasks that share namespaces; `slot_claims`: tasks of a slot that must not run at the same time
-//! * `affinities`: services that are near or far from others; `priorities`: tasks that may displace others
-//! * `csi`: nodes that can reach the volumes of CSI drivers
-//! * `console_sessions`: the domain of the browsers that are logged in to the console
-//! * `queries`, `dependencies`, `stack_specs`: queries
+//! * `domain`: applies an event; `reconcile_queue`: the services that events concern
+//! * `snapshot`: writes and restores the state; `invariants`: what holds after every command
+//! * `legacy`: formats and rules of older feature levels
+//! * `recovery`: repairs states; `time_reset`: sets the time back
+//! * `history`: events as text for users; `requests`: stored responses, which make requests idempotent
+//! * `load`, `device_needs`, `dependents`: indexes
+//! * `eligibility`: nodes that could run a task; `affinities`: services that are near or far from others
+//! * `slot_claims`: tasks of a slot that must not run at the same time
+//! * [`dependency`]: unmet conditions of `depends_on`; [`change`]: services that are rolled back together
 
 pub(crate) mod access;
 mod activity;
 mod affinities;
 pub(crate) mod audit;
-pub(crate) mod balance;
-pub(crate) mod certificates;
-pub(crate) mod cluster;
+mod balance;
+mod certificates;
+pub mod change;
+mod cluster;
 pub(crate) mod cluster_repository;
-pub(crate) mod console_sessions;
-mod csi;
-mod dependencies;
+mod console_sessions;
+pub(crate) mod csi;
+pub mod dependency;
+mod dependents;
 mod device_needs;
-pub(crate) mod directories;
-pub(crate) mod domain;
-pub(crate) mod files;
-mod first_snapshot;
-pub(crate) mod handler;
+mod directories;
+mod domain;
+pub(crate) mod eligibility;
+mod files;
+mod former_previews;
 mod history;
+mod legacy;
 mod load;
-mod locations;
-mod namespaces;
 pub(crate) mod networks;
-mod node_subnets;
 mod node_trust;
-pub(crate) mod nodes;
+mod nodes;
 pub(crate) mod notify;
-pub(crate) mod priorities;
+mod priorities;
 pub(crate) mod projects;
 pub(crate) mod proxy;
 mod queries;
+mod reconcile_queue;
 mod recovery;
-pub(crate) mod registries;
+pub(crate) mod redaction;
+mod registries;
+mod rejection;
 mod requests;
+pub(crate) mod route_labels;
 pub(crate) mod services;
-mod shared_paths;
 mod single_attempts;
 mod slot_claims;
+mod snapshot;
 pub(crate) mod sources;
 mod stack_specs;
 mod stop_reason;
 pub(crate) mod tasks;
-pub(crate) mod time_reset;
+mod time_reset;
 pub(crate) mod volumes;
 
 pub use audit::MAX_AUDIT_BYTES;
@@ -69,38 +68,41 @@ pub use certificates::KnownIdentity;
 pub use csi::CsiUsers;
 pub(crate) use device_needs::DeviceNeed;
 pub use domain::apply;
-pub use handler::{Absence, Rejection, derive_events};
+pub use eligibility::{
+    Candidate, DirectoryElsewhere, Reason, check_eligibility, check_placement_rules, find_eligible_slots,
+    get_property,
+};
+pub(crate) use former_previews::{Cleanup, find_cleanup, list_unrecorded_previews};
 pub use history::Record;
 pub use load::NodeLoad;
-pub use locations::Locations;
 pub use projects::reject_missing_files;
+pub use reconcile_queue::{ReconcileQueue, Scope};
 pub use recovery::RecoveryController;
+pub use rejection::{Absence, Rejection};
 pub use requests::{Outcome, Reply};
-pub use shared_paths::SplitPath;
+pub use route_labels::{list_declaring_services, read_declarations};
 pub use slot_claims::SlotClaim;
+pub use snapshot::SnapshotItem;
+pub use volumes::events::describe_pause;
 
-use crate::model::{ProjectContent, ProjectRecord};
 use crate::{
-    command::Envelope,
+    command::{Command, Envelope},
     event::Event,
-    ids::{ControllerId, NodeId, RequestId, ServiceId, TaskId, Timestamp},
+    ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        AccessRecord, AuditRecord, AuditServer, CertificateHolder, ClusterInfo, Controller, DirectoryKey,
-        FileKind, FileVersion, HolderRole, INGRESS_NETWORK, JoinRole, Network, NetworkSpec, Node, Protocol,
-        ProxyRecord, Registry, RemovedAccount, RemovedNode, Service, ServiceName, Slot, SlotDirectory, Stack,
-        StoredFile, Task, Token, Volume,
+        CertificateHolder, ClusterInfo, Controller, DirectoryKey, FileKind, FileVersion, HolderRole,
+        JoinRole, Network, Node, ProjectContent, ProjectRecord, Protocol, Registry, RemovedNode, Service,
+        ServiceName, Slot, SlotDirectory, Stack, StoredFile, Task, Token, Volume,
     },
     planted_bugs::{self, Bug},
 };
 use access::AccessRecords;
 use audit::AuditLog;
-use handler::redact_blob;
 use history::History;
 use imbl::{OrdMap, OrdSet};
 use proxy::ProxyRecords;
 use requests::StoredResponses;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Replicated state of the cluster, with indexes for queries.
@@ -184,9 +186,12 @@ pub struct State {
 }
 
 impl State {
-    /// Checks and applies a command: the complete step of a replica. A request id that was seen before changes
-    /// nothing and gets the first response.
-    pub fn execute(&mut self, envelope: &Envelope) -> (Outcome, Vec<Event>) {
+    /// Advances the time, applies the events that `handle` derives from the command, and records the outcome.
+    pub(crate) fn execute_with(
+        &mut self,
+        envelope: &Envelope,
+        handle: fn(&State, &Command) -> Result<Vec<Event>, Rejection>,
+    ) -> (Outcome, Vec<Event>) {
         self.now = self.now.max(envelope.at);
         if let Some(request) = envelope.request
             && let Some(outcome) = self.responses.outcome(request)
@@ -195,7 +200,7 @@ impl State {
         {
             return (outcome.clone(), Vec::new());
         }
-        let (outcome, events) = match derive_events(self, &envelope.command) {
+        let (outcome, events) = match handle(self, &envelope.command) {
             Ok(events) => {
                 for event in &events {
                     apply(self, event);
@@ -211,296 +216,5 @@ impl State {
             self.responses.record(request, self.now, outcome.clone(), self.level);
         }
         (outcome, events)
-    }
-}
-
-/// Item of a snapshot. [`State::restore_item`] restores the items one by one, in the order of
-/// [`State::snapshot_items`]. Items and fields that are added later must be optional.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum SnapshotItem {
-    /// Counters, time and level.
-    Counters {
-        /// Next id.
-        next_id: u64,
-        /// Latest time of all commands.
-        now: Timestamp,
-        /// Feature level.
-        #[serde(default)]
-        level: Level,
-    },
-    /// Data that exists once in a cluster.
-    Cluster(ClusterInfo),
-    /// Join token.
-    Token(JoinRole, Token),
-    /// Controller.
-    Controller(Controller),
-    /// Node.
-    Node(Arc<Node>),
-    /// Node that was removed. (Since feature level 7.)
-    RemovedNode(Arc<RemovedNode>),
-    /// Stack.
-    Stack(Arc<Stack>),
-    /// Service.
-    Service(Arc<Service>),
-    /// Task.
-    Task(Arc<Task>),
-    /// Secret or config.
-    File(Arc<StoredFile>),
-    /// Version of the content of a secret or config: kind, name, version and content.
-    FileVersion(FileKind, Arc<str>, Arc<str>, Arc<FileVersion>),
-    /// Record of the files of a stack's project. (Since feature level 6.)
-    Project(Arc<str>, ProjectRecord),
-    /// Chunk or listing of these files: stack, id and content. (Since feature level 6.)
-    ProjectContent(Arc<str>, Arc<str>, Arc<ProjectContent>),
-    /// Volume.
-    Volume(Arc<Volume>),
-    /// Directory of a node that belongs to a slot. (Since feature level 5.)
-    Directory(Arc<SlotDirectory>),
-    /// Network.
-    Network(Arc<Network>),
-    /// Registry settings.
-    Registry(Arc<Registry>),
-    /// Repository of the cluster for backups. (Since feature level 7.)
-    ClusterRepository(Arc<crate::model::ClusterRepository>),
-    /// Source. (Since feature level 6.)
-    Source(Arc<crate::model::Source>),
-    /// Account, group, permit, quota or provider. (Since feature level 5.)
-    Access(Arc<AccessRecord>),
-    /// Account that was removed. (Since feature level 6.)
-    RemovedAccount(Arc<RemovedAccount>),
-    /// Entry of the audit log. (Since feature level 5.)
-    Audit(Arc<AuditRecord>),
-    /// Server for the audit log. (Since feature level 5.)
-    AuditServer(Arc<AuditServer>),
-    /// Target of messages. (Since feature level 6.)
-    Target(Arc<crate::model::Target>),
-    /// Silence of problems. (Since feature level 6.)
-    Silence(Arc<crate::model::Silence>),
-    /// Login of a browser. (Since feature level 6.)
-    ConsoleSession(Arc<crate::model::ConsoleSession>),
-    /// Holder of certificates. (Since feature level 5.)
-    Holder(Arc<CertificateHolder>),
-    /// Settings, certificate or key of the proxies. (Since feature level 5.)
-    Proxy(ProxyRecord),
-    /// History record.
-    Record(Record),
-    /// Response to a client's request.
-    // Stored under this name, so that other versions can read the item.
-    #[serde(rename = "Answer")]
-    Response(RequestId, Timestamp, Outcome),
-}
-
-impl SnapshotItem {
-    /// Returns what the item is for users, in the plural. Returns `None` for data that they would not miss, because
-    /// every cluster has it, and for parts of other items.
-    #[must_use]
-    pub fn name_user_data(&self) -> Option<&'static str> {
-        Some(match self {
-            SnapshotItem::Node(_) => "nodes",
-            SnapshotItem::Stack(_) => "stacks",
-            SnapshotItem::Service(_) => "services",
-            SnapshotItem::File(_) => "secrets and configs",
-            SnapshotItem::Volume(_) => "volumes",
-            SnapshotItem::Source(_) => "sources",
-            SnapshotItem::ClusterRepository(_) => "settings for backups",
-            // The cluster creates this network by itself for the first port that is published on every node, and keeps it.
-            SnapshotItem::Network(network)
-                if *network.name == *INGRESS_NETWORK && network.spec == NetworkSpec::default() =>
-            {
-                return None;
-            }
-            SnapshotItem::Network(_) => "networks",
-            SnapshotItem::Target(_) => "targets of messages",
-            SnapshotItem::Access(_) => "users, tokens or other settings for access",
-            SnapshotItem::Registry(_) => "registries with settings or a login",
-            // The first controller is no data of users, and an item does not tell whether it is the first.
-            SnapshotItem::Controller(_)
-            | SnapshotItem::Counters { .. }
-            | SnapshotItem::Cluster(_)
-            | SnapshotItem::Token(..)
-            | SnapshotItem::Task(_)
-            | SnapshotItem::Directory(_)
-            | SnapshotItem::FileVersion(..)
-            | SnapshotItem::Project(..)
-            | SnapshotItem::ProjectContent(..)
-            | SnapshotItem::RemovedAccount(_)
-            | SnapshotItem::RemovedNode(_)
-            | SnapshotItem::Audit(_)
-            | SnapshotItem::AuditServer(_)
-            | SnapshotItem::Silence(_)
-            | SnapshotItem::ConsoleSession(_)
-            | SnapshotItem::Proxy(_)
-            | SnapshotItem::Holder(_)
-            | SnapshotItem::Record(_)
-            | SnapshotItem::Response(..) => return None,
-        })
-    }
-
-    /// Removes keys, tokens, passwords, and the contents of secrets and configs, so that the item can be printed.
-    pub fn remove_secrets(&mut self) {
-        match self {
-            SnapshotItem::Cluster(info) => cluster::redact_cluster(info),
-            SnapshotItem::Token(_, token) => cluster::redact_token(token),
-            SnapshotItem::Stack(stack) => {
-                Arc::make_mut(stack).volumes.values_mut().for_each(volumes::redact_volume);
-            }
-            SnapshotItem::FileVersion(.., version) => redact_blob(&mut Arc::make_mut(version).data),
-            SnapshotItem::ProjectContent(.., content) => projects::redact_content(content),
-            SnapshotItem::Volume(volume) => volumes::redact_volume(&mut Arc::make_mut(volume).spec),
-            SnapshotItem::Registry(registry) => registries::redact_registry(Arc::make_mut(registry)),
-            SnapshotItem::ClusterRepository(repository) => cluster_repository::redact_repository(repository),
-            SnapshotItem::Source(source) => sources::redact_source(Arc::make_mut(source)),
-            SnapshotItem::Access(record) => access::redact_access(&mut Arc::make_mut(record).value),
-            SnapshotItem::RemovedAccount(account) => access::redact_removed_account(Arc::make_mut(account)),
-            SnapshotItem::ConsoleSession(session) => handler::redact_text(&mut Arc::make_mut(session).hash),
-            SnapshotItem::AuditServer(server) => audit::redact_audit_server(Arc::make_mut(server)),
-            SnapshotItem::Target(target) => notify::redact_target(&mut Arc::make_mut(target).spec),
-            SnapshotItem::Proxy(record) => proxy::redact_proxy_record(record),
-            SnapshotItem::Counters { .. }
-            | SnapshotItem::Controller(_)
-            | SnapshotItem::Node(_)
-            | SnapshotItem::RemovedNode(_)
-            | SnapshotItem::Service(_)
-            | SnapshotItem::Task(_)
-            | SnapshotItem::File(_)
-            | SnapshotItem::Project(..)
-            | SnapshotItem::Directory(_)
-            | SnapshotItem::Network(_)
-            | SnapshotItem::Audit(_)
-            | SnapshotItem::Silence(_)
-            | SnapshotItem::Holder(_)
-            | SnapshotItem::Record(_)
-            | SnapshotItem::Response(..) => {}
-        }
-    }
-}
-
-impl State {
-    /// Returns the items of a snapshot, services before their tasks. Large items share their data with the
-    /// state.
-    pub fn snapshot_items(&self) -> impl Iterator<Item = SnapshotItem> {
-        std::iter::once(SnapshotItem::Counters { next_id: self.next_id, now: self.now, level: self.level })
-            .chain(self.cluster.iter().cloned().map(SnapshotItem::Cluster))
-            .chain(self.tokens.iter().map(|(role, token)| SnapshotItem::Token(*role, token.clone())))
-            .chain(self.controllers.values().cloned().map(SnapshotItem::Controller))
-            .chain(self.nodes.values().cloned().map(SnapshotItem::Node))
-            .chain(self.removed_nodes.iter().cloned().map(SnapshotItem::RemovedNode))
-            .chain(self.stacks.values().cloned().map(SnapshotItem::Stack))
-            .chain(self.services.values().cloned().map(SnapshotItem::Service))
-            .chain(self.tasks.values().cloned().map(SnapshotItem::Task))
-            .chain(self.files.values().cloned().map(SnapshotItem::File))
-            .chain(self.file_versions.iter().map(|((kind, name, version), content)| {
-                SnapshotItem::FileVersion(*kind, name.clone(), version.clone(), content.clone())
-            }))
-            .chain(
-                self.projects
-                    .iter()
-                    .map(|(stack, record)| SnapshotItem::Project(stack.clone(), record.clone())),
-            )
-            .chain(self.project_contents.iter().map(|((stack, id), content)| {
-                SnapshotItem::ProjectContent(stack.clone(), id.clone(), content.clone())
-            }))
-            .chain(self.volumes.values().cloned().map(SnapshotItem::Volume))
-            .chain(self.directories.values().cloned().map(SnapshotItem::Directory))
-            .chain(self.networks.values().cloned().map(SnapshotItem::Network))
-            .chain(self.registries.values().cloned().map(SnapshotItem::Registry))
-            .chain(self.cluster_repository.clone().map(SnapshotItem::ClusterRepository))
-            .chain(self.sources.values().cloned().map(SnapshotItem::Source))
-            .chain(self.access.records.values().cloned().map(SnapshotItem::Access))
-            .chain(self.access.removed.iter().cloned().map(SnapshotItem::RemovedAccount))
-            .chain(self.audit.records.iter().cloned().map(SnapshotItem::Audit))
-            .chain(self.audit.server.clone().map(SnapshotItem::AuditServer))
-            .chain(self.targets.values().cloned().map(SnapshotItem::Target))
-            .chain(self.silences.iter().cloned().map(SnapshotItem::Silence))
-            .chain(self.console_sessions.values().cloned().map(SnapshotItem::ConsoleSession))
-            .chain(self.certificate_holders().cloned().map(SnapshotItem::Holder))
-            .chain(self.proxy.list().map(SnapshotItem::Proxy))
-            .chain(self.history.records().iter().cloned().map(SnapshotItem::Record))
-            .chain(
-                self.responses
-                    .iter()
-                    .map(|(id, at, outcome)| SnapshotItem::Response(id, at, outcome.clone())),
-            )
-    }
-
-    /// Returns the number of items of [`State::snapshot_items`].
-    #[must_use]
-    pub fn snapshot_item_count(&self) -> usize {
-        1 + usize::from(self.cluster.is_some())
-            + self.tokens.len()
-            + self.controllers.len()
-            + self.nodes.len()
-            + self.removed_nodes.len()
-            + self.stacks.len()
-            + self.services.len()
-            + self.tasks.len()
-            + self.files.len()
-            + self.file_versions.len()
-            + self.projects.len()
-            + self.project_contents.len()
-            + self.volumes.len()
-            + self.directories.len()
-            + self.networks.len()
-            + self.registries.len()
-            + usize::from(self.cluster_repository.is_some())
-            + self.sources.len()
-            + self.access.records.len()
-            + self.access.removed.len()
-            + self.audit.records.len()
-            + usize::from(self.audit.server.is_some())
-            + self.targets.len()
-            + self.silences.len()
-            + self.console_sessions.len()
-            + self.certificate_holders().count()
-            + self.proxy.list().count()
-            + self.history.records().len()
-            + self.responses.len()
-    }
-
-    /// Adds an item of a snapshot to this state. To restore a snapshot, call this on an empty state for each
-    /// item in order.
-    pub fn restore_item(&mut self, item: SnapshotItem) {
-        match item {
-            SnapshotItem::Counters { next_id, now, level } => {
-                (self.next_id, self.now, self.level) = (next_id, now, level);
-            }
-            SnapshotItem::Cluster(cluster) => self.cluster = Some(cluster),
-            SnapshotItem::Token(role, token) => drop(self.tokens.insert(role, token)),
-            SnapshotItem::Controller(controller) => drop(self.controllers.insert(controller.id, controller)),
-            SnapshotItem::Node(node) => nodes::restore(self, node),
-            SnapshotItem::RemovedNode(node) => self.removed_nodes.push_back(node),
-            SnapshotItem::Stack(stack) => drop(self.stacks.insert(stack.name.as_str().into(), stack)),
-            SnapshotItem::Service(service) => services::restore(self, service),
-            SnapshotItem::Task(task) => tasks::restore(self, task),
-            SnapshotItem::File(file) => drop(self.files.insert((file.kind, file.name.clone()), file)),
-            SnapshotItem::FileVersion(kind, name, version, content) => {
-                self.file_versions.insert((kind, name, version), content);
-            }
-            SnapshotItem::Project(stack, record) => drop(self.projects.insert(stack, record)),
-            SnapshotItem::ProjectContent(stack, id, content) => {
-                self.project_contents.insert((stack, id), content);
-            }
-            SnapshotItem::Volume(volume) => drop(self.volumes.insert(volume.name.clone(), volume)),
-            SnapshotItem::Directory(directory) => self.restore_directory(directory),
-            SnapshotItem::Network(network) => drop(self.networks.insert(network.name.clone(), network)),
-            SnapshotItem::Registry(registry) => drop(self.registries.insert(registry.host.clone(), registry)),
-            SnapshotItem::ClusterRepository(repository) => self.cluster_repository = Some(repository),
-            SnapshotItem::Source(source) => drop(self.sources.insert(source.name.clone(), source)),
-            SnapshotItem::Access(record) => self.access.insert(record),
-            SnapshotItem::RemovedAccount(account) => self.access.removed.push_back(account),
-            SnapshotItem::Audit(record) => self.audit.restore(record),
-            SnapshotItem::AuditServer(server) => self.audit.server = Some(server),
-            SnapshotItem::Target(target) => drop(self.targets.insert(target.spec.name.clone(), target)),
-            SnapshotItem::Silence(silence) => self.silences.push_back(silence),
-            SnapshotItem::ConsoleSession(session) => {
-                self.console_sessions.insert(session.hash.clone(), session);
-            }
-            SnapshotItem::Holder(holder) => self.insert_holder(holder),
-            SnapshotItem::Proxy(record) => self.proxy.insert(record),
-            SnapshotItem::Record(record) => self.history.restore(record),
-            // Deliberate bug, which only tests activate.
-            SnapshotItem::Response(..) if planted_bugs::is_active(Bug::SnapshotWithoutRequests) => {}
-            SnapshotItem::Response(request, at, outcome) => self.responses.restore(request, at, outcome),
-        }
     }
 }

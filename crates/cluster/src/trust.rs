@@ -3,24 +3,10 @@
 //! Every node reports on its own tasks. Work whose result leaves a node needs a trusted node: resolving tags, builds, proxies and
 //! Docker's socket. Only the labels that admins set count, because an agent can report any label and any address.
 
+pub use crate::model::{TRUST_LABEL, is_labelled_trusted, is_trusted};
+
 use crate::{model::Node, state::State};
-use std::{cmp::Reverse, collections::BTreeMap};
-
-/// Label of a node with which an admin trusts it (`true`) or distrusts it (`false`).
-pub const TRUST_LABEL: &str = "wharf.trusted";
-
-/// Returns whether an admin has explicitly trusted the node with these labels.
-#[must_use]
-pub fn is_labelled_trusted(labels: &BTreeMap<String, String>) -> bool {
-    labels.get(TRUST_LABEL).is_some_and(|value| value == "true")
-}
-
-/// Returns whether the node with these labels is trusted. A node without the label is trusted until an admin has explicitly
-/// trusted any node, so that a small cluster needs no setting.
-#[must_use]
-pub fn is_trusted(labels: &BTreeMap<String, String>, is_any_node_labelled_trusted: bool) -> bool {
-    is_labelled_trusted(labels) || !labels.contains_key(TRUST_LABEL) && !is_any_node_labelled_trusted
-}
+use std::cmp::Reverse;
 
 /// Returns the nodes for work whose result leaves the node, with the highest rating first. `rate` returns `None` for a node that
 /// cannot do the work.

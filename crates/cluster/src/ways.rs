@@ -1,52 +1,19 @@
 //! Decides how the packets of containers travel between two nodes: plainly within a site, and otherwise encrypted, through NAT
 //! or through a third node (docs/adr/0031-nodes-of-different-sites-use-wireguard.md).
 
+pub use crate::model::Way;
+
 use crate::{
     ids::NodeId,
     model::{Node, NodeState},
     state::State,
 };
-use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, collections::BTreeSet, net::Ipv4Addr};
 
 /// Label of nodes that names their site. If both nodes of a pair have it, their addresses do not count.
 pub const SITE_LABEL: &str = "wharf.site";
 /// Number of relays. With the second one, traffic continues while the first one and the controllers are lost.
 const RELAYS: usize = 2;
-
-/// Way in which a node reaches another one. All but the first use WireGuard in every network.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Way {
-    /// Both are in one site, so only encrypted networks use WireGuard.
-    #[default]
-    Plain,
-    /// Each reaches the address of the other.
-    Direct,
-    /// Only this node reaches the address of the other. It keeps the way through its router open.
-    Outward,
-    /// Only the other node reaches this one. Its packets show where it is.
-    Inward,
-    /// Neither reaches the other for sure. They use a relay until they find a direct way.
-    Relayed,
-    /// As `Outward`, and the other node passes packets on for this one.
-    Relay,
-    /// As `Inward`, and this node passes packets on for the other one.
-    Client,
-}
-
-impl Way {
-    /// Returns whether a router with NAT may be between the nodes.
-    #[must_use]
-    pub fn passes_nat(self) -> bool {
-        !matches!(self, Way::Plain | Way::Direct)
-    }
-
-    /// Returns whether the other node is known to receive packets at its own address.
-    #[must_use]
-    pub fn has_fixed_endpoint(self) -> bool {
-        matches!(self, Way::Plain | Way::Direct | Way::Outward | Way::Relay)
-    }
-}
 
 /// Tells from where a node's address can be reached. Each kind of node reaches those of the later kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,6 +1,6 @@
 //! Problems of paths that should have one place: data on several nodes, and changes of a project that have not arrived.
 
-use wharf_cluster::state::SplitPath;
+use wharf_cluster::feasibility::SplitPath;
 use wharf_proto::{
     project::{CONFLICTS_NAME, CONTENT_NAME},
     v1::{Problem, Volume},

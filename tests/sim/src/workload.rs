@@ -7,6 +7,7 @@ use super::{rng::Rng, world::World};
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
+    handlers::derive_events,
     ids::{ControllerId, NodeId, TaskId},
     level::Level,
     model::{
@@ -14,7 +15,6 @@ use wharf_cluster::{
         RestartCondition, RestartPolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Strategy, Submounts,
         TaskState, UpdateConfig, VolumeSpec,
     },
-    state::derive_events,
 };
 
 /// Operation of a client. The last four kinds come only from the client that operates the cluster.

@@ -15,9 +15,10 @@ use crate::{
 use wharf_cluster::{
     access::{Action, Rights, check_connection},
     command::Command,
+    handlers::derive_events,
     level::Level,
     model::{NotifyChange, SentMessage, Silence, StackPattern, Target, TargetSpec},
-    state::{State, derive_events},
+    state::State,
 };
 use wharf_notify::{DeliveryState, write_test};
 use wharf_problems::Kind;

@@ -158,7 +158,7 @@ impl Job {
     /// Rejects volumes whose tasks cannot be stopped, before any work is done.
     pub(super) fn check_hold(&self, volumes: &[&JobVolume]) -> Result<()> {
         let command = create_hold_command(volumes, 0);
-        Ok(wharf_cluster::state::derive_events(&self.core.published.state(), &command).map(drop)?)
+        Ok(wharf_cluster::handlers::derive_events(&self.core.published.state(), &command).map(drop)?)
     }
 
     /// Stops the tasks that use volumes, and waits until they have ended. None starts until [`Job::resume_programs`].

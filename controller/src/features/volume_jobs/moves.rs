@@ -33,9 +33,9 @@ use crate::{
 use wharf_cluster::{
     command::Command,
     event::Event,
+    handlers::derive_events,
     ids::{NodeId, RequestId},
     model::{CopyMode, VolumeMove},
-    state::derive_events,
 };
 use wharf_proto::v1::{
     NoArguments, NodeImagesRequest, PullNodeImage, node_images_request, open_stream::What, volume_step::Step,

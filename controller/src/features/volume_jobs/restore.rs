@@ -13,7 +13,7 @@ use super::{
     repositories::{self, Access},
     standbys,
 };
-use wharf_cluster::{access::Action, backup::list_cluster_names, level::Level, state::derive_events};
+use wharf_cluster::{access::Action, backup::list_cluster_names, handlers::derive_events, level::Level};
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
 /// Word for the newest backup.

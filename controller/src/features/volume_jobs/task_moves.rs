@@ -37,9 +37,10 @@ use crate::{
 };
 use wharf_cluster::{
     command::Command,
+    handlers::derive_events,
     ids::{NodeId, RequestId, TaskId},
     model::{CopyMode, Mode, NodeState},
-    state::{State, derive_events},
+    state::State,
 };
 use wharf_proto::v1::{
     NoArguments, OpenTaskMove, TaskMoveStep, TaskPart, open_stream::What, task_move_step::Step as MoveStep,

@@ -1,23 +1,18 @@
-//! Keeps what happens later without a caller within the rights of the user who wrote a spec: rollbacks, commands of backups, and
+//! Keeps what happens later without a caller within the rights of the user who wrote a spec: commands of backups, and
 //! names that get their meaning only when a task is placed.
 //!
 //! The state machine checks placements, too. So a change of [`check_late_volume`], [`check_late_entry`] or of what they call needs a
 //! feature level. They only apply to specs with an author.
 
 use super::{
-    Action, Refusal, Rights, SocketUpdate, Subject, check_command, check_entry, check_privilege,
-    find_service_owner,
+    Action, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege, find_service_owner,
     privileges::list_container_privileges,
     routes::{has_limited_routes, limit_routes},
 };
 use crate::{
-    change::choose_rollback_version,
-    command::Command,
-    expand::has_placeholder,
-    feasibility::Candidate,
     level::Level,
-    model::{Author, Service, ServiceSpec, Task},
-    state::State,
+    model::{Author, Delegate, HolderRole, Service, ServiceSpec, Source, Task, expand::has_placeholder},
+    state::{Candidate, State},
 };
 use wharf_routes::labels::has_route_labels;
 
@@ -64,22 +59,6 @@ fn has_same_reach(old: &ServiceSpec, new: &ServiceSpec) -> bool {
             .eq(after.files.iter().map(|file| (file.kind, &file.source)))
         && list_container_privileges(before) == list_container_privileges(after)
         && (has_limited_routes(new) || !has_routes(new))
-}
-
-/// Checks that the author of a failed update could have returned to a version by hand.
-pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64) -> Result<(), Refusal> {
-    let Some(author) = &service.spec.author else { return Ok(()) };
-    let to = choose_rollback_version(state, service, to);
-    let command = Command::UndoRollout { service: service.name.clone(), to: Some(to) };
-    check_command(state, &author.to_rights(), &command)
-}
-
-/// Checks that the users who wrote the spec of a service and its template could propose a command now.
-pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Command) -> Result<(), Refusal> {
-    let of_template =
-        service.templates.get(&service.template_version).and_then(|found| found.author.as_ref());
-    let mut authors = service.spec.author.iter().chain(of_template);
-    authors.try_for_each(|author| check_command(state, &author.to_rights(), command))
 }
 
 /// Returns whether the labels of a service may decide what happens in one of its tasks. A user can write the labels of a service
@@ -147,4 +126,25 @@ fn find_author<'a>(state: &'a State, candidate: Candidate<'_>) -> Option<(&'a Se
     let uses_labels = candidate.template.container.volume_names().any(has_placeholder);
     let of_labels = service.spec.author.as_ref().filter(|_| uses_labels || template.is_none());
     Some((service, template.and_then(|template| template.author.as_ref()).or(of_labels)?))
+}
+
+impl Delegate {
+    /// Returns the current roles. There are none after the account was removed, or the certificate revoked.
+    #[must_use]
+    pub fn find_rights(&self, state: &State) -> Rights {
+        if self.account.is_none() && state.is_revoked(HolderRole::Admin, &self.admin) {
+            return Rights::default();
+        }
+        Rights::of_owner(state, self.account.as_deref())
+    }
+}
+
+impl Source {
+    /// Returns the current rights with which the source deploys one of its stacks. Whoever can push a branch writes its preview, so
+    /// a preview has no role in another stack.
+    #[must_use]
+    pub fn find_rights(&self, state: &State, stack: &str) -> Rights {
+        let rights = self.author.find_rights(state);
+        if *self.name == *stack { rights } else { rights.confine_to(stack) }
+    }
 }

@@ -4,28 +4,19 @@
 use super::{
     Action, Privilege, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
     objects::{check_network, check_references, check_volume},
-    owners::find_owner,
     permits::check_privileges,
     privileges::{HIGH_PRIORITY, list_container_privileges},
     routes::check_routes,
 };
 use crate::{
-    command::Command,
-    event::Event,
-    expand::list_used_labels,
     ids::TaskId,
-    model::{ContainerSpec, FileKind, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec},
-    state::{State, derive_events},
+    model::{
+        ContainerSpec, FileKind, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec,
+        expand::list_used_labels, find_owner,
+    },
+    state::State,
 };
 use std::{collections::BTreeMap, sync::Arc};
-
-/// Checks that a caller with these rights may propose a command.
-///
-/// # Errors
-/// When the caller lacks a role, or its stack lacks a permit.
-pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
-    command.find_handler().check(User { state, rights })
-}
 
 /// Returns the stored spec of a service with the number of replicas and restarts of `wanted`, if these are all that it changes.
 /// Docker's clients scale and restart a service by sending its whole spec.
@@ -150,19 +141,6 @@ impl<'a> User<'a> {
             )));
         }
         check_references(state, rights, stack, name, container)
-    }
-
-    /// Checks the spec to which a rollback returns. An admin may have written it.
-    pub(crate) fn check_rollback(&self, name: &ServiceName, to: Option<u64>) -> Result<(), Refusal> {
-        self.check_service(Action::Deploy, name)?;
-        let events = derive_events(self.state, &Command::UndoRollout { service: name.clone(), to });
-        events.unwrap_or_default().iter().try_for_each(|event| match event {
-            // Other services of the stack can return with it.
-            Event::ServiceUpdated { id, spec, .. } => {
-                self.check_single_spec(self.state.service(*id).map_or(name, |service| &service.name), spec)
-            }
-            _ => Ok(()),
-        })
     }
 
     /// Checks new content or labels of a secret or config.

@@ -2,8 +2,7 @@
 
 use crate::{
     error::InvalidValue,
-    keywords::Keyword,
-    model::{AccessRole, Grant, RUN_STACK, StackPattern},
+    model::{AccessRole, Grant, RUN_STACK, StackPattern, keywords::Keyword},
 };
 use std::{fmt, str::FromStr};
 

@@ -3,19 +3,19 @@
 use super::{
     Action, Privilege, Refusal, Rights,
     containers::check_entry,
-    owners,
+    find_file_owner, find_network_owner, find_service_owner, find_volume_owner,
     permits::{check_privileges, is_permitted},
     privileges::{list_network_privileges, list_volume_privileges},
 };
 use crate::{
-    expand::has_placeholder,
     model::{
         AccessKind, AccessValue, BackupPolicy, ContainerSpec, FileKind, INGRESS_NETWORK, NetworkSpec,
-        Service, ServiceName, StackSpec, Volume, VolumeSpec,
+        STACK_LABEL, Service, ServiceName, StackPattern, StackSpec, Volume, VolumeSpec,
+        expand::has_placeholder, find_labelled_stack,
     },
     state::State,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Object that containers use by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +33,9 @@ impl<'a> Subject<'a> {
     #[must_use]
     pub fn find_owner(self, state: &State) -> Option<&str> {
         match self {
-            Subject::Volume(name) => state.volume(name).map(|volume| owners::find_volume_owner(volume)),
-            Subject::Network(name) => state.network(name).map(|network| owners::find_network_owner(network)),
-            Subject::File(kind, name) => state.file(kind, name).map(|file| owners::find_file_owner(file)),
+            Subject::Volume(name) => state.volume(name).map(|volume| find_volume_owner(volume)),
+            Subject::Network(name) => state.network(name).map(|network| find_network_owner(network)),
+            Subject::File(kind, name) => state.file(kind, name).map(|file| find_file_owner(file)),
         }
     }
 
@@ -111,7 +111,7 @@ impl<'a> Subject<'a> {
             let user = services.find(|service| {
                 service.spec.template.container.volume_names().any(|used| may_name(service, used))
             })?;
-            Some(owners::find_service_owner(&user.name, &user.spec))
+            Some(find_service_owner(&user.name, &user.spec))
         };
         by_use().or(by_name)
     }
@@ -326,4 +326,16 @@ pub(crate) fn check_existing_ids<'a>(
         }
     }
     Ok(())
+}
+
+/// Adds the label with a stack to a new object that names none, so that its creator may use it. The stack is the beginning
+/// of the object's name (`shop_data`) if the creator may deploy it, or else the first such stack. Admins get no label.
+pub fn label_with_stack(rights: &Rights, name: &str, labels: &mut BTreeMap<String, String>) {
+    if rights.is_admin() || find_labelled_stack(labels).is_some() {
+        return;
+    }
+    let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]);
+    let named = prefixes.find(|stack| rights.allows(Action::Deploy, stack)).map(str::to_owned);
+    let first = || rights.list_patterns(Action::Deploy).next().map(StackPattern::choose_stack);
+    labels.extend(named.or_else(first).map(|stack| (STACK_LABEL.to_owned(), stack)));
 }

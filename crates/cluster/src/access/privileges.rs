@@ -4,11 +4,10 @@ use super::connections::{CONNECT, parse_server};
 use crate::{
     docker_socket::is_cluster_socket,
     error::InvalidValue,
-    expand::has_placeholder,
     model::{
         CgroupNamespace, ContainerSpec, Devices, IpcMode, Isolation, KernelSettings, LogConfig, Mount,
         MountKind, NetworkDriver, NetworkMode, NetworkSpec, Port, PortRange, SIZE_OPTION, Seccomp, Submounts,
-        Subnet, VolumeSpec, parse_priority,
+        Subnet, VolumeSpec, expand::has_placeholder, parse_priority,
     },
 };
 use std::{fmt, path::Path};

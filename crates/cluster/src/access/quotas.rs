@@ -3,13 +3,12 @@
 
 use super::{Privilege, Refusal, Rights, check_privilege, find_service_owner, privileges::has_priority};
 use crate::{
-    command::Command,
     event::Event,
     model::{
         DesiredState, KernelSettings, Mode, Port, PortMode, Quota, Reservation, Resources, Service,
         ServiceName, ServiceSpec, TaskTemplate,
     },
-    state::{State, derive_events},
+    state::State,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -192,24 +191,8 @@ fn find_limits(resources: &Resources, settings: &KernelSettings) -> Reservation 
     Reservation { nano_cpus, memory: resources.limits.memory }
 }
 
-/// Checks a command against all quotas. A change that uses no more than before is allowed, also above a limit.
-///
-/// # Errors
-/// When it exceeds a quota, or has a service without a limit that the quota needs.
-pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
-    let may_use_more = matches!(
-        command,
-        Command::ApplyStack { .. }
-            | Command::ApplyService { .. }
-            | Command::Run { .. }
-            | Command::ScaleServices { .. }
-            | Command::UndoRollout { .. }
-    );
-    if !may_use_more || state.quotas().next().is_none() {
-        return Ok(());
-    }
-    // The state machine gives the reason for a rejected command.
-    let events = derive_events(state, command).unwrap_or_default();
+/// Checks that the events of a command keep all stacks within their quotas.
+pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal> {
     let changed: Vec<(&ServiceName, &ServiceSpec)> = events
         .iter()
         .filter_map(|event| match event {
@@ -227,7 +210,7 @@ pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
         let before = measure_usage(state, quota);
         let mut after = before.clone();
         // The tasks that this command ends do not count, so that a stack at its limit can replace one service with another.
-        for event in &events {
+        for event in events {
             if let Event::ServiceRemoving { id, .. } | Event::ServiceUpdated { id, .. } = event
                 && let Some(service) = state.service(*id)
                 && let Some(usage) = after.get_mut(&service.name)

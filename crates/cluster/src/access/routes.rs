@@ -7,13 +7,14 @@
 use super::{
     Privilege, Refusal, find_service_owner,
     permits::{check_privileges, is_permitted},
+    would_be_asked,
 };
 use crate::{
     ids::ServiceId,
-    model::{ContainerSpec, PortRange, Protocol, ProxySettings, ServiceSpec},
-    routing::{list_declaring_services, read_declarations, would_be_asked},
-    sources::list_granted_hosts,
-    state::State,
+    model::{
+        ContainerSpec, PortRange, Protocol, ProxySettings, ServiceSpec, find_preview_label, name_host_prefix,
+    },
+    state::{State, list_declaring_services, read_declarations, route_labels::list_routers},
 };
 use std::collections::BTreeSet;
 use wharf_routes::labels::{
@@ -147,4 +148,27 @@ pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result
         }
     }
     Ok(())
+}
+
+/// Returns the host names that a stack may use without a permit. An admin who turns previews on means them to have their names below
+/// those of the main stack.
+pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
+    let source = state.find_source_of_preview(stack);
+    let source = source.filter(|source| source.author.find_rights(state).is_admin());
+    let Some((source, label)) =
+        source.and_then(|source| Some((source, find_preview_label(&source.name, stack)?)))
+    else {
+        return BTreeSet::new();
+    };
+    // The hosts of a service that a user has written would need that user's permits.
+    let services = state.services_of(&source.name).filter(|service| service.spec.author.is_none());
+    let routers: Vec<Router> =
+        services.flat_map(|service| list_routers(&service.name.service, &service.spec)).collect();
+    let prefix = name_host_prefix(label);
+    let move_host = |host: &str| match host.strip_prefix("*.") {
+        Some(domain) => format!("*.{prefix}{domain}"),
+        None => format!("{prefix}{host}"),
+    };
+    let limits = routers.iter().filter_map(|router| router.rule.find_host_limit()).flatten();
+    limits.chain(routers.iter().flat_map(Router::list_certificate_hosts)).map(move_host).collect()
 }

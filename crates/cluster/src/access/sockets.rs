@@ -2,22 +2,10 @@
 
 use super::{Refusal, Rights};
 use crate::{
-    docker_socket::is_cluster_socket,
-    keywords::Keyword,
-    model::{AccessRole, ContainerSpec, MountKind, ServiceSpec},
+    model::{AccessRole, ContainerSpec, ROLE_LABEL, ServiceSpec, keywords::Keyword, mounts_socket},
     state::State,
 };
-use std::{collections::BTreeMap, path::Path};
-
-/// Label of a container or service with the highest role that it has through Docker's socket.
-pub const ROLE_LABEL: &str = "wharf.role";
-
-/// Returns whether a container mounts the socket of the cluster's endpoint of Docker's API.
-#[must_use]
-pub fn mounts_socket(container: &ContainerSpec) -> bool {
-    let mut kinds = container.mounts.iter().map(|mount| &mount.kind);
-    kinds.any(|kind| matches!(kind, MountKind::Bind { source, .. } if is_cluster_socket(Path::new(source))))
-}
+use std::collections::BTreeMap;
 
 /// Returns the rights of a container; `None` if it does not mount the socket. They last when
 /// the creator's account expires, because deployments outlive the logins that make them. They end when it is removed.

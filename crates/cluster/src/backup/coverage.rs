@@ -3,8 +3,7 @@
 use super::has_data;
 use crate::{
     access::{Action, Rights, Subject},
-    model::{RUN_STACK, Volume},
-    sources::PREVIEW_MARK,
+    model::{PREVIEW_MARK, RUN_STACK, Volume},
     state::State,
 };
 

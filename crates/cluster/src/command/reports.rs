@@ -2,7 +2,8 @@
 
 use crate::{
     ids::{NodeId, TaskId, Timestamp},
-    model::{ContainerState, Exit, PublishedPort, TaskState, is_default},
+    level::Level,
+    model::{ContainerState, Exit, PortBinding, PublishedPort, TaskState, is_default},
 };
 use serde::{Deserialize, Serialize};
 use std::{net::Ipv4Addr, sync::Arc};
@@ -62,4 +63,61 @@ pub struct TaskReport {
     /// Lowest TCP port that the image exposes. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub exposed_port: Option<u16>,
+}
+
+impl TaskReport {
+    /// Returns the level that a controller must support to read this report.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let TaskReport {
+            task: _,
+            node: _,
+            state: _,
+            at: _,
+            message: _,
+            exit,
+            pid: _,
+            ports,
+            addresses,
+            paused,
+            container,
+            node_trouble,
+            unhealthy,
+            never_started,
+            exposed_port,
+        } = self;
+        if *unhealthy {
+            return Level::SIXTH;
+        }
+        if *node_trouble || *never_started || exposed_port.is_some() {
+            return Level::FIFTH;
+        }
+        if container.is_some() || ports.iter().any(|port| !is_default(&port.binding)) {
+            return Level::FOURTH;
+        }
+        let signal = exit.and_then(|Exit { code: _, oom_killed: _, signal }| signal);
+        if is_default(&signal) && is_default(addresses) && is_default(paused) {
+            Level::FIRST
+        } else {
+            Level::THIRD
+        }
+    }
+
+    /// Removes fields that controllers of `level` do not support.
+    pub fn lower_to(&mut self, level: Level) {
+        self.unhealthy &= level >= Level::SIXTH;
+        if level < Level::FIFTH {
+            (self.node_trouble, self.never_started, self.exposed_port) = (false, false, None);
+        }
+        if level < Level::FOURTH {
+            self.container = None;
+            self.ports.iter_mut().for_each(|port| port.binding = PortBinding::default());
+        }
+        if let Some(exit) = self.exit.as_mut().filter(|_| level < Level::THIRD) {
+            exit.signal = None;
+        }
+        if level < Level::THIRD {
+            (self.paused, self.addresses) = (false, Vec::new());
+        }
+    }
 }

@@ -1,7 +1,10 @@
 //! Volumes whose paths lie within one another. Containers see them as one directory, so they are copied and moved together.
 
 use super::{find_inner_path, has_data};
-use crate::{access::find_volume_owner, model::Volume, state::State};
+use crate::{
+    model::{Volume, find_volume_owner},
+    state::State,
+};
 
 /// Volumes of a new snapshot or backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

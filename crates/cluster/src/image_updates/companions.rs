@@ -2,10 +2,9 @@
 
 use super::find_policy;
 use crate::{
-    dependency::is_one_shot,
     level::Level,
     model::{ImageParts, ImagePolicy, Service},
-    state::State,
+    state::{State, dependency::is_one_shot},
 };
 
 /// Returns the services that change together with `service`: those with the same image and the same conditions for new

@@ -5,9 +5,8 @@
 
 use super::{companions::list_companions, find_policy, list_volumes_to_back_up};
 use crate::{
-    dependency::is_one_shot,
     model::{ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName, StackSpec},
-    state::State,
+    state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeMap;
 

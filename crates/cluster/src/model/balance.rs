@@ -52,3 +52,6 @@ impl RebalanceGoal {
         }
     }
 }
+
+/// Milliseconds after which a successor that cannot take over is given up.
+pub const MOVE_TIMEOUT: u64 = 15 * 60_000;

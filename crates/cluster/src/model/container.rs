@@ -2,6 +2,7 @@
 
 use super::{
     csi::CsiDriver,
+    expand::has_placeholder,
     file::FileUse,
     hooks::Hooks,
     is_default,
@@ -12,7 +13,6 @@ use super::{
     shared_namespaces::SharedNamespaces,
     standalone_container::Lifecycle,
 };
-use crate::expand::has_placeholder;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, path::Path};
 

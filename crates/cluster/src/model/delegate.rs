@@ -1,7 +1,6 @@
 //! Users in whose name the cluster acts later. (Since feature level 6.)
 
-use super::{HolderRole, is_default};
-use crate::{access::Rights, state::State};
+use super::is_default;
 use serde::{Deserialize, Serialize};
 
 /// User or admin in whose name the cluster acts, with the rights that this user has at that time.
@@ -14,15 +13,4 @@ pub struct Delegate {
     /// Id of the admin's certificate; empty for an account.
     #[serde(default, skip_serializing_if = "is_default")]
     pub admin: String,
-}
-
-impl Delegate {
-    /// Returns the current roles. There are none after the account was removed, or the certificate revoked.
-    #[must_use]
-    pub fn find_rights(&self, state: &State) -> Rights {
-        if self.account.is_none() && state.is_revoked(HolderRole::Admin, &self.admin) {
-            return Rights::default();
-        }
-        Rights::of_owner(state, self.account.as_deref())
-    }
 }

@@ -1,7 +1,7 @@
 //! Directories of nodes that belong to a slot, because its tasks write to them through bind mounts.
 
-use super::{ContainerSpec, Mount, MountKind, ServiceName};
-use crate::{expand::names_task, ids::NodeId};
+use super::{ContainerSpec, Mount, MountKind, ServiceName, expand::names_task};
+use crate::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use std::{fmt, path::Path, sync::Arc};
 

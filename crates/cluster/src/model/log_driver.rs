@@ -1,7 +1,7 @@
 //! Log drivers, which have the same names as in Docker.
 
+use super::keywords::Keyword;
 use crate::error::InvalidValue;
-use crate::keywords::Keyword;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 

@@ -210,3 +210,8 @@ impl fmt::Display for ScalingObstacle {
         })
     }
 }
+
+/// Returns the number of tasks of a replicated service, and 0 for other modes.
+pub(crate) fn count_replicas(spec: &ServiceSpec) -> u32 {
+    if let Mode::Replicated { replicas } = spec.mode { replicas } else { 0 }
+}

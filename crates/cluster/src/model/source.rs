@@ -1,7 +1,10 @@
 //! Sources: Git repositories that stacks follow, and the deployments of their commits. (Since feature level 6.)
 
 use super::{Blob, Delegate, ServiceSpec, StackSpec, is_default};
-use crate::ids::Timestamp;
+use crate::{
+    ids::Timestamp,
+    planted_bugs::{self, Bug},
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -282,5 +285,31 @@ impl DeploymentState {
     #[must_use]
     pub fn is_final(self) -> bool {
         !matches!(self, DeploymentState::Preparing | DeploymentState::Waiting | DeploymentState::Deploying)
+    }
+}
+
+impl SourceStack {
+    /// Returns the deployment that the leader has to prepare and apply.
+    #[must_use]
+    pub fn find_preparation(&self) -> Option<&Arc<Deployment>> {
+        self.deployments.last().filter(|last| {
+            last.state == DeploymentState::Preparing
+                // Tests activate this bug to prove that the simulation detects it.
+                || last.state == DeploymentState::Deploying && planted_bugs::is_active(Bug::DeploymentRepeated)
+        })
+    }
+
+    /// Returns the deployment in a state that only one of them can have.
+    #[must_use]
+    pub fn find_in_state(&self, state: DeploymentState) -> Option<&Arc<Deployment>> {
+        self.deployments.iter().rfind(|deployment| deployment.state == state)
+    }
+
+    /// Returns whether a deployment with this fingerprint leaves the stack alone, with the changes that people have made by hand.
+    #[must_use]
+    pub fn is_unchanged_by(&self, deployment: &Deployment, fingerprint: &str) -> bool {
+        !deployment.is_requested
+            && self.trial.is_none()
+            && self.running.as_ref().is_some_and(|running| running.fingerprint == fingerprint)
     }
 }

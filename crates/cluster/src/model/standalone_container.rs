@@ -1,9 +1,8 @@
 //! Standalone containers: settings and state of containers that are created through Docker's API. They exist until they
 //! are removed, and can be started several times. (Since feature level 4.)
 
-use super::{Blob, is_default};
+use super::{Blob, is_default, keywords::Keyword};
 use crate::ids::Timestamp;
-use crate::keywords::Keyword;
 use serde::{Deserialize, Serialize};
 
 /// Settings of a standalone container that other containers do not have. Its node starts and stops its program, and

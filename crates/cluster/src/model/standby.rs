@@ -149,3 +149,9 @@ pub enum StandbyStep {
     /// Makes the standby the writer. The fields are those of [`Failover`], and have no meaning in a handover.
     Promote { copied: Timestamp, loss: u64 },
 }
+
+/// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.
+#[must_use]
+pub fn name_kept_snapshot(epoch: u64) -> String {
+    format!("before-failover-{epoch}")
+}

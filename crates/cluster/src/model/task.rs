@@ -1,9 +1,12 @@
 //! Tasks: attempts to run a service's container.
 
-use super::{Allocation, ContainerPhase, ContainerSpec, ContainerState, PublishedPort, is_default};
-use crate::error::InvalidValue;
-use crate::ids::{NodeId, ServiceId, TaskId, Timestamp};
-use crate::keywords::Keyword;
+use super::{
+    Allocation, ContainerPhase, ContainerSpec, ContainerState, PublishedPort, is_default, keywords::Keyword,
+};
+use crate::{
+    error::InvalidValue,
+    ids::{NodeId, ServiceId, TaskId, Timestamp},
+};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::Ipv4Addr, str::FromStr, sync::Arc};

@@ -10,9 +10,9 @@ use super::{
     restart, rollout,
 };
 use crate::{
-    dependency,
     ids::Timestamp,
     model::{DesiredState, Task, TaskState},
+    state::dependency,
 };
 use std::sync::Arc;
 

@@ -7,8 +7,8 @@ use super::{
     restart,
 };
 use crate::{
-    dependency,
     model::{DesiredState, Rollout, RolloutState, Task, TaskState},
+    state::dependency,
 };
 
 /// Returns the rollout of a service, if it is in this state and has a previous version.

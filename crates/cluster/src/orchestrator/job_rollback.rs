@@ -8,9 +8,9 @@ use super::{
     unreplaced_tasks::explain_lasting_failure,
 };
 use crate::{
-    access::check_automatic_rollback,
-    dependency::is_one_shot,
+    handlers::check_automatic_rollback,
     model::{DesiredState, RestartCondition, RolloutState, TaskState},
+    state::dependency::is_one_shot,
 };
 
 /// Reconciles a job that skips its run.

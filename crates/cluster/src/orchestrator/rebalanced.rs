@@ -7,10 +7,7 @@ use super::{
     reconciliation::ReconciliationBuilder,
     rollout::can_take_over,
 };
-use crate::{
-    model::{DesiredState, NodeState, Task},
-    rebalance::MOVE_TIMEOUT,
-};
+use crate::model::{DesiredState, MOVE_TIMEOUT, NodeState, Task};
 
 /// Continues the move of a slot. Returns false if the slot has none, or if an update has overtaken it.
 pub(super) fn continue_move(

@@ -1,7 +1,7 @@
 //! Collects the changes of a reconciliation, and creates commands from them. The order of the commands is safe even if only
 //! the first of them are applied.
 
-use super::{Limits, Reconciliation};
+use super::{Limits, ReconcileQueue, Reconciliation};
 use crate::{
     command::{Command, MAX_TASKS_PER_COMMAND, NewTask},
     ids::{NodeId, ServiceId, TaskId, Timestamp},
@@ -177,5 +177,15 @@ impl ReconciliationBuilder {
         commands
             .extend(self.forgotten_services.into_iter().map(|service| Command::ForgetService { service }));
         Reconciliation { commands, later_reconciliations: self.later_reconciliations.into_iter().collect() }
+    }
+}
+
+impl ReconcileQueue {
+    /// Adds the times at which `changes` request another reconciliation.
+    pub fn add_later_reconciliations(&mut self, changes: &Reconciliation) {
+        for (service, at) in &changes.later_reconciliations {
+            let earliest = self.later.entry(*service).or_insert(*at);
+            *earliest = (*earliest).min(*at);
+        }
     }
 }

@@ -14,12 +14,12 @@ use super::{
     restart::{self, SlotResult},
 };
 use crate::{
-    access::check_automatic_rollback,
-    dependency,
+    handlers::check_automatic_rollback,
     ids::Timestamp,
     level::Level,
     model::{DesiredState, FailureAction, Rollout, RolloutState, Task, TaskState},
     planted_bugs::{self, Bug},
+    state::dependency,
 };
 use progress::{SlotProgress, find_slot_progress};
 use std::sync::Arc;

@@ -9,9 +9,10 @@ use super::{
 use crate::{
     command::Command,
     error::Obstacle,
+    handlers::derive_events,
     ids::{NodeId, ServiceId, TaskId},
     model::{Mode, Task, TaskState},
-    state::{NodeLoad, Rejection, State, derive_events},
+    state::{NodeLoad, Rejection, State},
 };
 use std::collections::BTreeSet;
 

@@ -1,7 +1,9 @@
 //! Lists the settings of a service for users, under their names in a Compose file.
 
-use super::settings::{Setting, collect_settings};
-use crate::model::ServiceSpec;
+use crate::{
+    diff::{Setting, collect_settings},
+    model::ServiceSpec,
+};
 use std::collections::BTreeMap;
 
 /// Settings whose entries users name. They are listed as `KEY=VALUE`, also with a value that looks like a default.

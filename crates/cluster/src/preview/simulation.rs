@@ -3,13 +3,12 @@
 
 use crate::{
     command::{Command, Envelope, TaskReport},
-    dependency,
     ids::{ServiceId, Timestamp},
     model::{DesiredState, Mode, NodeState, StackSpec, Task, TaskState},
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
     sleep::{create_wake, find_needed},
-    state::{Rejection, State},
+    state::{Rejection, State, dependency},
 };
 use std::collections::BTreeSet;
 

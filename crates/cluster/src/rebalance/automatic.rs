@@ -1,8 +1,9 @@
 //! Moves that the leader makes by itself: one at a time, between nodes that have been stable.
 
-use super::{NodeReport, planner::Planner, progress::is_moving};
+use super::{NodeReport, planner::Planner};
 use crate::{
     command::Command,
+    feasibility::is_moving,
     ids::{NodeId, Timestamp},
     model::{StopReason, Task, TaskState},
     state::State,

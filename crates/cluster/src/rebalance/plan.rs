@@ -2,8 +2,8 @@
 
 use super::{
     NodeReport,
-    obstacles::UNREPORTED,
     planner::{Movable, Planner, count_load},
+    report::UNREPORTED,
 };
 use crate::{
     ids::{NodeId, ServiceId},

@@ -2,21 +2,18 @@
 //! The last two are the order of the scheduler. Each move improves one of them and harms no more important one, so the search ends,
 //! and no later plan undoes a move.
 
-use super::{
-    NodeReport,
-    obstacles::{
-        find_service_obstacle, find_task_obstacle, find_volume_obstacle, is_replicated, list_claimed_nodes,
-        list_neighbour_nodes,
-    },
-};
+use super::{NodeReport, report::find_volume_obstacle};
 use crate::{
     event::Event,
-    feasibility::{Candidate, check_feasibility, get_property},
+    feasibility::{
+        Candidate, Locations, check_feasibility, find_service_obstacle, find_task_obstacle, get_property,
+        is_replicated, list_claimed_nodes, list_neighbour_nodes,
+    },
     ids::{NodeId, ServiceId, TaskId},
     model::{Distance, Node, RebalanceGoal, RebalanceMove, Reservation, Service, Strategy, TaskState},
     planted_bugs::{self, Bug},
     sleep::{KeptRoom, list_kept_rooms},
-    state::{Locations, NodeLoad, State, apply},
+    state::{NodeLoad, State, apply},
 };
 use std::{
     cmp::{Ordering, Reverse},

@@ -1,10 +1,10 @@
 //! Follows the moves of a plan. Their progress is in the tasks alone, so any leader can answer.
 
-use super::check_move;
 use crate::{
+    feasibility::{Locations, check_move, count_free_turns, is_moving},
     ids::{ServiceId, Timestamp},
-    model::{FailureAction, NodeState, RebalanceMove, Service, Task, TaskState},
-    state::{Locations, State},
+    model::{FailureAction, RebalanceMove, TaskState},
+    state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,33 +91,4 @@ fn follow_successor(state: &State, step: RebalanceMove, now: Timestamp) -> Optio
         MoveProgress::Failed(format!("the new task does not run{detail}"))
     };
     Some((service.id, progress))
-}
-
-/// Returns whether a task is the successor in a move that has not ended: it has not run for the time between two batches of an
-/// update, or the previous task still runs.
-pub(super) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
-    if !task.rebalances || !task.is_wanted() {
-        return false;
-    }
-    let batch_time =
-        state.service(task.service).map_or(0, |service| service.active_update_config().batch_time());
-    let is_live = |other: &Task| {
-        let node = other.node.and_then(|node| state.node(node));
-        !other.is_final() && node.is_some_and(|node| node.status.state != NodeState::Down)
-    };
-    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus(batch_time))
-        || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other))
-}
-
-/// Returns how many more tasks of a service may move now. Slots without a running task count like moves, so that a rebalancing
-/// does not take the last tasks of a service in trouble.
-pub(crate) fn count_free_turns(state: &State, service: &Service, now: Timestamp) -> usize {
-    let parallelism = match service.active_update_config().parallelism {
-        0 => return usize::MAX,
-        slots => slots as usize,
-    };
-    let is_starting =
-        |task: &Task| task.is_wanted() && task.node.is_some() && task.status.state < TaskState::Running;
-    let busy = state.tasks_of(service.id).filter(|task| is_starting(task) || is_moving(state, task, now));
-    parallelism.saturating_sub(busy.count())
 }

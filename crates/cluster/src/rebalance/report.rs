@@ -1,6 +1,6 @@
 //! Report of a node: the memory that it really uses, and which tasks have volumes that only their image declares.
 
-use crate::ids::TaskId;
+use crate::{ids::TaskId, model::Task};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Number of tasks whose memory a node reports.
@@ -56,5 +56,16 @@ impl NodeReport {
 
     fn share(&self, percent: u64) -> u64 {
         self.size.saturating_mul(percent) / 100
+    }
+}
+
+pub(super) const UNREPORTED: &str = "its node has not reported yet whether it has data there";
+
+/// Returns a reason unless the report of a task's node shows that the task's end deletes no volume.
+pub(super) fn find_volume_obstacle(report: Option<&NodeReport>, task: &Task) -> Option<&'static str> {
+    match report.and_then(|report| report.own_volumes.get(&task.id)) {
+        Some(false) => None,
+        Some(true) => Some("its image declares a volume, which only moves with --live"),
+        None => Some(UNREPORTED),
     }
 }

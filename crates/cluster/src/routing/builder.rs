@@ -1,14 +1,13 @@
 //! Joins the labels of all services to one table of routes. Names of routers and backends belong to their stack.
 
 use super::{
-    RouteSource, Routing, barriers, entry_points::Inheritance, helpers::is_of_admin, list_declaring_services,
+    RouteSource, Routing, barriers, entry_points::Inheritance, list_declaring_services,
     middlewares::Middlewares, read_declarations,
 };
 use crate::{
-    access::{find_service_owner, has_limited_routes, may_have_router},
+    access::{find_service_owner, has_limited_routes, is_of_admin, may_have_router},
     ids::ServiceId,
-    local_name::local_name,
-    model::{Protocol, Service},
+    model::{Protocol, Service, local_name::local_name},
     state::State,
 };
 use std::{

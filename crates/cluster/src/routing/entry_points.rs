@@ -1,11 +1,11 @@
 //! Decides from which entry points a router inherits: those in Traefik's files, else those of a Traefik in its stack, else the cluster's
 //! default. A plan says what results.
 
-use super::{Routing, certificates::choose_issuer, helpers::may_rely_on, may_get_requests};
+use super::{Routing, certificates::choose_issuer, helpers::may_rely_on};
 use crate::{
     access::find_service_owner,
     model::{Issuer, Service, ServiceName, ServiceSpec},
-    state::State,
+    state::{State, route_labels::may_get_requests},
 };
 use std::collections::BTreeMap;
 use wharf_routes::{

@@ -7,17 +7,15 @@
 use super::{
     Routing,
     builder::{Backends, Labelled},
-    list_declaring_services, may_get_requests, read_declarations,
 };
 use crate::{
-    access::{find_service_owner, has_limited_routes},
-    local_name::local_name,
-    model::{FileUse, Service, ServiceName},
-    state::State,
+    access::{find_host, find_service_owner, has_limited_routes, is_of_admin, list_host_names},
+    model::{FileUse, Service, ServiceName, local_name::local_name},
+    state::{State, route_labels::may_get_requests},
 };
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_routes::{
-    labels::{FileDeclarations, Middleware, Unusable},
+    labels::Unusable,
     step::{ErrorPages, ForwardAuth, Step, UsersFile},
     table::RouteTarget,
 };
@@ -35,10 +33,6 @@ pub(super) struct Search<'a> {
     pub(super) trusts_users: bool,
     pub(super) routing: &'a mut Routing,
     pub(super) needed: &'a mut Needed,
-}
-
-pub(super) fn is_of_admin(service: &Service) -> bool {
-    service.spec.author.is_none() && !has_limited_routes(&service.spec)
 }
 
 /// Returns whether the routes of a service may depend on the settings of another one in its stack. An admin's routes need no permits,
@@ -176,33 +170,6 @@ impl Search<'_> {
     }
 }
 
-/// Returns whether a new name would make an admin's container the service that a middleware asks.
-pub(crate) fn would_be_asked(state: &State, container: &Service, new_name: &str) -> bool {
-    if !is_of_admin(container) {
-        return false;
-    }
-    let stack = find_service_owner(&container.name, &container.spec);
-    let name = local_name(new_name);
-    let names = list_host_names(name, name, stack);
-    let in_stack = list_declaring_services(state)
-        .filter(|service| find_service_owner(&service.name, &service.spec) == stack && is_of_admin(service))
-        .filter_map(|service| read_declarations(&service.name.service, &service.spec, true))
-        .flat_map(|found| found.middlewares);
-    let mut steps = (FileDeclarations::read(&state.proxy_settings().traefik_file).middlewares.into_iter())
-        .chain(in_stack)
-        .flat_map(
-            |(_, middleware)| if let Ok(Middleware::Steps(steps)) = middleware { steps } else { Vec::new() },
-        );
-    steps.any(|step| match step {
-        Step::ForwardAuth(auth) => names.iter().any(|name| name.eq_ignore_ascii_case(find_host(&auth))),
-        _ => false,
-    })
-}
-
-fn find_host(auth: &ForwardAuth) -> &str {
-    auth.authority.split(':').next().unwrap_or_default()
-}
-
 fn has_name(service: &Service, host: &str) -> bool {
     let (container, stack) =
         (&service.spec.template.container, find_service_owner(&service.name, &service.spec));
@@ -214,9 +181,4 @@ fn has_name(service: &Service, host: &str) -> bool {
         .into_iter()
         .chain(aliases)
         .any(|name| name.eq_ignore_ascii_case(host))
-}
-
-/// Returns the names by which a middleware can ask a service, without its aliases. `in_project` is its name in Docker Compose.
-fn list_host_names(name: &str, in_project: &str, stack: &str) -> [String; 3] {
-    [name.to_owned(), format!("{in_project}.{stack}"), format!("{stack}_{name}")]
 }

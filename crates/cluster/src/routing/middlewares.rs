@@ -4,10 +4,10 @@
 use super::{
     Routing,
     builder::{Backends, Labelled},
-    helpers::{Needed, Search, add_needed, is_of_admin},
+    helpers::{Needed, Search, add_needed},
 };
 use crate::{
-    access::{has_limited_routes, may_borrow_middleware},
+    access::{has_limited_routes, is_of_admin, may_borrow_middleware},
     ids::ServiceId,
     state::State,
 };

@@ -3,10 +3,10 @@
 //! The calculation divides the load of the whole service by the target for one task. Unlike an average, this sum does not depend on
 //! the number of tasks, so tasks that are still starting cause no further ones.
 
-use super::{Loads, TaskLoad, count_replicas, keepers::Keeper};
+use super::{Loads, TaskLoad, keepers::Keeper};
 use crate::{
     ids::Timestamp,
-    model::{ScalePolicy, ScalingObstacle, Service, Slot, TaskState},
+    model::{ScalePolicy, ScalingObstacle, Service, Slot, TaskState, count_replicas},
     sleep::has_users,
     state::State,
 };

@@ -6,12 +6,12 @@
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
-    feasibility::compute_allocation,
+    feasibility::{compute_allocation, is_protected},
     ids::{ServiceId, TaskId},
     model::{DesiredState, Mode, NodeState, RestartCondition, Task, TaskState},
     orchestrator::find_unreplaced_tasks,
     sleep::KeptRoom,
-    state::{NodeLoad, priorities::is_protected},
+    state::NodeLoad,
 };
 use std::collections::BTreeSet;
 

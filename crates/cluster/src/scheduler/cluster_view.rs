@@ -3,10 +3,10 @@
 
 use super::{claims::Claims, fragmentation::Demand};
 use crate::{
-    feasibility::{Candidate, Reason, check_feasibility, compute_allocation},
+    feasibility::{Candidate, Locations, Reason, check_feasibility, compute_allocation},
     ids::{NodeId, ServiceId, TaskId},
     model::{Node, Reservation, Task, TaskTemplate},
-    state::{Locations, NodeLoad, State},
+    state::{NodeLoad, State},
 };
 use std::{borrow::Cow, sync::Arc};
 

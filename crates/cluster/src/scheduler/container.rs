@@ -9,8 +9,7 @@ use super::{
 };
 use crate::{
     ids::NodeId,
-    local_name::creating_node,
-    model::{RUN_STACK, Service, ServiceSpec},
+    model::{RUN_STACK, Service, ServiceSpec, local_name::creating_node},
     state::{NodeLoad, Rejection, State},
 };
 use std::collections::BTreeMap;

@@ -7,9 +7,8 @@
 
 use super::cluster_view::NodeEntry;
 use crate::{
-    feasibility::is_met,
     model::{Constraint, DeviceRequest, Reservation, TaskTemplate, choose_devices},
-    state::{DeviceNeed, State},
+    state::{DeviceNeed, State, eligibility::is_met},
 };
 use std::{cmp::Reverse, collections::BTreeMap};
 

@@ -8,13 +8,12 @@ use super::{
     room, sleepers,
 };
 use crate::{
-    dependency,
     feasibility::Candidate,
     ids::{NodeId, ServiceId},
     level::Level,
     model::{Service, Slot, Task, TaskState, TaskTemplate},
     sleep,
-    state::State,
+    state::{State, dependency},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

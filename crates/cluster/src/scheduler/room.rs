@@ -9,14 +9,11 @@ use super::{
 };
 use crate::{
     command::Displacement,
-    feasibility::check_feasibility,
+    feasibility::{Displacer, add_if_feasible, check_feasibility},
     ids::TaskId,
     model::{Slot, Task, TaskState},
     planted_bugs::{self, Bug},
-    state::{
-        NodeLoad, State,
-        priorities::{Displacer, add_if_feasible},
-    },
+    state::{NodeLoad, State},
 };
 use std::{
     cmp::Reverse,

@@ -2,9 +2,9 @@
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
+    feasibility::is_protected,
     model::Task,
     sleep::{KeptRoom, list_kept_rooms},
-    state::priorities::is_protected,
 };
 use std::sync::Arc;
 

@@ -1,13 +1,16 @@
 //! Finds the nodes on which a service that can sleep would wake. If only one node can run it, it keeps its room there.
 
 use crate::{
-    expand::{TaskContext, expand_volume_names},
     feasibility::{
-        Candidate, Reason, check_eligibility, check_feasibility, check_placement_rules, compute_allocation,
+        Candidate, Locations, Reason, check_eligibility, check_feasibility, check_placement_rules,
+        compute_allocation,
     },
     ids::{NodeId, TaskId},
-    model::{Allocation, Distance, Node, NodeState, Reservation, Service, Slot},
-    state::{Locations, NodeLoad, State},
+    model::{
+        Allocation, Distance, Node, NodeState, Reservation, Service, Slot,
+        expand::{TaskContext, expand_volume_names},
+    },
+    state::{NodeLoad, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -4,12 +4,11 @@
 use super::verdict::{Status, find_progress};
 use crate::{
     command::{DeploymentStep, Preparation},
-    dependency::is_one_shot,
     ids::Timestamp,
     level::Level,
     model::{Activity, DesiredState, RestartCondition, RolloutState, Service, Task, TaskState},
     orchestrator::explain_lasting_failure,
-    state::State,
+    state::{State, dependency::is_one_shot},
 };
 
 /// Longest time for which a task must have run, in milliseconds. A service that keeps failing runs for moments.

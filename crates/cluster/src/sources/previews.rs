@@ -7,14 +7,15 @@ use crate::{
     access::{Subject, is_permitted},
     docker_socket::{is_cluster_socket, is_docker_socket},
     error::Obstacle,
-    model::{MAX_PRIORITY, MountKind, NetworkSpec, Reservation, RestartCondition, ServiceSpec, StackSpec},
-    state::State,
+    model::{
+        MAX_PRIORITY, MountKind, NetworkSpec, PREVIEW_MARK, Reservation, RestartCondition, ServiceSpec,
+        StackSpec, find_preview_label, name_host_prefix,
+    },
+    state::{State, route_labels::list_routers},
 };
 use std::{collections::BTreeSet, path::Path};
-use wharf_routes::labels::{Labels, ROUTE_LABEL, Router, is_traefik_label, read_labels};
+use wharf_routes::labels::{Labels, ROUTE_LABEL, Router, is_traefik_label};
 
-/// Text between the names of a source and of a branch. Other stacks, whose volumes may be left, rarely have it.
-pub const PREVIEW_MARK: &str = "-preview-";
 /// Longest name of a preview, in bytes, unless its source has a long name.
 const USUAL_STACK_NAME: usize = 40;
 /// Longest name of any preview. The names of its secrets and configs add an underscore and a hash, and have at most 63 bytes.
@@ -39,12 +40,6 @@ pub(super) fn name_preview(source: &str, branch: &str) -> [String; 2] {
     let unique = format!("{prefix}{label:.kept$}{hash:.length$}");
     let fits = !label.is_empty() && label.len() <= length;
     [if fits { format!("{prefix}{label}") } else { unique.clone() }, unique]
-}
-
-/// Returns the part of a preview's name that stands for its branch, or `None` for the main stack.
-#[must_use]
-pub fn find_preview_label<'a>(source: &str, stack: &'a str) -> Option<&'a str> {
-    stack.strip_prefix(source)?.strip_prefix(PREVIEW_MARK)
 }
 
 /// Gives the stack of a branch host names and ports of its own, the lowest priority, and no backups or standbys.
@@ -138,40 +133,6 @@ pub fn separate_networks(state: &State, spec: &mut StackSpec) -> Vec<String> {
         spec.networks.insert(own_name, network);
     }
     notes
-}
-
-/// Returns the host names that a stack may use without a permit. An admin who turns previews on means them to have their names below
-/// those of the main stack.
-pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
-    let source = state.find_source_of_preview(stack);
-    let source = source.filter(|source| source.author.find_rights(state).is_admin());
-    let Some((source, label)) =
-        source.and_then(|source| Some((source, find_preview_label(&source.name, stack)?)))
-    else {
-        return BTreeSet::new();
-    };
-    // The hosts of a service that a user has written would need that user's permits.
-    let services = state.services_of(&source.name).filter(|service| service.spec.author.is_none());
-    let routers: Vec<Router> =
-        services.flat_map(|service| list_routers(&service.name.service, &service.spec)).collect();
-    let prefix = name_host_prefix(label);
-    let move_host = |host: &str| match host.strip_prefix("*.") {
-        Some(domain) => format!("*.{prefix}{domain}"),
-        None => format!("{prefix}{host}"),
-    };
-    let limits = routers.iter().filter_map(|router| router.rule.find_host_limit()).flatten();
-    limits.chain(routers.iter().flat_map(Router::list_certificate_hosts)).map(move_host).collect()
-}
-
-/// With the name of the branch alone, `api` would get the requests for api.example.org.
-fn name_host_prefix(label: &str) -> String {
-    format!("preview-{label}.")
-}
-
-fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {
-    let mut found = read_labels(name, [&service.template.container.labels, &service.labels], true);
-    found.routers.append(&mut found.barriers);
-    found.routers
 }
 
 /// Puts `prefix` before the host names of a service's routes.

@@ -1,11 +1,12 @@
 //! Decides whether an applied commit works. Only the state counts, so every leader comes to the same verdict.
 
-use super::{availability::list_statuses, drift::list_changed_settings};
+use super::availability::list_statuses;
 use crate::{
-    access::{check_command, check_quotas},
     canary,
     command::{DeploymentStep, SourceChange},
     current_tasks::CurrentTasks,
+    diff::list_changed_settings,
+    handlers::{check_command, check_quotas},
     ids::Timestamp,
     model::{
         DeploymentState, DesiredState, FailureAction, Mode, NodeState, RestartCondition, RolloutState,

@@ -3,12 +3,13 @@
 use super::{Report, Unit, grouping::regroup};
 use crate::{
     command::Command,
+    handlers::derive_events,
     ids::{NodeId, TaskId, Timestamp},
     model::{
         DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase, StandbyStep,
         Volume,
     },
-    state::{NodeLoad, State, derive_events},
+    state::{NodeLoad, State},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,22 +1,18 @@
 //! Accounts, groups, permits, quotas and providers.
 
 use super::{
-    Rejection, State,
+    ReconcileQueue, State,
     domain::{Domain, advance_next_id},
-    handler::{Handler, Rules, redact_text},
+    redaction::redact_text,
 };
 use crate::{
-    access::STACK_LABEL,
-    audit::list_names,
-    command::Command,
     event::Event,
     ids::Timestamp,
     level::Level,
     model::{
-        AccessKind, AccessRecord, AccessValue, Account, AccountKind, AuditEntry, Grant, Permit, Quota,
-        RemovedAccount,
+        AccessKind, AccessRecord, AccessValue, Account, AccountKind, Permit, Quota, RemovedAccount,
+        STACK_LABEL,
     },
-    orchestrator::ReconcileQueue,
 };
 use imbl::{OrdMap, Vector};
 use std::{collections::BTreeMap, sync::Arc};
@@ -109,7 +105,7 @@ impl State {
 
     /// Returns the labels of an object that its stack declares as external from now on. In a cluster with users, they name the
     /// stack, so that its users keep their access.
-    pub(super) fn label_released(
+    pub(crate) fn label_released(
         &self,
         labels: &BTreeMap<String, String>,
         stack: &str,
@@ -135,163 +131,7 @@ impl State {
     }
 }
 
-/// Creates or replaces a record. `expected_version` is 0 for a new one.
-pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version: u64) -> Handler<'a> {
-    let level = match value {
-        AccessValue::Account(account)
-            if account.secret.as_ref().is_some_and(|secret| secret.issued.is_some()) =>
-        {
-            Level::SIXTH
-        }
-        _ => Level::FIFTH,
-    };
-    let audit = move |_: &State| {
-        AuditEntry::new(&format!("{}.store", value.kind()), name).with_detail(describe_access(value))
-    };
-    let redact = |command: &mut Command| {
-        if let Command::StoreAccess { value, .. } = command {
-            redact_access(value);
-        }
-    };
-    let rules = Rules::for_admins(level, audit).with_secrets(redact);
-    rules.with_effects(move |state| {
-        let kind = value.kind();
-        match (state.access_record(kind, name), expected_version) {
-            (None, 0) => {}
-            (None, _) => return Err(create_missing_error(kind, name)),
-            (Some(_), 0) => return Err(Rejection::Conflict(format!("{kind} {name} exists already"))),
-            (Some(known), expected) if known.version != expected => {
-                return Err(Rejection::Conflict(format!(
-                    "{kind} {name} has changed in the meantime: try again"
-                )));
-            }
-            (Some(_), _) => {}
-        }
-        if let Some(group) =
-            list_groups(value).find(|group| state.access_record(AccessKind::Group, group).is_none())
-        {
-            return Err(Rejection::Precondition(format!(
-                "there is no group {group}; to create it: wharf group add {group}"
-            )));
-        }
-        if let AccessValue::Account(account) = value {
-            if let Some((other, _)) = state.account(&account.id).filter(|(other, _)| ***other != *name) {
-                return Err(Rejection::Conflict(format!("account {other} has the same id")));
-            }
-            let provider = &account.provider;
-            if !provider.is_empty() && state.access_record(AccessKind::Provider, provider).is_none() {
-                return Err(create_missing_error(AccessKind::Provider, provider));
-            }
-        }
-        let mut events = vec![derive_record(state, name, value.clone())];
-        events.extend(end_logins(state, name, value));
-        Ok(events)
-    })
-}
-
-/// Removes the logins that the new settings of a provider may no longer admit.
-fn end_logins(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
-    let known = state.access_record(value.kind(), name).map(|record| &record.value);
-    let (Some(AccessValue::Provider(known)), AccessValue::Provider(next)) = (known, value) else {
-        return Vec::new();
-    };
-    let ended = state.access_records(AccessKind::Account).filter(|record| {
-        matches!(&record.value, AccessValue::Account(login) if login.provider == name && known.ends_login(next, login))
-    });
-    ended
-        .map(|record| Event::AccessRemoved {
-            kind: AccessKind::Account,
-            name: record.name.clone(),
-            is_direct: false,
-        })
-        .collect()
-}
-
-/// Removes a record, and what would give rights to a later one of the same name.
-pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
-    let audit = move |_: &State| AuditEntry::new(&format!("{kind}.remove"), name);
-    Rules::for_admins(Level::FIFTH, audit).with_effects(move |state| {
-        let record = state.access_record(kind, name).ok_or_else(|| create_missing_error(kind, name))?;
-        let uses_group = |record: &&Arc<AccessRecord>| {
-            kind == AccessKind::Group && list_groups(&record.value).any(|group| group == name)
-        };
-        if let Some(provider) = state.access_records(AccessKind::Provider).find(uses_group) {
-            return Err(Rejection::Precondition(format!(
-                "a rule of provider {} uses group {name}: remove the rule first",
-                provider.name
-            )));
-        }
-        let mut events = vec![Event::AccessRemoved { kind, name: record.name.clone(), is_direct: true }];
-        for member in state.access_records(AccessKind::Account) {
-            let AccessValue::Account(account) = &member.value else { continue };
-            if kind == AccessKind::Provider && account.provider == name {
-                events.push(Event::AccessRemoved {
-                    kind: AccessKind::Account,
-                    name: member.name.clone(),
-                    is_direct: false,
-                });
-            } else if uses_group(&member) {
-                let mut account = account.clone();
-                account.groups.remove(name);
-                events.push(derive_record(state, &member.name, AccessValue::Account(account)));
-            }
-        }
-        Ok(events)
-    })
-}
-
-fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
-    // A rotation of the authority waits for the tokens that were created before it.
-    let is_reset = |known: &AccessValue| state.level() >= Level::SIXTH && has_new_token_text(known, &value);
-    let known = state.access_record(value.kind(), name).filter(|known| !is_reset(&known.value));
-    let created = known.map_or(state.now, |known| known.created);
-    // The first id is 0, which stands for a missing record.
-    let version = state.next_id.max(1);
-    Event::AccessStored {
-        record: Arc::new(AccessRecord { name: name.into(), version, created, updated: state.now, value }),
-    }
-}
-
-fn has_new_token_text(known: &AccessValue, next: &AccessValue) -> bool {
-    let (AccessValue::Account(known), AccessValue::Account(next)) = (known, next) else { return false };
-    next.kind == AccountKind::Token && known.secret != next.secret
-}
-
-/// Returns the groups that a record refers to.
-fn list_groups(value: &AccessValue) -> Box<dyn Iterator<Item = &String> + '_> {
-    match value {
-        AccessValue::Account(account) => Box::new(account.groups.iter()),
-        AccessValue::Provider(provider) => Box::new(provider.rules.iter().flat_map(|rule| &rule.groups)),
-        _ => Box::new(std::iter::empty()),
-    }
-}
-
-fn create_missing_error(kind: AccessKind, name: &str) -> Rejection {
-    Rejection::missing(kind, name)
-}
-
-fn describe_access(value: &AccessValue) -> String {
-    let roles = |grants: &[Grant]| grants.iter().map(ToString::to_string).collect::<Vec<_>>();
-    match value {
-        AccessValue::Account(account) => {
-            let groups = account.groups.iter().map(|group| format!("group {group}"));
-            let secret = account.secret.iter().map(|_| "with a secret".to_owned());
-            let parts = [account.kind.to_string()]
-                .into_iter()
-                .chain(roles(&account.grants))
-                .chain(groups)
-                .chain(secret);
-            parts.collect::<Vec<_>>().join(", ")
-        }
-        AccessValue::Group(group) => roles(&group.grants).join(", "),
-        AccessValue::Permit(permit) => {
-            list_names(&format!("{} may use", permit.stacks), permit.allowed.iter().map(String::as_str))
-        }
-        AccessValue::Quota(_) | AccessValue::Provider(_) => String::new(),
-    }
-}
-
-pub(super) fn redact_access(value: &mut AccessValue) {
+pub(crate) fn redact_access(value: &mut AccessValue) {
     match value {
         AccessValue::Account(account) => {
             account.secret.iter_mut().for_each(|secret| redact_text(&mut secret.hash));

@@ -4,9 +4,8 @@
 //! update, so it continues until its successor has a node. Within a stack, the other service heeds the rule too. Rules of
 //! other stacks never steer a service, because they may come from other users.
 
-use super::{NodeLoad, State};
+use super::{Candidate, NodeLoad, Reason, State};
 use crate::{
-    feasibility::{Candidate, Reason},
     ids::{NodeId, ServiceId},
     model::{Affinity, DesiredState, Distance, Mode, Service, ServiceName, ServiceSpec, Slot, Task},
 };

@@ -1,18 +1,8 @@
-//! Queries about CSI drivers and their volumes, and the nodes that may get tasks with such volumes. This only chooses good
-//! nodes. The volume's plan ([`crate::csi`]) decides when a task may use the volume there.
+//! Queries about CSI drivers and their volumes.
 
 use super::State;
-use crate::{
-    csi::{create_record, describe_places, find_node_plugin, is_reachable},
-    error::Obstacle,
-    event::Event,
-    expand::has_placeholder,
-    feasibility::{Candidate, check_placement_rules},
-    ids::NodeId,
-    model::{CsiPlugin, CsiRole, CsiSpec, Mode, Node, Service, Task, Volume},
-};
+use crate::model::{CsiRole, Service, Task, Volume, expand::has_placeholder};
 use std::{
-    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -63,7 +53,7 @@ impl State {
     }
 
     /// Returns the CSI volumes whose driver needs a secret, at the latest to delete them.
-    pub(super) fn csi_volumes_with_secret(&self, secret: &str) -> impl Iterator<Item = &Arc<Volume>> {
+    pub(crate) fn csi_volumes_with_secret(&self, secret: &str) -> impl Iterator<Item = &Arc<Volume>> {
         self.volumes().filter(move |volume| {
             let mut secrets = volume.spec.csi.iter().flat_map(|spec| spec.secrets.values());
             volume.csi.is_some() && secrets.any(|used| used == secret)
@@ -72,129 +62,7 @@ impl State {
 }
 
 /// A driver's name means a CSI driver if a service declares one, unless Docker's plugin of that name has the volume.
-fn is_csi_volume(volume: &Volume, is_declared: impl FnOnce() -> bool) -> bool {
+pub(crate) fn is_csi_volume(volume: &Volume, is_declared: impl FnOnce() -> bool) -> bool {
     let is_open = !volume.spec.driver.is_empty() && volume.nodes.is_empty() && !volume.global;
     volume.csi.is_some() || volume.spec.csi.is_some() || is_open && is_declared()
-}
-
-/// Nodes of CSI volumes, with those that the placements accepted so far add.
-#[derive(Clone, Debug)]
-pub(super) struct CsiLocations<'a> {
-    state: &'a State,
-    drivers: OnceCell<BTreeSet<&'a str>>,
-    users: OnceCell<CsiUsers<'a>>,
-    added_nodes: BTreeMap<&'a str, BTreeSet<NodeId>>,
-}
-
-impl<'a> CsiLocations<'a> {
-    pub(super) fn new(state: &'a State) -> Self {
-        CsiLocations { state, drivers: OnceCell::new(), users: OnceCell::new(), added_nodes: BTreeMap::new() }
-    }
-
-    /// Returns the same as [`State::is_csi_volume`], but examines the services only once.
-    pub(super) fn includes(&self, volume: &Volume) -> bool {
-        let list_drivers = || {
-            let services = self.state.services().filter(|service| !service.is_run());
-            let declared = services.filter_map(|service| service.spec.template.container.csi_driver.as_ref());
-            declared.filter(|own| own.role.includes(CsiRole::Node)).map(|own| own.name.as_str()).collect()
-        };
-        is_csi_volume(volume, || self.drivers.get_or_init(list_drivers).contains(volume.spec.driver.as_str()))
-    }
-
-    fn users(&self) -> &CsiUsers<'a> {
-        self.users.get_or_init(|| self.state.list_csi_users())
-    }
-
-    /// Returns the nodes with tasks that are to use a volume, without the tasks for which `is_ignored` is true.
-    fn list_nodes(&self, name: &str, is_ignored: impl Fn(&Task) -> bool) -> impl Iterator<Item = NodeId> {
-        let tasks = self.users().get(name).into_iter().flatten();
-        let tasks = tasks.filter(move |task| task.is_wanted() && !is_ignored(task));
-        tasks.filter_map(|task| task.node).chain(self.added_nodes.get(name).into_iter().flatten().copied())
-    }
-
-    /// Checks whether `candidate` could get a volume on `node`. `unreported` are the nodes that have not connected since the
-    /// cluster was restored.
-    pub(super) fn check(
-        &self,
-        volume: &Volume,
-        candidate: Candidate<'_>,
-        node: &Node,
-        unreported: &[&Node],
-    ) -> Result<(), Obstacle> {
-        let (name, default) = (&*volume.name, CsiSpec::default());
-        let spec = volume.spec.csi.as_deref().unwrap_or(&default);
-        let plugin = find_node_plugin(self.state, node, &volume.spec.driver)?;
-        let handle = volume.csi.as_ref().and_then(|csi| csi.storage.handle.as_ref());
-        let places = handle.map_or(&spec.requisite, |handle| &handle.topology);
-        if !is_reachable(places, &plugin.topology) {
-            return Err(Obstacle(format!(
-                "volume {name} can be reached only from {}",
-                describe_places(places)
-            )));
-        }
-        if let Some(refusal) = volume.csi.as_ref().and_then(|csi| csi.refusals.get(&node.id)) {
-            return Err(Obstacle(format!("the driver has no room for volume {name}: {}", refusal.reason)));
-        }
-        if let Some(other) = unreported.first().filter(|_| spec.is_for_one_node()) {
-            return Err(Obstacle(format!(
-                "volume {name} may be in use on {0}, not connected since the cluster was restored (if the node is lost: \
-                 wharf node rm {0})",
-                other.name
-            )));
-        }
-        let mut nodes = self.list_nodes(name, |task| self.is_replaced_elsewhere(task, candidate));
-        if spec.is_for_one_node() {
-            if let Some(other) = nodes.find(|other| *other != node.id) {
-                return Err(Obstacle(format!("volume {name} is in use on {}", self.state.node_name(other))));
-            }
-        } else if handle.is_none() && !plugin.topology.is_empty() && nodes.next().is_some() {
-            // Its places are not known yet.
-            return Err(Obstacle(format!("volume {name} is being created")));
-        }
-        self.check_limit(volume, candidate, node, plugin)
-    }
-
-    /// Returns whether `task` stops before `candidate` starts, which cannot run on the same node.
-    fn is_replaced_elsewhere(&self, task: &Task, candidate: Candidate<'_>) -> bool {
-        let service = self.state.service(task.service).filter(|service| service.id == candidate.service);
-        let stops_first = service.is_some_and(|service| {
-            service.spec.mode == Mode::Replicated { replicas: 1 }
-                && !service.starts_successor_first(task.template_version, service.template_version)
-        });
-        let node = task.node.and_then(|node| self.state.node(node));
-        stops_first && node.is_some_and(|node| check_placement_rules(candidate, node).is_err())
-    }
-
-    /// Checks that the node can have the volumes of `candidate` beside those of its other tasks.
-    fn check_limit(
-        &self,
-        volume: &Volume,
-        candidate: Candidate<'_>,
-        node: &Node,
-        plugin: &CsiPlugin,
-    ) -> Result<(), Obstacle> {
-        let (max, driver) = (plugin.max_volumes, &volume.spec.driver);
-        if max == 0 {
-            return Ok(());
-        }
-        let used = self.users().keys().chain(self.added_nodes.keys()).copied();
-        let used = used.filter(|name| self.list_nodes(name, |_| false).any(|other| other == node.id));
-        let mut names: BTreeSet<&str> = used.collect();
-        names.extend(candidate.template.container.volume_names().chain([&*volume.name]));
-        names.retain(|name| self.state.volume(name).is_some_and(|other| other.spec.driver == *driver));
-        match names.len() as u64 <= max {
-            true => Ok(()),
-            false => Err(Obstacle(format!(
-                "CSI driver {driver} allows no more volumes on the node (its limit is {max})"
-            ))),
-        }
-    }
-
-    /// Records that a task with a volume is placed on `node`. Returns the event for the first use of the volume.
-    pub(super) fn add_placement(&mut self, volume: &'a Volume, node: NodeId) -> Option<Event> {
-        let is_first = volume.csi.is_none() && !self.added_nodes.contains_key(&*volume.name);
-        self.added_nodes.entry(&volume.name).or_default().insert(node);
-        let csi = is_first.then(|| Arc::new(create_record(self.state, volume)))?;
-        Some(Event::CsiVolumeChanged { name: volume.name.clone(), csi })
-    }
 }

@@ -1,8 +1,13 @@
 //! Applies events to the state. This makes no decisions and cannot fail: an event about a missing object has
 //! no effect.
 
-use super::{State, history::Content};
-use crate::{event::Event, level::Level, orchestrator::ReconcileQueue};
+use super::{
+    ReconcileQueue, State, access::Accounts, audit::Audit, certificates::Certificates, cluster::Cluster,
+    directories::Directories, files::Files, history::Content, networks::Networks, nodes::Nodes,
+    proxy::Proxies, registries::Registries, services::events::Services, tasks::events::Tasks,
+    volumes::events::Volumes,
+};
+use crate::{event::Event, level::Level};
 use imbl::OrdMap;
 use std::sync::Arc;
 
@@ -76,4 +81,123 @@ pub(super) fn get_mut<'a, K: Ord + Clone, V: Clone>(
 /// Makes sure that later objects get higher ids than `id`.
 pub(super) fn advance_next_id(state: &mut State, id: u64) {
     state.next_id = state.next_id.max(id + 1);
+}
+
+impl Event {
+    /// Returns the domain that applies and describes the event.
+    pub(crate) fn find_domain(&self) -> &'static dyn Domain {
+        match self {
+            Event::ClusterInitialized { .. }
+            | Event::TokenRotated { .. }
+            | Event::LevelRaised { .. }
+            | Event::TimeSetBack { .. }
+            | Event::ControllerRecorded { .. }
+            | Event::ControllerRemoved { .. }
+            | Event::SubnetPoolSet { .. }
+            | Event::VaultSet { .. } => &Cluster,
+            Event::NodeRegistered { .. }
+            | Event::NodeRemoved { .. }
+            | Event::NodeRenamed { .. }
+            | Event::NodeDescribed { .. }
+            | Event::NodeStateChanged { .. }
+            | Event::AvailabilityChanged { .. }
+            | Event::NodeLabelled { .. } => &Nodes,
+            Event::StackUpdated { .. }
+            | Event::StackRemoved { .. }
+            | Event::ServiceCreated { .. }
+            | Event::ServiceUpdated { .. }
+            | Event::ServiceRenamed { .. }
+            | Event::ServiceRemoving { .. }
+            | Event::ServiceRemoved { .. }
+            | Event::RolloutChanged { .. }
+            | Event::RunSkipped { .. }
+            | Event::RollbackAccepted { .. }
+            | Event::ExecutionRecorded { .. }
+            | Event::UnplacedExplained { .. } => &Services,
+            Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {
+                &crate::state::services::scaling::Scaling
+            }
+            Event::ImageHistoryChanged { .. } | Event::ImageLabelsSet { .. } => {
+                &crate::state::services::image_updates::ImageUpdates
+            }
+            Event::TaskRebalancing { .. } | Event::BalanceSet { .. } => &crate::state::balance::Balance,
+            Event::ConsoleSessionOpened { .. } | Event::ConsoleSessionEnded { .. } => {
+                &crate::state::console_sessions::ConsoleSessions
+            }
+            Event::TaskCreated { .. }
+            | Event::TaskPending { .. }
+            | Event::TaskPlaced { .. }
+            | Event::TaskMoving { .. }
+            | Event::TaskMoved { .. }
+            | Event::TaskDesired { .. }
+            | Event::TaskDisplaced { .. }
+            | Event::RoomClaimed { .. }
+            | Event::TaskLost { .. }
+            | Event::TaskReported { .. }
+            | Event::TaskEnded { .. }
+            | Event::TaskConnected { .. }
+            | Event::TaskDisconnected { .. }
+            | Event::TaskRemoved { .. } => &Tasks,
+            Event::FileStored { .. } | Event::FilePruned { .. } | Event::FileRemoved { .. } => &Files,
+            Event::ProjectContentsStored { .. } | Event::ProjectApplied { .. } => {
+                &crate::state::projects::Projects
+            }
+            Event::VolumeRecorded { .. }
+            | Event::VolumePlaced { .. }
+            | Event::VolumeReserved { .. }
+            | Event::VolumeUsed { .. }
+            | Event::VolumeRemoving { .. }
+            | Event::VolumeDeletedOnNode { .. }
+            | Event::VolumeRemoved { .. }
+            | Event::VolumesReported { .. }
+            | Event::VolumeFound { .. }
+            | Event::VolumeUnplaced { .. }
+            | Event::VolumeDeletionRequested { .. }
+            | Event::VolumeDeletionConfirmed { .. }
+            | Event::VolumeConflictsChanged { .. }
+            | Event::VolumeMoving { .. }
+            | Event::VolumeHeld { .. }
+            | Event::CsiVolumeChanged { .. }
+            | Event::BackupRecorded { .. }
+            | Event::RepositoryUsed { .. }
+            | Event::RepositoryChecked { .. }
+            | Event::BackupsPaused { .. } => &Volumes,
+            Event::StandbyChanged { .. } | Event::StandbyPromoted { .. } => {
+                &crate::state::volumes::standby_events::Standbys
+            }
+            Event::DirectoryAssigned { .. } | Event::DirectoryReleased { .. } => &Directories,
+            Event::NetworkRecorded { .. }
+            | Event::NodeSubnetAssigned { .. }
+            | Event::NodeSubnetReleased { .. }
+            | Event::NetworkJoined { .. }
+            | Event::NetworkLeft { .. }
+            | Event::NetworkRemoving { .. }
+            | Event::NetworkRemoved { .. } => &Networks,
+            Event::RegistryRecorded { .. } | Event::RegistryRemoved { .. } => &Registries,
+            Event::ClusterRepositorySet { .. } | Event::StateBackupRecorded { .. } => {
+                &crate::state::cluster_repository::StateBackups
+            }
+            Event::SourceRecorded { .. } | Event::SourceRemoved { .. } | Event::DeploymentChanged { .. } => {
+                &crate::state::sources::Sources
+            }
+            Event::AccessStored { .. } | Event::AccessRemoved { .. } => &Accounts,
+            Event::AuditRecorded { .. } | Event::AuditServerSet { .. } => &Audit,
+            Event::TargetRecorded { .. } | Event::TargetRemoved { .. } | Event::SilencesSet { .. } => {
+                &crate::state::notify::Notifications
+            }
+            Event::HolderRecorded { .. } | Event::RotationStarted { .. } | Event::RotationFinished => {
+                &Certificates
+            }
+            Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => &Proxies,
+        }
+    }
+}
+
+impl State {
+    /// Returns a copy of the state with the effects of `events`.
+    pub(crate) fn with_events(&self, events: &[Event]) -> State {
+        let mut state = self.clone();
+        events.iter().for_each(|event| apply(&mut state, event));
+        state
+    }
 }

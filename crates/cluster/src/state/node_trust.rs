@@ -1,16 +1,15 @@
 //! Limits of what a node can do to others: the index of trusted nodes, the nodes on which containers get the socket of the
 //! cluster's endpoint, and the owners of WireGuard keys.
 
-use super::State;
+use super::{Candidate, Reason, State};
 use crate::{
-    access::{ROLE_LABEL, mounts_socket},
     docker_socket::SOCKET_NODE_LABEL,
-    feasibility::{Candidate, Reason},
     ids::NodeId,
-    keywords::Keyword,
     level::Level,
-    model::{AccessRole, Node, NodeDescription},
-    trust::{is_labelled_trusted, is_trusted},
+    model::{
+        AccessRole, Node, NodeDescription, ROLE_LABEL, is_labelled_trusted, is_trusted, keywords::Keyword,
+        mounts_socket,
+    },
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -76,7 +75,7 @@ impl State {
 
     /// Returns a reported description as it is stored: the node keeps its previous keys if it claims a key of another node. The
     /// kernel has one peer for each key, so such a claim would take the other node's traffic away.
-    pub(super) fn reject_foreign_keys(&self, node: NodeId, reported: &NodeDescription) -> NodeDescription {
+    pub(crate) fn reject_foreign_keys(&self, node: NodeId, reported: &NodeDescription) -> NodeDescription {
         let is_foreign = |key: &str| {
             let owners = self.wireguard_keys.range((Arc::<str>::from(key), NodeId(0))..);
             let mut owners = owners.take_while(|(known, _)| **known == *key).peekable();

@@ -65,6 +65,10 @@ impl State {
         self.nodes.values()
     }
 
+    pub(crate) fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// Returns a node.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
@@ -276,5 +280,10 @@ impl State {
             is_declared || (has_match() && has_task())
         };
         self.services().filter(is_user).map(|service| service.name.clone()).collect()
+    }
+
+    /// Returns the id that the next new object gets.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.next_id
     }
 }

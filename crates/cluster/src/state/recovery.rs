@@ -43,7 +43,7 @@ impl State {
         self.now = self.now.max(at);
         self.skip_ids(at);
         self.await_volume_reports();
-        super::volumes::standbys::forget_units(self);
+        crate::state::volumes::standby_events::forget_units(self);
         super::registries::forget_in_sync_standbys(self);
         // Their users may have logged out since this state was written.
         self.console_sessions.clear();

@@ -6,7 +6,7 @@ use crate::{
     command::NewTask,
     ids::{NodeId, ServiceId, TaskId},
     level::Level,
-    model::{DesiredState, MountKind, NodeState, Order, Service, Slot, Task},
+    model::{DesiredState, MountKind, NodeState, Service, Slot, Task},
     planted_bugs::{self, Bug},
 };
 use std::sync::Arc;
@@ -129,7 +129,7 @@ impl State {
     }
 
     /// Returns whether a node is down or has left.
-    fn is_down(&self, node: NodeId) -> bool {
+    pub(super) fn is_down(&self, node: NodeId) -> bool {
         self.node(node).is_none_or(|node| node.status.state == NodeState::Down)
     }
 
@@ -153,23 +153,5 @@ impl State {
                  the machine is off: wharf node down {node_name}"
             ),
         })
-    }
-
-    /// Returns whether a slot has a task that prevents another one from running, by the rule that applies below feature
-    /// level 4. `except` is the task that is to run, if it exists already.
-    pub(super) fn is_occupied(&self, service: ServiceId, slot: Slot, except: Option<TaskId>) -> bool {
-        let Some(service) = self.service(service) else { return false };
-        let mut tasks = self.slot_tasks(service.id, slot);
-        !planted_bugs::is_active(Bug::SlotShared)
-            && tasks.any(|task| self.blocks_below_level_4(service, task, except))
-    }
-
-    /// Returns whether `task` prevents another task of its slot from running, by the rule that applies below feature
-    /// level 4. Tasks that have ended or whose node is down do not. With start-first updates, only tasks that are to
-    /// stop do.
-    fn blocks_below_level_4(&self, service: &Service, task: &Task, except: Option<TaskId>) -> bool {
-        let starts_first = service.active_update_config().order == Order::StartFirst;
-        let is_live = !task.is_final() && task.node.is_none_or(|node| !self.is_down(node));
-        is_live && except != Some(task.id) && !(starts_first && task.is_wanted())
     }
 }

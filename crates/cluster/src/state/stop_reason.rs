@@ -1,9 +1,8 @@
 //! Finds out why the cluster stops a task, so that users see the reason. It follows from the state at the time of the
 //! request: whoever stops a task needs not name it.
 
-use super::State;
+use super::{Candidate, State, check_placement_rules};
 use crate::{
-    feasibility::{Candidate, check_placement_rules},
     level::Level,
     model::{
         Availability, DesiredState, NodeState, RolloutState, Service, Slot, StopReason, Task, TaskState,

@@ -4,17 +4,12 @@
 //! milliseconds before the new time, and keep their order. Deadlines keep their distance from the present instead. The
 //! audit log, and times that are compared with the clocks of machines, stay as they are.
 
-use super::{
-    Rejection, SnapshotItem, State,
-    handler::{Handler, Rules},
-};
+use super::{SnapshotItem, State};
 use crate::{
-    event::Event,
     ids::Timestamp,
-    level::Level,
     model::{
-        AccessValue, AuditEntry, BackupHistory, ClusterInfo, Deployment, FormerPreview, ProxyRecord, Service,
-        Source, Target, Task, Volume,
+        AccessValue, BackupHistory, ClusterInfo, Deployment, FormerPreview, ProxyRecord, Service, Source,
+        Target, Task, Volume,
     },
 };
 use std::{
@@ -24,18 +19,6 @@ use std::{
 
 /// Receiver of the times at which something has happened.
 type Visit<'a> = &'a mut dyn FnMut(&mut Timestamp);
-
-/// `from` is the time of the leader. That of the state is only as recent as its last command.
-pub(crate) fn set_back(from: Timestamp, to: Timestamp) -> Handler<'static> {
-    let audit = move |_: &State| {
-        let detail = format!("back by {} s", from.millis_since(to) / 1000);
-        AuditEntry::new("cluster.reset-time", "").with_detail(detail)
-    };
-    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| match to < from {
-        true => Ok(vec![Event::TimeSetBack { from: from.max(state.now), to }]),
-        false => Err(Rejection::Precondition("the cluster's time is not ahead".to_owned())),
-    })
-}
 
 /// Returns the state as it would be at the earlier time `to`.
 pub(super) fn move_times(state: &State, from: Timestamp, to: Timestamp) -> State {

@@ -12,11 +12,11 @@ use crate::world::{
 };
 use wharf_cluster::{
     access::{
-        Action, Privilege, Rights, SocketUpdate, assign_socket_account, check_command, check_entry,
-        find_socket_rights,
+        Action, Privilege, Rights, SocketUpdate, assign_socket_account, check_entry, find_socket_rights,
     },
     command::Command,
     docker_socket::CLUSTER_SOCKET,
+    handlers::check_command,
     model::{
         AccessKind, AccessValue, Account, AccountKind, ContainerSpec, FileKind, FileSpec, Group, Lifecycle,
         Mode, Mount, MountKind, NetworkSpec, NetworkUse, Permit, Run, ServiceSpec, StackSpec, Submounts,

@@ -8,9 +8,10 @@ use crate::{
     },
 };
 use wharf_cluster::{
-    access::{Rights, SocketUpdate, check_command, record_author},
+    access::{Rights, SocketUpdate, record_author},
     command::{Command, DeploymentStep, Preparation, SourceChange},
     docker_socket::CLUSTER_SOCKET,
+    handlers::check_command,
     model::{
         Delegate, FileSpec, Grant, Mount, MountKind, NetworkSpec, NetworkUse, RestartCondition, ServiceSpec,
         Source, SourceSpec, StackSpec, StandbyPolicy, VolumeSpec,

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 use wharf_cluster::{
-    feasibility::{Candidate, Reason, check_feasibility},
+    feasibility::{Candidate, Locations, Reason, check_feasibility},
     ids::{NodeId, ServiceId, TaskId, Timestamp},
     model::{
         Availability, NetworkMode, Node, NodeDescription, NodeState, NodeStatus, NodeVolumes, Platform, Port,
         PortRange, Protocol, Reservation, Slot, TaskTemplate,
     },
-    state::{Locations, NodeLoad, State},
+    state::{NodeLoad, State},
 };
 
 fn create_node() -> Node {

@@ -11,8 +11,9 @@ use proptest::{
     test_runner::{Config, RngSeed},
 };
 use wharf_cluster::{
-    access::{Rights, check_command},
+    access::Rights,
     command::Command,
+    handlers::check_command,
     level::Level,
     model::{
         Availability, ExecutionState, KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, RestartCondition, ServiceName,

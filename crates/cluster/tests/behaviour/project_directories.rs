@@ -9,9 +9,10 @@ use std::{
     sync::Arc,
 };
 use wharf_cluster::{
-    access::{Rights, check_command},
+    access::Rights,
     command::{Command, DirectoryReport},
     directories::{PathUse, arrange, find_inner_path, list_companions, name_volume, select_copied_volumes},
+    handlers::check_command,
     ids::NodeId,
     level::Level,
     model::{Mount, MountKind, NodeDescription, ServiceSpec, StackSpec, Submounts, Task, VolumeSpec},

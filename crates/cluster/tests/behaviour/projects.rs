@@ -9,8 +9,9 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
-    access::{Rights, check_command},
+    access::Rights,
     command::Command,
+    handlers::check_command,
     level::Level,
     model::{AccessValue, Mount, MountKind, NodeDescription, ProjectContent, Quota, StackSpec, Submounts},
     state::Rejection,

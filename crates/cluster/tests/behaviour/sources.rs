@@ -10,8 +10,9 @@ use crate::{
 };
 use std::collections::BTreeMap;
 use wharf_cluster::{
-    access::{Rights, check_command},
+    access::Rights,
     command::{Command, DeploymentStep, Preparation, SourceChange},
+    handlers::check_command,
     ids::Timestamp,
     model::{
         Blob, Commit, Condition, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec,

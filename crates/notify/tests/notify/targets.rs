@@ -3,8 +3,9 @@
 use crate::leader::{Leader, create_spec};
 use std::sync::Arc;
 use wharf_cluster::{
-    access::{Rights, check_command},
+    access::Rights,
     command::Command,
+    handlers::check_command,
     model::{MAX_WAITING_MESSAGES, NotifyChange, Silence, TargetSpec, TargetUpdate},
 };
 use wharf_notify::{add_dropped_note, write_test};

@@ -4,10 +4,10 @@
 use super::{Check, Checked, ensure};
 use wharf_cluster::{
     command::{Command, Displacement},
-    feasibility::{Candidate, check_feasibility, compute_allocation},
+    feasibility::{Candidate, Locations, check_feasibility, compute_allocation},
     ids::{NodeId, TaskId},
     model::{DesiredState, Node, RestartCondition, Service, Slot, Task, TaskTemplate},
-    state::{Locations, NodeLoad, State},
+    state::{NodeLoad, State},
 };
 
 /// Commands that the scheduler proposes together.

@@ -5,11 +5,11 @@ use super::{Check, Checked, ensure};
 use std::collections::BTreeSet;
 use wharf_cluster::{
     command::Command,
-    feasibility::{Candidate, check_feasibility, check_placement_rules},
+    feasibility::{Candidate, Locations, check_feasibility, check_placement_rules},
     ids::TaskId,
     level::Level,
     model::{DesiredState, NodeState, Slot, Task, TaskState},
-    state::{Locations, State},
+    state::State,
 };
 
 /// Checks commands that a leader proposes together, based on `state`.

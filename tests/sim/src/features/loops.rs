@@ -11,6 +11,7 @@ use wharf_cluster::{
     backup::{DueBackup, find_due_backups, find_service_without_task, list_services_to_keep_awake},
     canary::judge,
     command::{Command, DeploymentStep, Preparation, SourceChange},
+    handlers::derive_events,
     ids::{ServiceId, Timestamp},
     image_updates::{
         create_update, find_due_image, find_policy, is_check_due, is_new_image, keep_followed_images,
@@ -20,7 +21,7 @@ use wharf_cluster::{
     scaling::{Loads, Purpose, Scaler},
     sleep::is_about_to_run,
     sources::{adapt_for_preview, judge_trial, plan_cleanups, plan_look, separate_networks},
-    state::{State, derive_events},
+    state::State,
 };
 use wharf_controller::{
     features::problems::{Examiner, Facts, Measurements},

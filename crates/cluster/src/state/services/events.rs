@@ -1,6 +1,6 @@
 //! Applies the events about stacks, services and their rollouts.
 
-use super::{changes, find_run_owner};
+use super::{change_records, find_run_owner};
 use crate::{
     event::{Event, NewRollout},
     ids::{ServiceId, Timestamp},
@@ -10,9 +10,8 @@ use crate::{
         KEPT_PARAMETER_RUNS, Rollout, RolloutState, Service, ServiceName, ServiceSpec, Stack,
         TemplateVersion, VolumeSpec,
     },
-    orchestrator::ReconcileQueue,
     state::{
-        State,
+        ReconcileQueue, State,
         domain::{Domain, advance_next_id, change, get_mut},
         history::Content,
         projects,
@@ -46,7 +45,7 @@ impl Domain for Services {
                 state.add_placement_rules(*id, name, spec);
                 state.add_declared_ports(*id, spec);
                 let mut service = new_service(*id, name.clone(), spec, state.now);
-                service.change = changes::record_creation(state, name, spec);
+                service.change = change_records::record_creation(state, name, spec);
                 state.services.insert(*id, Arc::new(service));
             }
             Event::ServiceUpdated { id, spec, template_version, rollout } => {
@@ -334,9 +333,9 @@ fn update_service(
     let now = state.now;
     let versions_in_use: BTreeSet<u64> = state.tasks_of(id).map(|task| task.template_version).collect();
     let Some(known) = state.service(id) else { return };
-    let record = changes::record_update(state, known, spec, template_version, rollout);
+    let record = change_records::record_update(state, known, spec, template_version, rollout);
     let is_rollback = matches!(rollout, Some(NewRollout::Rollback));
-    let cause = if is_rollback { changes::find_failed_task(state, known) } else { None };
+    let cause = if is_rollback { change_records::find_failed_task(state, known) } else { None };
     let Some(service) = get_mut(&mut state.services, &id) else { return };
     service.change = record;
     service.version += 1;

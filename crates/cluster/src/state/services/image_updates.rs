@@ -1,19 +1,15 @@
-//! Commands and events of services that follow new images. [`crate::image_updates`] makes the decisions.
+//! Keeps the image history of services that follow new images.
 
-use super::{replace_spec, restart_dependents, update_stack_versions};
 use crate::{
-    access::{Action, User},
     event::{Event, NewRollout},
-    ids::{ServiceId, Timestamp},
-    level::Level,
+    ids::Timestamp,
     model::{
-        AuditEntry, ImageCandidate, ImageFindings, ImageHistory, ImageLabels, ImageNews, ImageParts,
-        ImageSetback, InstalledImage, Service, ServiceSpec, has_same_digest, is_default,
+        ImageCandidate, ImageHistory, ImageLabels, ImageParts, Service, ServiceSpec, has_same_digest,
+        is_default,
     },
     state::{
-        Rejection, State,
+        State,
         domain::{Domain, change},
-        handler::{Handler, Rules},
         history::Content,
     },
 };
@@ -28,136 +24,6 @@ impl State {
     pub fn image_labels(&self) -> Option<&ImageLabels> {
         self.cluster.as_ref()?.image_labels.as_deref()
     }
-}
-
-pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
-    let audit = move |_: &State| {
-        let names = [if labels.reads_watchtower { "watchtower" } else { "" }, &labels.filter];
-        AuditEntry::new("image.set-updates", "")
-            .with_names("reads labels", names.into_iter().filter(|name| !name.is_empty()))
-    };
-    Rules::for_admins(Level::SIXTH, audit).with_events(move |_| {
-        vec![Event::ImageLabelsSet { labels: (!is_default(labels)).then(|| Arc::new(labels.clone())) }]
-    })
-}
-
-/// Records the result of a check or a backup, unless the service has changed since it began.
-pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'_> {
-    let level = if matches!(news, ImageNews::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
-    Rules::for_controllers(level).with_events(move |state| {
-        let Ok(service) = find_unchanged(state, id, version) else { return Vec::new() };
-        let (known, now) = (&*service.image_history, state.now);
-        let repeat = |earlier: &Option<ImageSetback>, reason: &String| {
-            let since = earlier.as_ref().map_or(now, |earlier| earlier.since);
-            Some(ImageSetback { since, at: now, reason: reason.clone() })
-        };
-        let mut history = known.clone();
-        match news {
-            ImageNews::Found(images) => {
-                note_findings(
-                    &mut history,
-                    &ImageFindings { images: images.clone(), ..Default::default() },
-                    now,
-                );
-            }
-            ImageNews::Examined(findings) => note_findings(&mut history, findings, now),
-            ImageNews::Unanswered(reason) => {
-                (history.checked, history.unanswered) = (now, repeat(&known.unanswered, reason));
-            }
-            ImageNews::Postponed(reason) => history.postponed = repeat(&known.postponed, reason),
-        }
-        vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]
-    })
-}
-
-fn note_findings(history: &mut ImageHistory, findings: &ImageFindings, now: Timestamp) {
-    let describe = |image: &String| {
-        let known_as = findings.predecessors.get(image).unwrap_or(image);
-        let earlier = history.candidates.iter().find(|earlier| earlier.image == *known_as);
-        ImageCandidate { image: image.clone(), seen: earlier.map_or(now, |earlier| earlier.seen) }
-    };
-    history.candidates = findings.images.iter().map(describe).collect();
-    history.excluded.clone_from(&findings.excluded);
-    history.restraining_label.clone_from(&findings.restraining_label);
-    (history.checked, history.unanswered) = (now, None);
-    history.postponed.take_if(|_| findings.images.is_empty());
-}
-
-/// Gives a service and its companions a new image, unless one of them has changed since the decision. Each is named by its id and
-/// its version.
-pub(crate) fn update<'a>(
-    follower: (ServiceId, u64),
-    companions: &'a [(ServiceId, u64)],
-    image: &'a str,
-) -> Handler<'a> {
-    let list_all = move || [follower].into_iter().chain(companions.iter().copied());
-    let check = move |user: User| {
-        list_all().filter_map(|(id, _)| user.state.service(id)).try_for_each(|service| {
-            user.check_service(Action::Deploy, &service.name)?;
-            user.check_single_spec(&service.name, &replace_image(service, image))
-        })
-    };
-    let audit = move |state: &State| match state.service(follower.0) {
-        Some(service) => {
-            let others = companions.iter().filter_map(|(id, _)| state.service(*id));
-            AuditEntry::for_service(state, "service.update-image", &service.name)
-                .with_detail(image)
-                .with_names("also updates", others.map(|other| &*other.name.service))
-        }
-        None => AuditEntry::new("service.update-image", follower.0.to_string()),
-    };
-    let level = if companions.is_empty() { Level::SIXTH } else { Level::SEVENTH };
-    Rules::for_users(level, check, audit).with_effects(move |state| {
-        let stack = &find_unchanged(state, follower.0, follower.1)?.name.stack;
-        let (mut events, mut records) = (update_stack_versions(state, [stack.clone()]), Vec::new());
-        for (id, version) in list_all() {
-            let service = find_unchanged(state, id, version)?;
-            if let Some(updated @ Event::ServiceUpdated { template_version, .. }) =
-                replace_spec(service, replace_image(service, image))?
-            {
-                events.push(updated);
-                records.push(record_installation(state, service, image, template_version));
-            }
-        }
-        if records.is_empty() {
-            return Ok(Vec::new());
-        }
-        restart_dependents(state, stack, &mut events);
-        Ok(events.into_iter().chain(records).collect())
-    })
-}
-
-/// Returns the event that replaces what [`note_change`] records for an update, which is no user's.
-fn record_installation(state: &State, service: &Service, image: &str, template_version: u64) -> Event {
-    let (mut history, replaced) = ((*service.image_history).clone(), &service.spec.template.container.image);
-    if history.declared.is_empty() {
-        history.declared.clone_from(replaced);
-    }
-    history.postponed = None;
-    history.installed = Some(InstalledImage {
-        image: image.to_owned(),
-        replaced: replaced.clone(),
-        service_version: service.version + 1,
-        template_version,
-        at: state.now,
-    });
-    Event::ImageHistoryChanged { id: service.id, history: Arc::new(history) }
-}
-
-fn find_unchanged(state: &State, id: ServiceId, version: u64) -> Result<&Service, Rejection> {
-    let found = state.service(id).filter(|service| service.version == version && !service.removing);
-    found
-        .map(Arc::as_ref)
-        .ok_or_else(|| Rejection::Conflict("the service has changed in the meantime".to_owned()))
-}
-
-fn replace_image(service: &Service, image: &str) -> ServiceSpec {
-    let mut spec = (*service.spec).clone();
-    image.clone_into(&mut spec.template.container.image);
-    // After a rollback, a user may have written the template of an admin's spec. The new template must not count as the admin's.
-    let template = service.templates.get(&service.template_version);
-    spec.author = spec.author.or_else(|| template?.author.clone());
-    spec
 }
 
 /// Records that a user or a rollback is about to give a service the spec `next`.

@@ -10,9 +10,8 @@ use crate::{
         Connections, ContainerPhase, DesiredState, Slot, StopReason, Task, TaskState, TaskStatus,
         TaskTemplate,
     },
-    orchestrator::ReconcileQueue,
     state::{
-        State,
+        ReconcileQueue, State,
         domain::{Domain, advance_next_id, get_mut},
         history::Content,
         services::find_run_owner,

@@ -3,8 +3,10 @@
 use crate::{
     command::TaskReport,
     ids::{ServiceId, TaskId},
-    local_name::local_name,
-    model::{ContainerPhase, ContainerState, ServiceName, ServiceSpec, TaskStatus, TemplateVersion},
+    model::{
+        ContainerPhase, ContainerState, ServiceName, ServiceSpec, TaskStatus, TemplateVersion,
+        local_name::local_name,
+    },
     state::{State, domain::get_mut},
 };
 use std::sync::Arc;
@@ -69,11 +71,7 @@ pub(in crate::state) fn rename(
 }
 
 /// Replaces the name `before` by `now` in a container's names in a network.
-pub(in crate::state) fn replace_alias<'a>(
-    aliases: impl Iterator<Item = &'a mut String>,
-    before: &str,
-    now: &str,
-) {
+pub(crate) fn replace_alias<'a>(aliases: impl Iterator<Item = &'a mut String>, before: &str, now: &str) {
     for alias in aliases.filter(|alias| **alias == before) {
         now.clone_into(alias);
     }

@@ -3,13 +3,14 @@
 //! that still has its data.
 
 use crate::{
-    access::Subject,
     event::Event,
     ids::{NodeId, Timestamp},
-    model::{BackupHistory, NodeVolumes, PluginScope, Schedule, Service, Volume, VolumeSpec},
-    orchestrator::ReconcileQueue,
+    model::{
+        BackupHistory, CsiVolume, NodeVolumes, PluginScope, Schedule, Service, Volume, VolumeSpec,
+        find_volume_owner,
+    },
     state::{
-        State,
+        ReconcileQueue, State,
         domain::{Domain, advance_next_id, change, get_mut},
         history::Content,
     },
@@ -94,7 +95,7 @@ impl Domain for Volumes {
             }
             // The data may still be on the node.
             Event::VolumeUnplaced { name, node } => {
-                super::standbys::abandon_copies(state, name, *node);
+                crate::state::volumes::standby_events::abandon_copies(state, name, *node);
                 let is_node_gone =
                     state.level() >= crate::level::Level::SEVENTH && state.node(*node).is_none();
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
@@ -173,7 +174,7 @@ impl Domain for Volumes {
                 Content::new("volume", name, "moving", &node(moving.to))
             }
             Event::CsiVolumeChanged { name, csi } => {
-                let (action, message) = crate::csi::describe_change(state.volume(name)?.csi.as_ref()?, csi)?;
+                let (action, message) = describe_csi_change(state.volume(name)?.csi.as_ref()?, csi)?;
                 Content::new("volume", name, action, &message)
             }
             Event::BackupRecorded { name, result, .. } => match &result.id {
@@ -187,7 +188,7 @@ impl Domain for Volumes {
                 Some(reason) => Content::new("volume", name, "repository check failed", reason),
             },
             Event::BackupsPaused { name, paused: true } => {
-                Content::new("volume", name, "backups paused", &crate::backup::describe_pause(name))
+                Content::new("volume", name, "backups paused", &describe_pause(name))
             }
             Event::BackupsPaused { name, paused: false } => {
                 Content::new("volume", name, "backups resumed", "")
@@ -197,7 +198,7 @@ impl Domain for Volumes {
     }
 
     fn find_owner<'a>(&self, state: &'a State, _: &Event, name: &str) -> Option<&'a str> {
-        Subject::Volume(name).find_owner(state)
+        state.volume(name).map(|volume| find_volume_owner(volume))
     }
 
     fn wake(&self, queue: &mut ReconcileQueue, state: &State, event: &Event) {
@@ -301,4 +302,30 @@ fn new_volume(name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec, now:
         backups: BackupHistory { handled_until, ..BackupHistory::default() },
         ..Volume::default()
     }
+}
+
+/// Returns why the backups of a volume are paused, and how they go on.
+#[must_use]
+pub fn describe_pause(name: &str) -> String {
+    format!(
+        "its data was replaced since the last backup; to get that back: wharf volume restore {name} --backup latest; to go on \
+         with the present data: wharf volume backup {name} --resume"
+    )
+}
+
+/// Returns the action and the message with which the history shows a change of a record, if users need one.
+pub(crate) fn describe_csi_change(old: &CsiVolume, new: &CsiVolume) -> Option<(&'static str, String)> {
+    let mut failures = new.failures.iter().filter(|(purpose, _)| !old.failures.contains_key(*purpose));
+    if let Some((purpose, reason)) = failures.next() {
+        return Some(("driver failed", format!("cannot {purpose}: {reason}")));
+    }
+    let find_only_in = |first: &CsiVolume, second: &CsiVolume| {
+        let is_attached =
+            |csi: &CsiVolume, node| csi.attachments.get(node).is_some_and(|found| found.context.is_some());
+        let mut attachments = first.attachments.iter();
+        let found = attachments.find(|(node, _)| is_attached(first, *node) && !is_attached(second, *node));
+        found.map(|(_, attachment)| attachment.node_name.clone())
+    };
+    let attached = find_only_in(new, old).map(|node| ("attached", node));
+    attached.or_else(|| Some(("detached", find_only_in(old, new)?)))
 }

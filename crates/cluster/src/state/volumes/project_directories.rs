@@ -1,17 +1,11 @@
 //! Volumes that are paths of projects: their nodes, and the files that both the project and a container have changed.
 
 use crate::{
-    access::find_volume_owner,
-    event::Event,
     ids::NodeId,
-    level::Level,
-    model::{Binding, ContainerSpec, Volume},
-    state::{
-        State,
-        handler::{Handler, Rules},
-    },
+    model::{ContainerSpec, Volume, find_volume_owner},
+    state::State,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 impl State {
     /// Returns the volumes that are paths of a stack's project, also those that it no longer mounts.
@@ -41,41 +35,4 @@ impl State {
         paths.dedup();
         paths
     }
-
-    /// Returns whether a node's report of conflicts would change the state.
-    #[must_use]
-    pub fn are_conflicts_new(&self, node: NodeId, conflicts: &BTreeMap<String, Vec<String>>) -> bool {
-        !derive_conflicts(self, node, conflicts).is_empty()
-    }
-}
-
-/// Returns whether a directory gets the node that has reported its data. A node reports it once a container has written to it.
-pub(super) fn follows_data(state: &State, volume: &Volume, node: NodeId) -> bool {
-    let is_first = || {
-        volume.nodes.is_empty() && state.nodes_with_volume_data(&volume.name).all(|other| other.id == node)
-    };
-    volume.moving.is_none()
-        && volume.find_binding().is_some_and(|binding| binding == Binding::PerNode || is_first())
-}
-
-/// Records all conflicts of a node.
-pub(crate) fn report_conflicts(node: NodeId, conflicts: &BTreeMap<String, Vec<String>>) -> Handler<'_> {
-    Rules::for_controllers(Level::SEVENTH).with_events(move |state| derive_conflicts(state, node, conflicts))
-}
-
-fn derive_conflicts(state: &State, node: NodeId, conflicts: &BTreeMap<String, Vec<String>>) -> Vec<Event> {
-    let Some(known) = state.node(node).map(|node| &node.volumes.conflicts) else { return Vec::new() };
-    let reported = conflicts.iter().filter(|(name, paths)| !paths.is_empty() && state.volume(name).is_some());
-    let reported: BTreeMap<&str, &Vec<String>> =
-        reported.map(|(name, paths)| (name.as_str(), paths)).collect();
-    let ended = known.keys().filter(|name| !reported.contains_key(&***name));
-    let ended =
-        ended.map(|name| Event::VolumeConflictsChanged { name: name.clone(), node, paths: Vec::new() });
-    let changed = reported.iter().filter(|(name, paths)| known.get(**name) != Some(**paths));
-    let changed = changed.map(|(name, paths)| Event::VolumeConflictsChanged {
-        name: (*name).into(),
-        node,
-        paths: (*paths).clone(),
-    });
-    ended.chain(changed).collect()
 }

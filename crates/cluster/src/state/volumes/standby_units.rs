@@ -1,13 +1,14 @@
 //! Queries about units, the sets of volumes that share a standby: which nodes can be their standby, and whether it can take over.
 
-use super::{volume_data::check_not_moved_or_held, volume_holds::check_users_start_again};
+use super::{check_not_moved_or_held, check_users_start_again};
 use crate::{
     error::Obstacle,
-    expand::has_placeholder,
-    feasibility::{Candidate, check_placement_rules},
     ids::NodeId,
-    model::{Availability, Node, Service, Slot, Standby, StandbyChange, StandbyPhase, StandbyStep, Volume},
-    state::State,
+    model::{
+        Availability, Node, Service, Slot, Standby, StandbyChange, StandbyPhase, StandbyStep, Volume,
+        expand::has_placeholder,
+    },
+    state::{Candidate, State, check_placement_rules},
 };
 use std::collections::BTreeMap;
 
@@ -117,7 +118,7 @@ impl State {
 
     /// Returns the nodes that may have taken over a volume after a recovered state was written, and have not
     /// reported their volumes yet.
-    pub(super) fn list_possible_writers(&self, volume: &Volume) -> Vec<&Node> {
+    pub(crate) fn list_possible_writers(&self, volume: &Volume) -> Vec<&Node> {
         if !volume.standby_history.expects_data {
             return Vec::new();
         }
@@ -237,11 +238,7 @@ impl State {
     }
 
     /// Checks that the standby of a volume allows a new task on a node.
-    pub(in crate::state) fn check_standby_placement(
-        &self,
-        volume: &Volume,
-        node: &Node,
-    ) -> Result<(), Obstacle> {
+    pub(crate) fn check_standby_placement(&self, volume: &Volume, node: &Node) -> Result<(), Obstacle> {
         if let Some(order) = volume.standby.as_ref().map(|record| &record.order)
             && let Some(standby) = order.standby.filter(|_| order.phase != StandbyPhase::Steady)
         {

@@ -7,9 +7,10 @@ use crate::world::{
 };
 use std::sync::Arc;
 use wharf_cluster::{
-    access::{SocketUpdate, check_command, record_author},
+    access::{SocketUpdate, record_author},
     backup::{CommandTime, find_commands},
     command::Command,
+    handlers::check_command,
     model::{
         CsiSpec, FailureAction, Mode, Order, Port, PortMode, PortRange, ProxyRecord, RolloutState,
         ServiceName, ServiceSpec, StackSpec, VolumeSpec,

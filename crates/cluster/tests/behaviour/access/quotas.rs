@@ -6,8 +6,9 @@ use crate::world::{
     spec::{host_port, modify, replicated},
 };
 use wharf_cluster::{
-    access::{Rights, check_new_limits, check_quotas},
+    access::{Rights, check_new_limits},
     command::Command,
+    handlers::check_quotas,
     model::{AccessValue, KernelSettings, Mode, Quota, StackSpec},
 };
 

@@ -1,0 +1,165 @@
+//! Compares two specs of a service and describes the settings that differ, for users.
+
+mod drift;
+mod settings;
+
+pub(crate) use drift::list_changed_settings;
+pub use drift::list_changes_by_hand;
+pub(crate) use settings::{Setting, collect_settings};
+
+use crate::model::{ServiceSpec, TaskTemplate};
+use std::{collections::BTreeSet, fmt};
+
+/// Largest number of characters of a value that is shown in full. Of longer values only the part that differs
+/// is shown.
+const MAX_LENGTH: usize = 60;
+/// Number of characters that are shown before the part that differs.
+const CONTEXT_LENGTH: usize = 12;
+
+/// Setting that differs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Difference {
+    /// Name, as in a Compose file: `image`, `deploy.replicas`.
+    pub setting: String,
+    /// Change: `web:1 -> web:2`, `new content`.
+    pub change: String,
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.setting, self.change)
+    }
+}
+
+/// Returns the settings in which two specs of a service of `stack` differ.
+#[must_use]
+pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
+    let (before, after) = (collect_settings(stack, from), collect_settings(stack, to));
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let mut found = Vec::new();
+    for name in names {
+        let changes = describe_changes(name, before.get(name), after.get(name));
+        found.extend(changes.into_iter().map(|change| Difference { setting: name.clone(), change }));
+    }
+    // `wharf rollout restart` increments this counter and changes nothing else.
+    if from.template.restarted != to.template.restarted {
+        found.push(Difference { setting: "restart".to_owned(), change: "every task is replaced".to_owned() });
+    }
+    // Some options are not shown as settings.
+    if found.is_empty() && from != to {
+        found.push(Difference { setting: "options".to_owned(), change: "changed".to_owned() });
+    }
+    found
+}
+
+/// Returns the settings in which two versions of a service's template differ.
+#[must_use]
+pub fn diff_templates(stack: &str, from: &TaskTemplate, to: &TaskTemplate) -> Vec<Difference> {
+    let spec = |template: &TaskTemplate| ServiceSpec { template: template.clone(), ..ServiceSpec::default() };
+    diff_specs(stack, &spec(from), &spec(to))
+}
+
+/// Describes the changes of one setting; none if both values mean the same. `None` is a missing value.
+fn describe_changes(name: &str, before: Option<&Setting>, after: Option<&Setting>) -> Vec<String> {
+    match (before, after) {
+        (before, after) if before == after => Vec::new(),
+        (
+            Some(Setting::File { version, location }),
+            Some(Setting::File { version: next, location: new_location }),
+        ) => {
+            let content = (version != next).then(|| "new content".to_owned());
+            let moved = (location != new_location).then(|| format!("{location} -> {new_location}"));
+            content.into_iter().chain(moved).collect()
+        }
+        (before, after) if is_list(before) || is_list(after) => {
+            describe_list_changes(name, items(before), items(after))
+        }
+        (Some(Setting::Text(before)), Some(Setting::Text(after))) if name == "image" => {
+            vec![describe_image_change(before, after)]
+        }
+        (before, after) => {
+            describe_change(&format_setting(before), &format_setting(after)).into_iter().collect()
+        }
+    }
+}
+
+/// Describes the change of an image. Digests are omitted if the names differ.
+fn describe_image_change(before: &str, after: &str) -> String {
+    let name = |image: &str| image.split_once('@').map_or(image, |(name, _)| name).to_owned();
+    match name(before) == name(after) {
+        true => format!("another build of {}", name(after)),
+        false => format!("{} -> {}", name(before), name(after)),
+    }
+}
+
+fn is_list(setting: Option<&Setting>) -> bool {
+    matches!(setting, Some(Setting::List(_)))
+}
+
+fn items(setting: Option<&Setting>) -> &[String] {
+    match setting {
+        Some(Setting::List(items)) => items,
+        _ => &[],
+    }
+}
+
+fn format_setting(setting: Option<&Setting>) -> String {
+    match setting {
+        None => String::new(),
+        Some(Setting::Text(text)) => text.clone(),
+        Some(Setting::List(items)) => items.join(", "),
+        Some(Setting::File { location, .. }) => location.clone(),
+    }
+}
+
+/// Describes which items were added to a list and removed from it.
+fn describe_list_changes(name: &str, before: &[String], after: &[String]) -> Vec<String> {
+    let mut removed: Vec<&String> = before.iter().filter(|item| !after.contains(item)).collect();
+    let mut added: Vec<&String> = after.iter().filter(|item| !before.contains(item)).collect();
+    let mut changes = Vec::new();
+    if name == "ports" {
+        // A port of the container that is now published on another port of the node is shown as one change.
+        removed.retain(|old| {
+            let Some((from, target)) = old.rsplit_once(':') else { return true };
+            let is_same_target =
+                |new: &&String| new.rsplit_once(':').is_some_and(|(_, other)| other == target);
+            let Some(at) = added.iter().position(is_same_target) else { return true };
+            let to = added.remove(at).rsplit_once(':').map_or("", |(to, _)| to);
+            changes.push(format!("{from} -> {to}"));
+            false
+        });
+    }
+    let joined = |items: &[&String]| items.iter().map(|item| item.as_str()).collect::<Vec<_>>().join(", ");
+    if removed.is_empty() && added.is_empty() && changes.is_empty() {
+        // Only the order or the number of repetitions differs.
+        return describe_change(&before.join(", "), &after.join(", ")).into_iter().collect();
+    }
+    changes.extend(describe_change(&joined(&removed), &joined(&added)));
+    changes
+}
+
+/// Describes the change of a value. A missing value equals a default one.
+fn describe_change(before: &str, after: &str) -> Option<String> {
+    let is_default = |text: &str| matches!(text, "" | "0" | "0s" | "false");
+    match (before.is_empty(), after.is_empty()) {
+        _ if before == after || is_default(before) && is_default(after) => None,
+        (true, _) => Some(format!("{} added", shorten(after, 0))),
+        (_, true) => Some(format!("{} removed", shorten(before, 0))),
+        _ => {
+            let common = before.chars().zip(after.chars()).take_while(|(old, new)| old == new).count();
+            // Long values are shown from their first difference on.
+            let from =
+                if before.chars().count().max(after.chars().count()) > MAX_LENGTH { common } else { 0 };
+            Some(format!("{} -> {}", shorten(before, from), shorten(after, from)))
+        }
+    }
+}
+
+/// Shortens `text` to the part around the character at `from`, if it is too long.
+fn shorten(text: &str, from: usize) -> String {
+    let skipped = from.saturating_sub(CONTEXT_LENGTH);
+    let mut rest = text.chars().skip(skipped);
+    let shown: String = rest.by_ref().take(MAX_LENGTH).collect();
+    let (before, after) = (if skipped > 0 { "…" } else { "" }, if rest.next().is_some() { "…" } else { "" });
+    format!("{before}{shown}{after}")
+}

@@ -1,0 +1,408 @@
+//! Converts a service's spec to settings with the names and formats of a Compose file, so that two specs can be
+//! compared and their differences shown.
+
+use crate::model::{
+    Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec, SourceRule,
+};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Settings of a service, by name.
+pub(super) type Settings = BTreeMap<String, Setting>;
+
+/// Value of a setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    /// Single value.
+    Text(String),
+    /// Several values in any order.
+    List(Vec<String>),
+    /// Secret, config, or files of the project.
+    File {
+        /// Version of the content.
+        version: String,
+        /// Path, mode and owner of the file.
+        location: String,
+    },
+}
+
+/// Prefixes of paths in the serialized spec, with their names in Compose. The first match counts. Some fields are
+/// serialized under another name, such as `kernel_settings` as `bounds`.
+const NAMES: &[(&str, &str)] = &[
+    ("template.container.joins_ingress", "in the network ingress for its routes"),
+    ("template.container.socket_account", "account for Docker's socket"),
+    ("template.container.isolation.", ""),
+    ("template.container.bounds.", ""),
+    ("template.container.terminal.", ""),
+    ("template.container.hooks.", ""),
+    ("template.container.block_io.", "blkio_config."),
+    ("template.container.devices.nodes", "devices"),
+    ("template.container.devices.rules", "device_cgroup_rules"),
+    ("template.container.dns.servers", "dns"),
+    ("template.container.dns.search", "dns_search"),
+    ("template.container.dns.options", "dns_opt"),
+    ("template.container.", ""),
+    ("template.resources.pids_limit", "deploy.resources.limits.pids"),
+    ("template.resources.limits.nano_cpus", "deploy.resources.limits.cpus"),
+    ("template.resources.reservations.nano_cpus", "deploy.resources.reservations.cpus"),
+    ("template.resources.", "deploy.resources."),
+    ("template.restart.", "deploy.restart_policy."),
+    ("template.placement.", "deploy.placement."),
+    ("update.max_failure_ppm", "deploy.update_config.max_failure_ratio"),
+    ("update.", "deploy.update_config."),
+    ("rollback.max_failure_ppm", "deploy.rollback_config.max_failure_ratio"),
+    ("rollback.", "deploy.rollback_config."),
+    ("canary.", "deploy.x-wharf-canary."),
+    ("parameters", "deploy.x-wharf-parameters"),
+    ("labels.", "deploy.labels."),
+    ("image_policy.", "x-wharf-update."),
+    ("schedule.", "deploy.x-wharf-schedule."),
+];
+
+/// Settings that are times in milliseconds.
+const DURATIONS: [&str; 15] = [
+    "deploy.restart_policy.delay",
+    "deploy.restart_policy.window",
+    "deploy.rollback_config.delay",
+    "deploy.rollback_config.monitor",
+    "deploy.update_config.delay",
+    "deploy.update_config.monitor",
+    "deploy.x-wharf-canary.duration",
+    "deploy.x-wharf-schedule.start_deadline",
+    "healthcheck.interval",
+    "healthcheck.start_interval",
+    "healthcheck.start_period",
+    "healthcheck.timeout",
+    "stop_grace_period",
+    "x-wharf-update.interval",
+    "x-wharf-update.min_age",
+];
+
+/// Settings that are sizes in bytes, besides those whose names end in `_size`.
+const SIZES: [&str; 3] =
+    ["deploy.resources.limits.memory", "deploy.resources.reservations.memory", "memory_swap"];
+
+/// Settings with a fixed set of values.
+const KEYWORDS: [&str; 13] = [
+    "cgroup",
+    "deploy.placement.strategy",
+    "deploy.restart_policy.condition",
+    "deploy.rollback_config.failure_action",
+    "deploy.rollback_config.order",
+    "deploy.update_config.failure_action",
+    "deploy.update_config.order",
+    "deploy.x-wharf-schedule.overlap",
+    "endpoint_mode",
+    "ipc",
+    "network_mode",
+    "pull_policy",
+    "seccomp",
+];
+
+/// Lists whose order matters. They are shown as one value.
+const ORDERED: [&str; 2] = ["command", "entrypoint"];
+
+/// Parts of the spec that the general conversion skips, as JSON pointers. [`collect_settings`] formats most of them
+/// itself. It shows neither the number of restarts nor `docker_settings`, which is serialized as `posted` and only contains
+/// what a client of Docker's API wrote.
+const CUSTOM_FORMATS: &[&str] = &[
+    "/update/chose_default_monitor",
+    "/rollback/chose_default_monitor",
+    "/mode",
+    "/posted",
+    "/scale",
+    "/depends_on",
+    "/allowed_sources",
+    "/template/restarted",
+    "/template/placement/constraints",
+    "/template/placement/preferences",
+    "/template/placement/platforms",
+    "/template/container/ports",
+    "/template/container/devices/requests",
+    "/template/container/mounts",
+    "/template/container/files",
+    "/template/container/initial_files",
+    "/template/container/healthcheck/test",
+];
+
+/// Returns the settings of `spec`, a service of `stack`.
+pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
+    // This cannot fail, because the model has only string keys and no floats. If it failed, no settings would
+    // be shown.
+    let mut value = serde_json::to_value(spec).unwrap_or(Value::Null);
+    let mounts = spec.template.container.mounts.iter();
+    let mounts: Vec<_> = mounts
+        .filter(|mount| !matches!(mount.kind, MountKind::Project { .. } | MountKind::Directory(_)))
+        .collect();
+    let mounts = serde_json::to_value(mounts).unwrap_or(Value::Null);
+    let health_command =
+        value.pointer("/template/container/healthcheck/test").cloned().unwrap_or(Value::Null);
+    for path in CUSTOM_FORMATS {
+        if let Some(part) = value.pointer_mut(path) {
+            *part = Value::Null;
+        }
+    }
+    let mut settings = Settings::new();
+    add_settings("", &value, &mut settings);
+
+    let short_name = |name: &str| name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
+    let template = &spec.template;
+    let container = &template.container;
+    let placement = &template.placement;
+    let mut list = |name: &str, values: Vec<String>| settings.insert(name.to_owned(), Setting::List(values));
+    list("ports", container.ports.iter().map(format_port).collect());
+    list("x-wharf-allow", spec.allowed_sources.rules().iter().flat_map(format_sources).collect());
+    list(
+        "volumes",
+        mounts.as_array().into_iter().flatten().map(|mount| short_name(&format_value(mount))).collect(),
+    );
+    list("devices.requests", container.devices.requests.iter().map(ToString::to_string).collect());
+    list("networks", container.networks.keys().map(|name| short_name(name)).collect());
+    list("deploy.placement.constraints", placement.constraints.iter().map(ToString::to_string).collect());
+    list("deploy.placement.platforms", placement.platforms.iter().map(ToString::to_string).collect());
+    let preferences = placement.preferences.iter().map(|preference| preference.spread.to_string());
+    list("deploy.placement.preferences", preferences.collect());
+    list("deploy.placement.affinities", placement.affinities.iter().map(ToString::to_string).collect());
+    let mut text = |name: &str, value: String| settings.insert(name.to_owned(), Setting::Text(value));
+    text("healthcheck.test", format_value(&health_command));
+    for (name, dependency) in &spec.depends_on {
+        text(&format!("depends_on.{name}"), format_condition(*dependency));
+    }
+    for (name, config) in [("update_config", &spec.update), ("rollback_config", &spec.rollback)] {
+        if config.chose_default_monitor {
+            let monitor = format_duration(config.monitor);
+            text(&format!("deploy.{name}.monitor"), format!("{monitor} (also between batches)"));
+        }
+    }
+    if let Some(policy) = &spec.scale {
+        for (key, value) in policy.list_settings() {
+            text(&format!("deploy.x-wharf-scale.{key}"), value);
+        }
+    }
+    match spec.mode {
+        Mode::Replicated { .. } if spec.scale.as_ref().is_some_and(|policy| policy.suspended) => {
+            text("deploy.replicas", "0 (stopped by hand)".to_owned());
+        }
+        Mode::Replicated { replicas } => drop(text("deploy.replicas", replicas.to_string())),
+        Mode::ReplicatedJob { completions, concurrent } => {
+            text("deploy.replicas", completions.to_string());
+            text("deploy.max_concurrent", concurrent.to_string());
+        }
+        Mode::Global | Mode::GlobalJob => {}
+    }
+    for mount in &container.mounts {
+        let (source, version, location) = match &mount.kind {
+            MountKind::Project { source, version } => (source, version, mount.target.clone()),
+            MountKind::Directory(directory) => {
+                let access = if mount.read_only { "read-only" } else { "writable" };
+                let location = format!("{} ({access}, in volume {})", mount.target, directory.volume);
+                (&directory.source, &directory.version, location)
+            }
+            MountKind::Bind { .. } | MountKind::Volume { .. } | MountKind::Tmpfs { .. } => continue,
+        };
+        let name = format!("mount {source}");
+        let name = if settings.contains_key(&name) { format!("{name} at {}", mount.target) } else { name };
+        settings.insert(name, Setting::File { version: version.clone(), location });
+    }
+    for file in &container.files {
+        let name = format!("{} {}", file.kind, short_name(&file.source));
+        // A file that is used twice is distinguished by its path.
+        let name = if settings.contains_key(&name) { format!("{name} at {}", file.target) } else { name };
+        settings
+            .insert(name, Setting::File { version: file.version.clone(), location: describe_location(file) });
+    }
+    settings
+}
+
+/// Adds the part `value` of the spec, which has this path, to `settings`.
+fn add_settings(path: &str, value: &Value, settings: &mut Settings) {
+    let name = get_compose_name(path);
+    let setting = match value {
+        Value::Null => return,
+        // Only the fields of an object are settings.
+        Value::Object(parts) => {
+            for (key, part) in parts {
+                let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+                add_settings(&path, part, settings);
+            }
+            return;
+        }
+        Value::Array(values) if !ORDERED.contains(&&*name) => {
+            Setting::List(values.iter().map(format_value).collect())
+        }
+        Value::Number(number) => Setting::Text(format_number(&name, &number.to_string())),
+        Value::String(text) if KEYWORDS.contains(&&*name) => Setting::Text(to_kebab_case(text)),
+        other => Setting::Text(format_value(other)),
+    };
+    settings.insert(name, setting);
+}
+
+fn get_compose_name(path: &str) -> String {
+    let known = NAMES.iter().find_map(|(from, to)| Some((path.strip_prefix(from)?, to)));
+    known.map_or_else(|| path.to_owned(), |(rest, to)| format!("{to}{rest}"))
+}
+
+/// Formats any value as text, never as JSON.
+fn format_value(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::Bool(value) => value.to_string(),
+        Value::Number(number) => number.to_string(),
+        Value::String(text) => text.clone(),
+        Value::Array(values) => values.iter().map(format_value).collect::<Vec<_>>().join(" "),
+        Value::Object(parts) => format_object(parts),
+    }
+}
+
+/// Formats an object in a list, such as a mount: the main value, then all settings that differ from their
+/// defaults.
+fn format_object(parts: &serde_json::Map<String, Value>) -> String {
+    // This is how an enum variant with fields is serialized: `{"Volume": {"name": "data"}}`.
+    if let Some((variant, inner)) = parts.iter().next().filter(|(key, _)| starts_uppercase(key))
+        && parts.len() == 1
+    {
+        return match inner {
+            Value::Object(_) => format!("{} {}", to_kebab_case(variant), format_value(inner)),
+            _ => format_value(inner),
+        };
+    }
+    if let (Some(Value::Object(kind)), Some(target)) = (parts.get("kind"), parts.get("target")) {
+        return format_mount(kind, &format_value(target), parts);
+    }
+    let is_set = |value: &&Value| {
+        !matches!(value, Value::Null | Value::Bool(false)) && !format_value(value).is_empty()
+    };
+    let set = parts.iter().filter(|(_, value)| is_set(value));
+    set.map(|(key, value)| format!("{key}={}", format_value(value))).collect::<Vec<_>>().join(" ")
+}
+
+/// Formats a mount as in Compose's short syntax, followed by other options.
+fn format_mount(
+    kind: &serde_json::Map<String, Value>,
+    target: &str,
+    parts: &serde_json::Map<String, Value>,
+) -> String {
+    let mut text = target.to_owned();
+    let mut options = Vec::new();
+    for (variant, inner) in kind {
+        let Value::Object(inner) = inner else { continue };
+        let source = inner.get("name").or_else(|| inner.get("source")).map(format_value).unwrap_or_default();
+        match source.is_empty() {
+            true if variant == "Tmpfs" => text = format!("tmpfs:{target}"),
+            true => {}
+            false => text = format!("{source}:{target}"),
+        }
+        for (key, value) in inner.iter().filter(|(key, _)| !matches!(key.as_str(), "name" | "source")) {
+            let value = format_value(value);
+            // The short syntax creates missing directories and the long one does not. This difference is not
+            // shown.
+            if !matches!(value.as_str(), "" | "false") && key != "create_host_path" {
+                options.push(format!("{key}={value}"));
+            }
+        }
+    }
+    if parts.get("read_only") == Some(&Value::Bool(true)) {
+        text.push_str(":ro");
+    }
+    options.into_iter().fold(text, |text, option| format!("{text} {option}"))
+}
+
+fn starts_uppercase(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_uppercase())
+}
+
+/// Converts `StopFirst` to `stop-first`, as in a Compose file.
+fn to_kebab_case(text: &str) -> String {
+    let mut words = String::new();
+    for c in text.chars() {
+        if c.is_ascii_uppercase() && !words.is_empty() {
+            words.push('-');
+        }
+        words.push(c.to_ascii_lowercase());
+    }
+    words
+}
+
+fn format_number(name: &str, number: &str) -> String {
+    let Ok(value) = number.parse::<u64>() else { return number.to_owned() };
+    if DURATIONS.contains(&name) {
+        format_duration(value)
+    } else if SIZES.contains(&name) || name.ends_with("_size") {
+        wharf_units::format_exact_bytes(value)
+    } else if name.ends_with(".cpus") && name.starts_with("deploy.resources.") {
+        format_decimal(value, 9)
+    } else if name.ends_with(".max_failure_ratio") {
+        format_decimal(value, 6)
+    } else {
+        number.to_owned()
+    }
+}
+
+/// Formats a time in milliseconds as in a Compose file: `1m30s`.
+fn format_duration(millis: u64) -> String {
+    let parts = [
+        (millis / 3_600_000, "h"),
+        (millis / 60_000 % 60, "m"),
+        (millis / 1000 % 60, "s"),
+        (millis % 1000, "ms"),
+    ];
+    let text: String = parts
+        .iter()
+        .filter(|(number, _)| *number > 0)
+        .map(|(number, unit)| format!("{number}{unit}"))
+        .collect();
+    if text.is_empty() { "0s".to_owned() } else { text }
+}
+
+/// Formats `value` divided by ten to the power of `digits`.
+fn format_decimal(value: u64, digits: usize) -> String {
+    let text = format!("{value:0width$}", width = digits + 1);
+    let (whole, fraction) = text.split_at(text.len() - digits);
+    let fraction = fraction.trim_end_matches('0');
+    if fraction.is_empty() { whole.to_owned() } else { format!("{whole}.{fraction}") }
+}
+
+/// Formats a port as in Compose's short syntax.
+fn format_port(port: &Port) -> String {
+    let mut text = port.host_ip.as_ref().map_or_else(String::new, |address| format!("{address}:"));
+    if let Some(published) = port.published.map(u32::from) {
+        text.push_str(&format!("{published}:"));
+    } else if let Some(range) = port.published_range {
+        text.push_str(&format!("{range}:"));
+    }
+    text.push_str(&port.target.to_string());
+    text.push_str(if port.protocol == Protocol::Udp { "/udp" } else { "" });
+    text.push_str(if port.mode == PortMode::Host { " (mode host)" } else { "" });
+    text
+}
+
+/// Returns an item for each source of a rule.
+fn format_sources(rule: &SourceRule) -> Vec<String> {
+    let ports = if rule.targets == SourceRule::ALL_PORTS {
+        String::new()
+    } else {
+        format!(" for port {}", rule.targets)
+    };
+    let sources = rule.sources.iter().map(|source| format!("{source}{ports}"));
+    sources.chain(rule.sources.is_empty().then(|| format!("nobody{ports}"))).collect()
+}
+
+fn format_condition(dependency: Dependency) -> String {
+    let condition = match dependency.condition {
+        Condition::Started => "service_started",
+        Condition::Healthy => "service_healthy",
+        Condition::Completed => "service_completed_successfully",
+    };
+    let required = if dependency.required { "" } else { ", not required" };
+    let restart = if dependency.restart { ", restarts with it" } else { "" };
+    format!("{condition}{required}{restart}")
+}
+
+fn describe_location(file: &FileUse) -> String {
+    if file.is_environment() {
+        return "encrypted values of the environment".to_owned();
+    }
+    let owner =
+        if (file.uid, file.gid) == (0, 0) { String::new() } else { format!(" of {}:{}", file.uid, file.gid) };
+    format!("{} mode {:04o}{owner}", file.target, file.mode)
+}

@@ -1,0 +1,348 @@
+//! Checks whether the volumes and networks of a task allow it to run on a node. A volume is usually on one node, and
+//! only tasks on this node can use it. The checks know the nodes in the state, and those that the placements accepted so
+//! far will add.
+
+use super::{
+    Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
+    shared_paths::SharedPaths,
+};
+use crate::{
+    access::check_late_volume,
+    backup::advise_restore,
+    event::Event,
+    ids::NodeId,
+    level::Level,
+    model::{
+        Binding, Node, PluginScope, Protocol, Slot, Volume, VolumeSpec,
+        expand::{self, TaskContext},
+    },
+    planted_bugs::{self, Bug},
+    state::{NodeLoad, State},
+};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Largest number of nodes that an error names.
+pub(crate) const MAX_NAMED_NODES: usize = 3;
+
+/// Nodes of named volumes and networks.
+#[derive(Clone, Debug)]
+pub struct Locations<'a> {
+    pub(crate) state: &'a State,
+    /// Nodes that placements add to each volume.
+    added_nodes: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
+    /// Nodes that may have volumes which the state does not contain, because they have not reported their
+    /// volumes since the cluster was restored.
+    unreported: OnceCell<Vec<&'a Node>>,
+    node_subnets: NodeSubnets<'a>,
+    csi: CsiLocations<'a>,
+    shared_paths: SharedPaths<'a>,
+    /// Services that use the namespaces of others.
+    pub(super) namespace_users: OnceCell<NamespaceUsers<'a>>,
+}
+
+impl<'a> Locations<'a> {
+    /// Starts with the nodes in `state`.
+    #[must_use]
+    pub fn new(state: &'a State) -> Self {
+        Locations {
+            state,
+            added_nodes: BTreeMap::new(),
+            unreported: OnceCell::new(),
+            node_subnets: NodeSubnets::new(state, state.networks_by_name()),
+            csi: CsiLocations::new(state),
+            shared_paths: SharedPaths::new(state),
+            namespace_users: OnceCell::new(),
+        }
+    }
+
+    /// Checks whether the volumes and networks of `candidate` allow it to run on `node`, which has `load`.
+    /// The task of a replicated service must run on a node of its volumes, if they have one, and its networks
+    /// need a free address there.
+    ///
+    /// # Errors
+    /// When a volume or the directory of a bind mount is on another node, a volume is being removed or moved, or a
+    /// network has no free address or cannot be on the node.
+    pub fn check(&self, candidate: Candidate<'_>, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
+        self.check_volumes(candidate, node)?;
+        self.state.check_directories(candidate, node)?;
+        self.shared_paths.check(candidate, node)?;
+        self.node_subnets.check(&candidate.template.container, node, load)
+    }
+
+    pub(super) fn check_volumes(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        let container = &candidate.template.container;
+        let task_context = create_task_context(self.state, candidate, Some(node));
+        expand::expand_volume_names(container, task_context)
+            .try_for_each(|name| self.check_volume(&name, candidate, node))
+    }
+
+    /// Returns whether a service publishes this port on every node, so that no task can publish it on its own
+    /// node.
+    #[must_use]
+    pub fn is_published(&self, port: u16, protocol: Protocol) -> bool {
+        self.state.publishing_service(port, protocol).is_some()
+    }
+
+    /// Checks whether the volume `name` allows `candidate` to run on `node`. The volume may not exist yet.
+    fn check_volume(&self, name: &str, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        check_late_volume(self.state, candidate, name).map_err(|refusal| Reason::Volume(refusal.0))?;
+        if node.volumes.to_delete.contains_key(name) {
+            return Err(Reason::Volume(format!("the node is still deleting older data of volume {name}")));
+        }
+        // A task of a global service uses the volume's data on its own node, whatever other nodes have.
+        let is_replica = matches!(candidate.slot, Slot::Replica(_));
+        let Some(volume) = self.state.volume(name) else {
+            return match self.added_nodes.get(name) {
+                _ if !is_replica => Ok(()),
+                Some(nodes) if !nodes.contains(&node.id) => {
+                    Err(self.describe_location(name, nodes.iter().copied()))
+                }
+                Some(_) => Ok(()),
+                None => self.check_missing_data(name),
+            };
+        };
+        if volume.removing {
+            return Err(Reason::Volume(format!("volume {name} is being removed")));
+        }
+        // Tests activate this bug to prove that the simulation detects it.
+        if let Some(moving) = volume.moving.filter(|_| !planted_bugs::is_active(Bug::MovingVolumeUsed)) {
+            let to = self.state.node_name(moving.to);
+            return Err(Reason::Volume(format!("volume {name} is being moved to {to}")));
+        }
+        if volume.hold.is_some() {
+            return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
+        }
+        self.state.check_standby_placement(volume, node).map_err(|obstacle| Reason::Volume(obstacle.0))?;
+        if self.csi.includes(volume) {
+            return self
+                .csi
+                .check(volume, candidate, node, self.list_unreported())
+                .map_err(|reason| Reason::Volume(reason.0));
+        }
+        let (driver, scope) = (&volume.spec.driver, node.find_plugin_scope(&volume.spec.driver));
+        if !driver.is_empty() && scope.is_none() {
+            return Err(Reason::Volume(format!("no volume plugin {driver}")));
+        }
+        if volume.global && scope != Some(PluginScope::Global) {
+            return Err(Reason::Volume(format!("volume plugin {driver} is not global")));
+        }
+        // The first placement records the scope of the plugin.
+        let becomes_shared = volume.nodes.is_empty() && scope == Some(PluginScope::Global);
+        let has_one_place =
+            volume.find_binding().map_or(is_replica, |binding| is_replica || binding != Binding::PerNode);
+        if !has_one_place || volume.is_shared() || becomes_shared {
+            return Ok(());
+        }
+        let added = self.added_nodes.get(name);
+        if volume.nodes.contains_key(&node.id) && node.volumes.awaits_report {
+            return Err(Reason::Volume(format!(
+                "volume {name} was on the node, which has not connected since the cluster was restored"
+            )));
+        }
+        if volume.nodes.contains_key(&node.id) || added.is_some_and(|nodes| nodes.contains(&node.id)) {
+            return Ok(());
+        }
+        if volume.nodes.is_empty() && added.is_none() {
+            return self.check_existing_data(volume, node);
+        }
+        if self.state.is_volume_lost(volume) {
+            return Err(self.describe_lost_volume(volume));
+        }
+        Err(self.describe_location(name, volume.nodes.keys().chain(added.into_iter().flatten()).copied()))
+    }
+
+    /// Checks whether a volume that is on no node yet may be placed on `node`. If a node already has data of
+    /// the volume, only that node is allowed. If several nodes have data, the user must choose one.
+    fn check_existing_data(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
+        let name = &volume.name;
+        match volume.find_origin() {
+            Some(origin) if origin == node.id => return Ok(()),
+            Some(origin) if self.state.node(origin).is_some() => {
+                return Err(self.describe_location(name, [origin].into_iter()));
+            }
+            Some(_) => {
+                return Err(Reason::Volume(format!(
+                    "volume {name} is a directory of a node that has left the cluster (if another node has it: wharf volume use \
+                     {name} --node NODE)"
+                )));
+            }
+            None => {}
+        }
+        self.state.check_writer_known(volume).map_err(|obstacle| Reason::Volume(obstacle.0))?;
+        let nodes: Vec<&Node> =
+            self.state.nodes_with_volume_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
+        match nodes[..] {
+            [] if volume.standby_history.expects_data => {
+                self.check_missing_data(name)?;
+                let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
+                Err(Reason::Volume(format!(
+                    "no node has volume {name} since the cluster was restored, but its standby may have a snapshot ({restore}to \
+                     start with an empty volume: wharf volume use {name} --node NODE)"
+                )))
+            }
+            [] => self.check_missing_data(name).and_then(|()| self.check_group(volume, node)),
+            [owner] if owner.id == node.id => Ok(()),
+            [owner] => Err(self.describe_location(name, [owner.id].into_iter())),
+            _ => Err(Reason::Volume(format!(
+                "volume {name} has different data on each of {} (to choose one: wharf volume use {name} --node NODE)",
+                join_names(nodes.into_iter())
+            ))),
+        }
+    }
+
+    /// Rejects a node for a new directory if the other directories of its group are elsewhere.
+    fn check_group(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
+        let group = volume.spec.directory.as_ref().map_or("", |directory| &directory.group);
+        let Some(stack) = volume.stack.as_deref().filter(|_| !group.is_empty()) else { return Ok(()) };
+        let mut elsewhere = None;
+        for other in self.state.list_directory_volumes(stack) {
+            if other.spec.directory.as_ref().is_none_or(|directory| directory.group != group) {
+                continue;
+            }
+            let nodes = other.nodes.keys().chain(self.added_nodes.get(&other.name).into_iter().flatten());
+            let origin = other.find_origin().filter(|_| other.nodes.is_empty());
+            for id in nodes.copied().chain(origin).filter(|id| self.state.node(*id).is_some()) {
+                if id == node.id {
+                    return Ok(());
+                }
+                elsewhere.get_or_insert((&other.name, id));
+            }
+        }
+        elsewhere.map_or(Ok(()), |(other, id)| {
+            let node = self.state.node_name(id);
+            Err(Reason::Volume(format!(
+                "volume {} is needed together with {other}, which is on {node}",
+                volume.name
+            )))
+        })
+    }
+
+    fn list_unreported(&self) -> &[&'a Node] {
+        self.unreported.get_or_init(|| {
+            self.state.nodes().map(|node| &**node).filter(|node| node.volumes.awaits_report).collect()
+        })
+    }
+
+    /// Rejects a new empty volume while a node that may have its data has not reported its volumes.
+    fn check_missing_data(&self, name: &str) -> Result<(), Reason> {
+        let unreported = self.list_unreported();
+        let mut possible_nodes =
+            unreported.iter().copied().filter(|node| !node.volumes.to_delete.contains_key(name)).peekable();
+        if possible_nodes.peek().is_none() {
+            return Ok(());
+        }
+        let restore = self.state.volume(name).and_then(|volume| advise_restore(volume));
+        let restore = restore.map(|advice| advice + "; ").unwrap_or_default();
+        Err(Reason::Volume(format!(
+            "volume {name} may be on {}, not connected since the cluster was restored (if the node is lost: wharf node \
+             rm NODE; {restore}to start with an empty volume: wharf volume use {name} --node NODE)",
+            join_names(possible_nodes)
+        )))
+    }
+
+    fn describe_location(&self, name: &str, nodes: impl Iterator<Item = NodeId>) -> Reason {
+        let node_name =
+            |id: NodeId| self.state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
+        let nodes: BTreeSet<String> = nodes.map(node_name).collect();
+        let nodes: Vec<String> = nodes.into_iter().take(MAX_NAMED_NODES).collect();
+        Reason::Volume(format!("volume {name} is on {}", nodes.join(", ")))
+    }
+
+    /// Describes a volume whose nodes have all left the cluster.
+    fn describe_lost_volume(&self, volume: &Volume) -> Reason {
+        let nodes: Vec<&str> = volume.nodes.values().take(MAX_NAMED_NODES).map(|name| &**name).collect();
+        let (name, nodes) = (&volume.name, nodes.join(", "));
+        let copies = join_names(self.state.nodes_with_copies(volume).map(|node| &**node));
+        let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
+        Reason::Volume(if copies.is_empty() {
+            format!(
+                "volume {name} was on {nodes}, which left the cluster ({restore}to start with an empty volume: wharf volume rm {name})"
+            )
+        } else {
+            format!(
+                "volume {name} was on {nodes}, which left the cluster; there is other data of it on {copies} (to use that: \
+                 wharf volume use {name} --node NODE; {restore}to delete that data and start with an empty volume: wharf volume rm {name})"
+            )
+        })
+    }
+
+    /// Records that `candidate` will be placed on `node` when enough resources are free. The task of a global
+    /// service adds its node to its volumes only when it is placed.
+    pub fn reserve(&mut self, candidate: Candidate<'_>, node: NodeId) {
+        // The events are discarded here. The placement itself will create them again.
+        match candidate.slot {
+            Slot::Replica(_) => drop(self.add_placement(candidate, node)),
+            Slot::Node(_) if self.state.level() < Level::THIRD => {}
+            Slot::Node(_) => {
+                self.node_subnets.add_placement(&candidate.template.container, node, &mut Vec::new());
+            }
+        }
+    }
+
+    /// Records that `candidate` is placed on `node`, and returns the events that this causes for its volumes
+    /// and networks.
+    pub fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
+        let mut events = Vec::new();
+        // Below feature level 3, only the agents manage volumes.
+        if self.state.level() < Level::THIRD {
+            return events;
+        }
+        let task_context =
+            create_task_context(self.state, candidate, self.state.node(node).map(|node| &**node));
+        for name in expand::expand_volume_names(&candidate.template.container, task_context) {
+            let name = &*name;
+            let volume = self.state.volume(name);
+            if let Some(volume) = volume.filter(|volume| self.csi.includes(volume)) {
+                events.extend(self.csi.add_placement(volume, node));
+                continue;
+            }
+            // Such a directory gets its node when the node reports a write. Other mounts cannot bring the project's files.
+            let awaits_write = volume
+                .and_then(|volume| volume.find_binding())
+                .is_some_and(|binding| binding != Binding::AtStart)
+                && candidate.template.container.directory_mounts().any(|mount| mount.volume == name)
+                && !self.state.node(node).is_some_and(|node| node.volumes.holds(name));
+            if awaits_write {
+                continue;
+            }
+            let is_on_node = volume.is_some_and(|volume| volume.nodes.contains_key(&node));
+            let is_first_placement = !self.added_nodes.contains_key(name);
+            if is_on_node || !self.added_nodes.entry(name.into()).or_default().insert(node) {
+                continue;
+            }
+            if volume.is_none() && is_first_placement {
+                let stack = self.state.service(candidate.service).map(|service| service.name.stack.clone());
+                events.push(Event::VolumeRecorded { name: name.into(), stack, spec: VolumeSpec::default() });
+            }
+            events.push(Event::VolumePlaced { name: name.into(), node });
+            // Below this level, some controllers may have a version that does not take the volume from the node again.
+            let has_data = self.state.node(node).is_some_and(|node| node.volumes.holds(name));
+            if self.state.level() >= Level::FIFTH && !has_data {
+                events.push(Event::VolumeReserved { name: name.into(), node });
+            }
+        }
+        events.extend(self.state.reserve_directories(candidate, node));
+        self.shared_paths.add_placement(candidate, node);
+        self.node_subnets.add_placement(&candidate.template.container, node, &mut events);
+        events
+    }
+}
+
+/// Returns the context for expanding the volume names of `candidate` on `node`.
+fn create_task_context<'a>(
+    state: &'a State,
+    candidate: Candidate<'_>,
+    node: Option<&'a Node>,
+) -> Option<TaskContext<'a>> {
+    Some(TaskContext::new(state.service(candidate.service)?, candidate.slot, node))
+}
+
+/// Returns the names of the first nodes, for an error.
+fn join_names<'a>(nodes: impl Iterator<Item = &'a Node>) -> String {
+    let names: Vec<&str> = nodes.take(MAX_NAMED_NODES).map(|node| node.name.as_str()).collect();
+    names.join(", ")
+}

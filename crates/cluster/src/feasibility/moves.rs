@@ -1,0 +1,168 @@
+//! Decides which tasks a rebalancing may move. The planner and the state machine use the same checks.
+
+use super::{Candidate, Locations, compute_allocation};
+use crate::{
+    error::Obstacle,
+    ids::{NodeId, Timestamp},
+    level::Level,
+    model::{
+        Allocation, Devices, Distance, Mode, Mount, MountKind, NetworkMode, NodeState, PortMode,
+        RebalanceMove, RestartCondition, Service, Task, TaskState,
+    },
+    state::State,
+};
+use std::sync::Arc;
+
+const LOCAL_DATA: &str = "it has data on its node";
+
+/// Move that is possible now.
+pub(crate) struct CheckedMove<'a> {
+    pub(crate) service: &'a Service,
+    /// The successor.
+    pub(crate) candidate: Candidate<'a>,
+    pub(crate) allocation: Option<Arc<Allocation>>,
+}
+
+/// Checks a move, apart from the pace that the update settings allow.
+pub(crate) fn check_move<'a>(
+    locations: &Locations<'a>,
+    step: RebalanceMove,
+) -> Result<CheckedMove<'a>, Obstacle> {
+    let state = locations.state;
+    let changed = || Obstacle("it has changed since the plan".to_owned());
+    let task = state.task(step.task).ok_or_else(changed)?;
+    let service = state.service(task.service).ok_or_else(changed)?;
+    let has_rival = state
+        .slot_tasks(task.service, task.slot)
+        .any(|other| other.id > step.newest || other.id != task.id && other.is_wanted());
+    if has_rival || !task.is_wanted() || task.status.state != TaskState::Running || task.node == Some(step.to)
+    {
+        return Err(changed());
+    }
+    if let Some(reason) =
+        find_service_obstacle(locations, service).or_else(|| find_task_obstacle(state, task))
+    {
+        return Err(Obstacle(reason.to_owned()));
+    }
+    let node = state.node(step.to).ok_or_else(|| Obstacle("the new node has left".to_owned()))?;
+    if list_claimed_nodes(state).any(|claimed| claimed == node.id) {
+        return Err(Obstacle(format!("a more important task waits for room on {}", node.name)));
+    }
+    let candidate = Candidate { template: &service.spec.template, service: service.id, slot: task.slot };
+    let allocation = compute_allocation(candidate, node, &state.load(node.id), locations)
+        .map_err(|reason| Obstacle(format!("it cannot run on {}: {reason}", node.name)))?;
+    Ok(CheckedMove { service, candidate, allocation })
+}
+
+/// Returns whether a service keeps a number of tasks running on any nodes.
+pub(crate) fn is_replicated(service: &Service) -> bool {
+    matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run() && !service.removing
+}
+
+/// Returns why no task of a service may move.
+pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service) -> Option<&'static str> {
+    let (state, template) = (locations.state, &service.spec.template);
+    let container = &template.container;
+    let is_anonymous = |mount: &Mount| matches!(mount.kind, MountKind::Volume { name: None, .. });
+    let has_data = container.mounts.iter().any(is_anonymous)
+        || container.data_directories().next().is_some()
+        || state.has_directories(&service.name);
+    let has_node_address = container.network_mode == NetworkMode::Host
+        || container.ports.iter().any(|port| port.mode == PortMode::Host);
+    let is_updating =
+        service.is_paused() || service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
+    let shares_namespaces =
+        !container.shared_namespaces.is_empty() || locations.has_namespace_users(service.id);
+    // Below this level, a service also stays if another one names it in an affinity.
+    let has_affinities = match state.level() >= Level::SEVENTH {
+        true => !template.placement.affinities.is_empty(),
+        false => state.has_affinities(service),
+    };
+    let obstacles = [
+        (!is_replicated(service), "it is no replicated service"),
+        (has_data, LOCAL_DATA),
+        (template.restart.condition == RestartCondition::None, "its restart policy allows no second start"),
+        (container.devices != Devices::default(), "it uses devices of its node"),
+        (container.csi_driver.is_some(), "it is a CSI driver"),
+        (has_node_address, "its clients use the address of its node"),
+        (shares_namespaces, "it shares namespaces with another service"),
+        (has_affinities, "an affinity decides its nodes"),
+        (is_updating, "its update has not ended"),
+    ];
+    obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+}
+
+/// Returns the nodes on which tasks were displaced for others that have yet to take their room.
+pub(crate) fn list_claimed_nodes(state: &State) -> impl Iterator<Item = NodeId> {
+    state.unplaced_tasks().take_while(|_| state.has_priorities()).filter_map(|task| task.claimed_node)
+}
+
+/// Returns the nodes with tasks of the services that want this distance from `service`.
+pub(crate) fn list_neighbour_nodes<'a>(
+    state: &'a State,
+    service: &'a Service,
+    distance: Distance,
+) -> impl Iterator<Item = NodeId> + 'a {
+    let owners =
+        state.list_affinity_owners(service).filter_map(move |id| state.service(id)).filter(move |owner| {
+            let mut rules = owner.spec.template.placement.affinities.iter();
+            rules.any(|rule| rule.distance == distance && rule.resolve(&owner.name) == service.name)
+        });
+    owners
+        .flat_map(move |owner| state.tasks_of(owner.id))
+        .filter(|task| task.is_wanted())
+        .filter_map(|task| task.node)
+}
+
+/// Returns why a running task may not move, although others of its service may.
+pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static str> {
+    let is_everywhere = |name: &str| {
+        state.volume(name).is_some_and(|volume| {
+            volume.is_shared() && volume.csi.is_none() || volume.is_unwritten_directory()
+        })
+    };
+    let is_current = state.service(task.service).is_some_and(|service| {
+        service.has_equivalent_templates(task.template_version, service.template_version)
+    });
+    let is_followed = state.service(task.service).zip(task.node).is_some_and(|(service, node)| {
+        list_neighbour_nodes(state, service, Distance::Near).any(|other| other == node)
+    });
+    let obstacles = [
+        (!state.volumes_of(task).iter().all(|name| is_everywhere(name)), LOCAL_DATA),
+        (!is_current, "it has an older version"),
+        (is_followed, "another service has an affinity to be near it"),
+        (task.status.paused, "it is paused"),
+        (task.moving.is_some(), "it is being moved"),
+        (!task.connections.is_empty(), "it has joined or left networks since its start"),
+    ];
+    obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+}
+
+/// Returns whether a task is the successor in a move that has not ended: it has not run for the time between two batches of an
+/// update, or the previous task still runs.
+pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
+    if !task.rebalances || !task.is_wanted() {
+        return false;
+    }
+    let batch_time =
+        state.service(task.service).map_or(0, |service| service.active_update_config().batch_time());
+    let is_live = |other: &Task| {
+        let node = other.node.and_then(|node| state.node(node));
+        !other.is_final() && node.is_some_and(|node| node.status.state != NodeState::Down)
+    };
+    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus(batch_time))
+        || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other))
+}
+
+/// Returns how many more tasks of a service may move now. Slots without a running task count like moves, so that a rebalancing
+/// does not take the last tasks of a service in trouble.
+pub(crate) fn count_free_turns(state: &State, service: &Service, now: Timestamp) -> usize {
+    let parallelism = match service.active_update_config().parallelism {
+        0 => return usize::MAX,
+        slots => slots as usize,
+    };
+    let is_starting =
+        |task: &Task| task.is_wanted() && task.node.is_some() && task.status.state < TaskState::Running;
+    let busy = state.tasks_of(service.id).filter(|task| is_starting(task) || is_moving(state, task, now));
+    parallelism.saturating_sub(busy.count())
+}

@@ -1,0 +1,206 @@
+//! Assigns a part of a network's subnet to each node in the network. The node gives addresses of this part to its
+//! tasks. While placements are checked, the parts that they need are recorded here and not in the state yet.
+
+use super::Reason;
+use crate::{
+    event::Event,
+    ids::NodeId,
+    level::Level,
+    model::{ContainerSpec, INGRESS_NETWORK, Network, NetworkDriver, Node, Subnet},
+    state::{NodeLoad, State},
+};
+use imbl::OrdMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
+
+/// Subnets of nodes in networks.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeSubnets<'a> {
+    networks: &'a OrdMap<Arc<str>, Arc<Network>>,
+    /// Nodes that are not in the state yet, by network.
+    new_nodes: BTreeMap<Arc<str>, NewNodes>,
+    /// Number of nodes among which a small network is divided; `None` below feature level 7, where all parts have the same size.
+    cluster_size: Option<usize>,
+}
+
+/// New nodes of a network.
+#[derive(Clone, Debug, Default)]
+struct NewNodes {
+    nodes: BTreeMap<NodeId, Subnet>,
+    /// Subnets of the nodes in the state. No other node gets them.
+    used: BTreeSet<Subnet>,
+    /// Number of the next subnet to try. All subnets with lower numbers are in use.
+    next: u32,
+}
+
+impl<'a> NodeSubnets<'a> {
+    /// Starts with the subnets in `networks`.
+    pub(crate) fn new(state: &State, networks: &'a OrdMap<Arc<str>, Arc<Network>>) -> Self {
+        let cluster_size = (state.level() >= Level::SEVENTH).then_some(state.node_count());
+        NodeSubnets { networks, new_nodes: BTreeMap::new(), cluster_size }
+    }
+
+    /// Checks whether `node`, which has `load`, can run another task in each network of `container`.
+    pub(super) fn check(
+        &self,
+        container: &ContainerSpec,
+        node: &Node,
+        load: &NodeLoad,
+    ) -> Result<(), Reason> {
+        container.network_names().try_for_each(|name| self.check_network(name, node, load))?;
+        let mut fixed =
+            container.networks.iter().filter_map(|(name, settings)| Some((name, settings.address?)));
+        fixed.try_for_each(|(name, address)| self.check_fixed_address(name, address, node))
+    }
+
+    /// Checks whether a task on `node` can have this address in a network: if it is in a node's subnet, only that node can
+    /// assign it.
+    pub(crate) fn check_fixed_address(
+        &self,
+        name: &str,
+        address: Ipv4Addr,
+        node: &Node,
+    ) -> Result<(), Reason> {
+        let network = self.networks.get(name).filter(|network| network.spec.driver == NetworkDriver::Overlay);
+        let owner = network.and_then(|network| network.nodes.iter().find(|(_, part)| part.contains(address)));
+        match owner {
+            Some((id, part))
+                if *id != node.id || address <= part.gateway() || address == part.last_address() =>
+            {
+                Err(Reason::Network(format!(
+                    "address {address} of network {name} belongs to a node, or to the containers of another one"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks whether `node`, which has `load`, can run another task in a network.
+    pub(crate) fn check_network(&self, name: &str, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
+        let Some(network) = self.networks.get(name) else {
+            return Err(Reason::Network(format!(
+                "network {name} does not exist (to create it: wharf network create {name})"
+            )));
+        };
+        if let Some(list) = network.conf_list().filter(|list| !node.description.has_conf_list(list)) {
+            return Err(Reason::Network(format!("there is no CNI plugin list {list:?}")));
+        }
+        let new_nodes = self.new_nodes.get(name);
+        let subnet = network.nodes.get(&node.id).or_else(|| new_nodes?.nodes.get(&node.id));
+        let Some(subnet) = subnet else {
+            let added = new_nodes.into_iter().flat_map(|new_nodes| new_nodes.nodes.values());
+            let count = match find_small_prefix(network) {
+                Some(usual) => network
+                    .nodes
+                    .values()
+                    .chain(added)
+                    .map(|part| 1_usize << usual.saturating_sub(part.prefix()))
+                    .sum(),
+                None => network.nodes.len() + new_nodes.map_or(0, |new_nodes| new_nodes.nodes.len()),
+            };
+            let max = network.spec.driver.max_nodes(network.subnet) as usize;
+            // The first comparison is enough for most networks, and saves the count of the second one.
+            if count + network.services.len() < max || count + count_service_parts(network) < max {
+                return Ok(());
+            }
+            return Err(Reason::Network(format!(
+                "network {name} ({}) has no subnet left for another node; it needs a larger one",
+                network.subnet
+            )));
+        };
+        // The network address, the node's address and the last address are not available to tasks.
+        let capacity = (1u64 << (32 - subnet.prefix())) - 3;
+        if u64::from(load.count_tasks_in_network(name)) < capacity {
+            return Ok(());
+        }
+        Err(Reason::Network(format!("all {capacity} addresses of network {name} are in use on the node")))
+    }
+
+    /// Records that a container is placed on `node`, and adds the node's new subnets to `events`.
+    pub(super) fn add_placement(&mut self, container: &ContainerSpec, node: NodeId, events: &mut Vec<Event>) {
+        events.extend(container.network_names().filter_map(|name| self.assign_subnet(name, node)));
+    }
+
+    /// Assigns a subnet of a network to `node`, if it has none and one is free. Returns the event that stores the
+    /// subnet, or `None` if nothing was assigned.
+    pub(crate) fn assign_subnet(&mut self, name: &str, node: NodeId) -> Option<Event> {
+        let (name, network) = self.networks.get_key_value(name)?;
+        if network.nodes.contains_key(&node) {
+            return None;
+        }
+        let driver = network.spec.driver;
+        let new_nodes = self.new_nodes.entry(name.clone()).or_insert_with(|| NewNodes {
+            // A bridge network has the same subnet on each node.
+            used: match driver {
+                NetworkDriver::Overlay | NetworkDriver::Cni => network.nodes.values().copied().collect(),
+                NetworkDriver::Bridge => BTreeSet::new(),
+            },
+            ..NewNodes::default()
+        });
+        if new_nodes.nodes.contains_key(&node) {
+            return None;
+        }
+        // Only the parts of a small network differ in size, and it has few of them.
+        let assigned: Vec<Subnet> = match find_small_prefix(network) {
+            Some(_) => network.nodes.values().chain(new_nodes.nodes.values()).copied().collect(),
+            None => Vec::new(),
+        };
+        let is_free = |subnet: Subnet| {
+            // See `count_service_parts`.
+            let has_service_address = driver == NetworkDriver::Overlay
+                && network.services.values().any(|address| subnet.contains(*address));
+            !has_service_address && !assigned.iter().any(|other| other.overlaps(subnet))
+        };
+        let mut wide = self.cluster_size.into_iter().flat_map(|nodes| list_wide_parts(network, nodes));
+        if let Some(subnet) = wide.find(|subnet| is_free(*subnet)) {
+            new_nodes.nodes.insert(node, subnet);
+            return Some(Event::NodeSubnetAssigned { name: name.clone(), node, subnet });
+        }
+        loop {
+            let subnet = driver.node_subnet(network.subnet, new_nodes.next)?;
+            new_nodes.next += 1;
+            if !new_nodes.used.contains(&subnet) && is_free(subnet) {
+                new_nodes.nodes.insert(node, subnet);
+                return Some(Event::NodeSubnetAssigned { name: name.clone(), node, subnet });
+            }
+        }
+    }
+}
+
+/// Returns the prefix of the usual node subnet of an overlay network, if that is smaller than a `/24`.
+fn find_small_prefix(network: &Network) -> Option<u8> {
+    let driver = network.spec.driver;
+    let prefix = driver.node_subnet(network.subnet, 0)?.prefix();
+    (driver == NetworkDriver::Overlay && prefix > 24 && *network.name != *INGRESS_NETWORK).then_some(prefix)
+}
+
+/// Returns larger node subnets for a small network whose services would not fit on one node otherwise, the largest first. Each of the
+/// cluster's nodes can still get one.
+fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
+    let is_crowded = |prefix: &u8| network.services.len() + 3 > 1_usize << (32 - prefix);
+    let Some(usual) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
+    let for_services = network.spec.driver.service_subnet(network.subnet);
+    let is_for_nodes = |part: &Subnet| {
+        !part.overlaps(for_services) && !network.services.values().any(|address| part.contains(*address))
+    };
+    // Half of the network would leave nothing for the nodes that join later.
+    let sizes = (network.subnet.prefix() + 2..usual)
+        .map(|prefix| network.subnet.split(prefix).filter(is_for_nodes).collect::<Vec<_>>());
+    sizes.filter(|parts| parts.len() >= cluster_size).flatten().collect()
+}
+
+/// Returns the number of node subnets that no node gets, because services have addresses there. Most addresses of services
+/// are in a part of the network that nodes never get.
+fn count_service_parts(network: &Network) -> usize {
+    let driver = network.spec.driver;
+    let Some(first) = driver.node_subnet(network.subnet, 0).filter(|_| driver == NetworkDriver::Overlay)
+    else {
+        return 0;
+    };
+    let for_services = driver.service_subnet(network.subnet);
+    let fixed = network.services.values().filter(|address| !for_services.contains(**address));
+    fixed.map(|address| Subnet::new(*address, first.prefix())).collect::<BTreeSet<_>>().len()
+}

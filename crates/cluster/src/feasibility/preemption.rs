@@ -1,0 +1,104 @@
+//! Decides which tasks may preempt which. The scheduler and the state machine use the same rules.
+
+use super::{Candidate, Locations, compute_allocation};
+use crate::{
+    ids::{NodeId, ServiceId, TaskId},
+    level::Level,
+    model::{MountKind, Node, RestartCondition, Service, Task, TaskTemplate},
+    state::{NodeLoad, State},
+};
+use std::collections::BTreeSet;
+
+/// Returns whether tasks of this template are never displaced: they would not start again, other tasks need them for their
+/// volumes, or they have data. Such data often binds a task to its node, so it would stay down. A negative priority says
+/// that this is acceptable.
+pub(crate) fn is_protected(state: &State, service: &Service, template: &TaskTemplate) -> bool {
+    let container = &template.container;
+    let has_data = container.mounts.iter().any(|mount| {
+        // The content of an anonymous volume would be lost.
+        mount.holds_writable_data() || !mount.read_only && matches!(mount.kind, MountKind::Volume { .. })
+    });
+    service.is_run()
+        || template.restart.condition == RestartCondition::None
+        || service.spec.template.restart.condition == RestartCondition::None
+        || container.csi_driver.is_some()
+        || container.exec_in.is_some()
+        || has_data && state.find_priority(service) >= 0
+}
+
+/// Adds `tasks`, which have no node, to a copy of a node's load. Returns false if one of them does not fit.
+pub(crate) fn add_if_feasible(
+    tasks: &[&Task],
+    node: &Node,
+    load: &mut NodeLoad,
+    locations: &Locations<'_>,
+) -> bool {
+    for task in tasks {
+        let Some(template) = locations.state.template_of(task) else { return false };
+        let candidate = Candidate { template, service: task.service, slot: task.slot };
+        let Ok(allocation) = compute_allocation(candidate, node, load, locations) else { return false };
+        load.add_task(task.id, task.service, template);
+        load.assign_devices(task.id, allocation.as_ref());
+    }
+    true
+}
+
+/// Service that needs room for its tasks.
+pub(crate) struct Displacer<'a> {
+    state: &'a State,
+    service: &'a Service,
+    priority: i32,
+    /// Services without which it would not start or work.
+    needed: BTreeSet<ServiceId>,
+}
+
+impl<'a> Displacer<'a> {
+    pub(crate) fn new(state: &'a State, service: &'a Service) -> Self {
+        let priority = state.find_priority(service);
+        Displacer { state, service, priority, needed: state.list_needed_services(service) }
+    }
+
+    /// Returns whether one of the service's tasks without a node is worth displacing others.
+    pub(crate) fn is_entitled(&self, task: &Task) -> bool {
+        let (state, service) = (self.state, self.service);
+        // An update is about to replace a task of an older template, unless it waits for a decision.
+        let is_current =
+            task.template_version == service.template_version || service.is_paused() || service.runs_canary();
+        // The slot has a task that can stay where it is.
+        let is_filled = state.slot_tasks(task.service, task.slot).any(|other| {
+            let node = other.node.and_then(|node| state.node(node));
+            let must_move = || state.level() >= Level::SEVENTH && state.breaks_affinity(other);
+            other.is_wanted()
+                && node.is_some_and(|node| !node.must_release_tasks())
+                && (service.is_paused() || other.template_version == task.template_version && !must_move())
+        });
+        task.is_wanted()
+            && task.node.is_none()
+            && !service.removing
+            && is_current
+            && !is_filled
+            && !state.has_returned_predecessor(task)
+    }
+
+    /// Returns the tasks on a node that the service may displace.
+    pub(crate) fn list_victims(&self, node: NodeId) -> Vec<&'a Task> {
+        let state = self.state;
+        // Tasks that use the namespaces of another task would stop with it, whatever their priority is.
+        let allocations = state.list_live_tasks(node).filter_map(|task| task.allocation.as_ref());
+        let owners: BTreeSet<TaskId> =
+            allocations.flat_map(|allocation| allocation.namespace_owners.values().copied()).collect();
+        let is_victim = |task: &&Task| {
+            let (Some(other), Some(template)) = (state.service(task.service), state.template_of(task)) else {
+                return false;
+            };
+            state.find_priority(other) < self.priority
+                && task.is_wanted()
+                && task.moving.is_none()
+                && !other.removing
+                && !is_protected(state, other, template)
+                && !self.needed.contains(&other.id)
+                && !owners.contains(&task.id)
+        };
+        state.list_live_tasks(node).filter(is_victim).collect()
+    }
+}

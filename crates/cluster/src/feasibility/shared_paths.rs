@@ -1,0 +1,208 @@
+//! Absolute paths that several services of a stack use. They mean the same data, so these services run where one of them writes.
+
+use super::{Candidate, Reason, check_placement_rules};
+use crate::{
+    directories::list_outer_paths,
+    ids::NodeId,
+    level::Level,
+    model::{DirectoryEvidence, DirectoryKey, Node, Service, Slot, SlotDirectory, expand::has_placeholder},
+    planted_bugs::{self, Bug},
+    state::State,
+};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
+
+/// Directories with one path: by the name of their service, one for each node.
+type Users = BTreeMap<Arc<str>, BTreeMap<NodeId, Arc<SlotDirectory>>>;
+/// Directories of a stack, by their path.
+type StackPaths = BTreeMap<Arc<str>, Users>;
+
+/// Directories in the state, and those that the placements accepted so far will add.
+#[derive(Clone, Debug)]
+pub(super) struct SharedPaths<'a> {
+    state: &'a State,
+    /// Stacks are added when a task needs them.
+    stacks: RefCell<BTreeMap<Arc<str>, StackPaths>>,
+}
+
+impl<'a> SharedPaths<'a> {
+    pub(super) fn new(state: &'a State) -> Self {
+        SharedPaths { state, stacks: RefCell::default() }
+    }
+
+    /// Rejects a node for a reader, or for a slot that has no directory yet, if another service has this path, or one around or
+    /// within it, on another node.
+    pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        let state = self.state;
+        for key in self.list_new_keys(candidate).into_iter().chain(self.list_read_keys(candidate)) {
+            let elsewhere = self.use_paths(&key, |paths| {
+                let others = || {
+                    list_overlapping(paths, &key.source)
+                        .flatten()
+                        .filter(|(service, _)| **service != key.service.service)
+                        .map(|(_, nodes)| nodes)
+                };
+                if others().any(|nodes| nodes.contains_key(&node.id)) {
+                    return None;
+                }
+                others()
+                    .flat_map(BTreeMap::values)
+                    .find(|other| could_join(state, candidate, other.node))
+                    .cloned()
+            });
+            if let Some(directory) = elsewhere {
+                return Err(state.describe_directory(&directory, node));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that `candidate` is placed on `node`.
+    pub(super) fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) {
+        for key in self.list_new_keys(candidate) {
+            let node_name = self.state.node_name(node).into();
+            let directory =
+                SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
+            self.use_paths(&key, |paths| {
+                add_user(paths.entry(key.source.clone()).or_default(), Arc::new(directory));
+            });
+        }
+    }
+
+    fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
+        let state = self.state;
+        let has_directories = candidate.template.container.data_directories().next().is_some();
+        if !has_directories
+            || state.level() < Level::SEVENTH
+            || planted_bugs::is_active(Bug::DirectoriesIgnored)
+        {
+            return Vec::new();
+        }
+        let mut keys = state.data_directories(candidate);
+        keys.retain(|key| state.directory(key).is_none() && !has_placeholder(&key.source));
+        keys
+    }
+
+    /// Returns the paths that a replica only reads. They never become its directories.
+    fn list_read_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
+        let sources = candidate.template.container.list_read_directories();
+        let keys = sources.filter(|source| !has_placeholder(source)).filter_map(|source| {
+            let service = self.state.service(candidate.service).filter(|service| !service.is_run())?;
+            let Slot::Replica(slot) = candidate.slot else { return None };
+            Some(DirectoryKey { service: service.name.clone(), slot, source: source.into() })
+        });
+        keys.filter(|_| self.state.level() >= Level::SEVENTH).collect()
+    }
+
+    fn use_paths<T>(&self, key: &DirectoryKey, work: impl FnOnce(&mut StackPaths) -> T) -> T {
+        let mut stacks = self.stacks.borrow_mut();
+        let paths = stacks.entry(key.service.stack.clone()).or_insert_with(|| {
+            let mut paths = StackPaths::new();
+            let keys = self.state.directories_of_stack(&key.service.stack);
+            for directory in keys.filter_map(|key| self.state.directory(key)) {
+                add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());
+            }
+            paths
+        });
+        work(paths)
+    }
+}
+
+/// Returns the users of a path, and those of the paths around and within it.
+fn list_overlapping<'a>(paths: &'a StackPaths, path: &'a str) -> impl Iterator<Item = &'a Users> {
+    let longer = paths.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
+    let inner = longer.map_while(move |(other, users)| Some((other.strip_prefix(path)?, users)));
+    let inner = inner.filter(|(rest, _)| rest.starts_with('/')).map(|(_, users)| users);
+    list_outer_paths(path).filter_map(|path| paths.get(path)).chain(inner)
+}
+
+fn add_user(users: &mut Users, directory: Arc<SlotDirectory>) {
+    users
+        .entry(directory.key.service.service.clone())
+        .or_default()
+        .entry(directory.node)
+        .or_insert(directory);
+}
+
+/// Returns whether a task may mean the data on this node. Rules that keep it away show that each node has its own data, as for
+/// two database servers with the same path.
+fn could_join(state: &State, candidate: Candidate<'_>, node: NodeId) -> bool {
+    state.service(candidate.service).is_some_and(|service| !state.has_affinities(service))
+        && state.node(node).is_none_or(|node| check_placement_rules(candidate, node).is_ok())
+}
+
+/// Task whose absolute path has data of another service on another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SplitPath<'a> {
+    /// Slot and path of the task.
+    pub key: DirectoryKey,
+    /// Node on which it uses the path.
+    pub node: NodeId,
+    /// False if it only reads, so that it has no data there.
+    pub is_writer: bool,
+    /// Directory of the other service.
+    pub other: &'a SlotDirectory,
+}
+
+impl State {
+    /// Returns a path of a service whose node lacks what another service of its stack writes to that path, around or within it.
+    #[must_use]
+    pub fn find_split_path(&self, service: &Service) -> Option<SplitPath<'_>> {
+        let template = &service.spec.template;
+        let container = &template.container;
+        let written = container.data_directories().map(|source| (source, true));
+        let sources = written.chain(container.list_read_directories().map(|source| (source, false)));
+        let sources: BTreeSet<(&str, bool)> =
+            sources.filter(|(source, _)| !has_placeholder(source)).collect();
+        if sources.is_empty() || service.removing || service.is_run() || self.level() < Level::SEVENTH {
+            return None;
+        }
+        let paths = self.list_written_paths(&service.name.stack);
+        let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
+        // `own` has nodes with one of the service's slots each.
+        let compare = |source: &str, is_writer: bool, own: &BTreeMap<NodeId, u32>| {
+            let (node, slot) = own.first_key_value()?;
+            let others =
+                list_overlapping(&paths, source).flatten().filter(|(name, _)| **name != service.name.service);
+            let apart = others
+                .map(|(_, nodes)| nodes)
+                .filter(|nodes| !nodes.keys().any(|node| own.contains_key(node)));
+            let other =
+                apart.flat_map(BTreeMap::values).find(|other| could_join(self, candidate, other.node))?;
+            let key = DirectoryKey { service: service.name.clone(), slot: *slot, source: source.into() };
+            Some(SplitPath { key, node: *node, is_writer, other: self.directory(&other.key)? })
+        };
+        sources.into_iter().find_map(|(source, is_writer)| {
+            if is_writer {
+                // Each replica of a writer has its own data.
+                let own = paths.get(source)?.get(&service.name.service)?;
+                let own = own.iter().map(|(node, directory)| (*node, directory.key.slot)).collect();
+                return compare(source, is_writer, &own);
+            }
+            list_overlapping(&paths, source).next()?;
+            let mut readers = self.tasks_of(service.id).filter(|task| task.is_wanted() && !task.is_final());
+            readers.find_map(|task| {
+                let Slot::Replica(slot) = task.slot else { return None };
+                compare(source, is_writer, &BTreeMap::from([(task.node?, slot)]))
+            })
+        })
+    }
+
+    /// Returns the directories on nodes' own disks that the services of a stack still mount.
+    fn list_written_paths(&self, stack: &str) -> StackPaths {
+        let mut paths = StackPaths::new();
+        for directory in self.directories_of_stack(stack).filter_map(|key| self.directory(key)) {
+            let is_used = self.service_named(&directory.key.service).is_some_and(|user| {
+                user.spec.template.container.data_directories().any(|source| *source == *directory.key.source)
+            });
+            if is_used && directory.evidence == DirectoryEvidence::Confirmed {
+                add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());
+            }
+        }
+        paths
+    }
+}

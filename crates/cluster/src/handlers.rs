@@ -1,0 +1,70 @@
+//! Turns commands into events, or rejects them. A handler only reads the state; [`crate::state::apply`]
+//! changes it.
+//!
+//! ```text
+//!  on the leader                 | on every replica, in log order
+//!  command --> admission --> Raft log --> handler --> events --> apply --> new state
+//!                  |                         |
+//!                  v                         v
+//!               Refusal                  Rejection
+//! ```
+//!
+//! Replicas of different versions run these handlers on the same log. So the events of an existing command
+//! may only change at a new feature level.
+//!
+//! `dispatch` finds the handler of a command, and `rules` says what a handler must declare. Each other module
+//! has the commands about one kind of object.
+
+mod access;
+mod admission;
+mod audit;
+mod balance;
+mod certificates;
+mod cluster;
+mod cluster_repository;
+mod console_sessions;
+mod directories;
+mod dispatch;
+mod files;
+mod legacy;
+mod networks;
+mod nodes;
+mod notify;
+mod projects;
+mod proxy;
+mod registries;
+mod rules;
+mod services;
+mod sources;
+mod tasks;
+mod time_reset;
+mod volumes;
+
+pub(crate) use admission::{check_as_authors, check_automatic_rollback};
+pub use admission::{check_command, check_quotas};
+pub(crate) use services::kept_numbers::keep_number;
+pub use services::kept_numbers::keep_scaled_numbers;
+
+use crate::{
+    command::{Command, Envelope},
+    event::Event,
+    state::{Outcome, State},
+};
+use rules::EventsResult;
+
+impl State {
+    /// Checks and applies a command: the complete step of a replica. A request id that was seen before changes
+    /// nothing and gets the first response.
+    pub fn execute(&mut self, envelope: &Envelope) -> (Outcome, Vec<Event>) {
+        self.execute_with(envelope, derive_events)
+    }
+}
+
+/// Returns the events of `command`.
+///
+/// # Errors
+/// When the command is rejected as a whole. Batches of internal commands (placements, reports, …) are never
+/// rejected: parts that no longer apply are omitted.
+pub fn derive_events(state: &State, command: &Command) -> EventsResult {
+    command.find_handler().derive_events(state)
+}

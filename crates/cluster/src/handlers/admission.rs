@@ -1,0 +1,70 @@
+//! Admission control: checks a command against its caller's permissions and against quotas. The leader calls
+//! these functions before it proposes the command, so a corrected rule needs no feature level.
+
+use super::derive_events;
+use crate::{
+    access::{Action, Refusal, Rights, User, check_usage},
+    command::Command,
+    event::Event,
+    model::{Service, ServiceName},
+    state::{State, change::choose_rollback_version},
+};
+
+/// Checks that the author of a failed update could have returned to a version by hand.
+pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64) -> Result<(), Refusal> {
+    let Some(author) = &service.spec.author else { return Ok(()) };
+    let to = choose_rollback_version(state, service, to);
+    let command = Command::UndoRollout { service: service.name.clone(), to: Some(to) };
+    check_command(state, &author.to_rights(), &command)
+}
+
+/// Checks that the users who wrote the spec of a service and its template could propose a command now.
+pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Command) -> Result<(), Refusal> {
+    let of_template =
+        service.templates.get(&service.template_version).and_then(|found| found.author.as_ref());
+    let mut authors = service.spec.author.iter().chain(of_template);
+    authors.try_for_each(|author| check_command(state, &author.to_rights(), command))
+}
+
+/// Checks that a caller with these rights may propose a command.
+///
+/// # Errors
+/// When the caller lacks a role, or its stack lacks a permit.
+pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
+    command.find_handler().check(User { state, rights })
+}
+
+impl User<'_> {
+    /// Checks the spec to which a rollback returns. An admin may have written it.
+    pub(crate) fn check_rollback(&self, name: &ServiceName, to: Option<u64>) -> Result<(), Refusal> {
+        self.check_service(Action::Deploy, name)?;
+        let events = derive_events(self.state, &Command::UndoRollout { service: name.clone(), to });
+        events.unwrap_or_default().iter().try_for_each(|event| match event {
+            // Other services of the stack can return with it.
+            Event::ServiceUpdated { id, spec, .. } => {
+                self.check_single_spec(self.state.service(*id).map_or(name, |service| &service.name), spec)
+            }
+            _ => Ok(()),
+        })
+    }
+}
+
+/// Checks a command against all quotas. A change that uses no more than before is allowed, also above a limit.
+///
+/// # Errors
+/// When it exceeds a quota, or has a service without a limit that the quota needs.
+pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
+    let may_use_more = matches!(
+        command,
+        Command::ApplyStack { .. }
+            | Command::ApplyService { .. }
+            | Command::Run { .. }
+            | Command::ScaleServices { .. }
+            | Command::UndoRollout { .. }
+    );
+    if !may_use_more || state.quotas().next().is_none() {
+        return Ok(());
+    }
+    // The state machine gives the reason for a rejected command.
+    check_usage(state, &derive_events(state, command).unwrap_or_default())
+}

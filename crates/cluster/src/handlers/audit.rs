@@ -1,0 +1,54 @@
+//! Commands about the audit log and its server.
+
+use super::rules::{Handler, Rules};
+use crate::{
+    command::Command,
+    event::Event,
+    level::Level,
+    model::{AuditEntry, AuditServer},
+    state::{State, audit::redact_audit_server, redaction::redact_text},
+};
+use std::sync::Arc;
+
+pub(crate) fn record(entries: &[AuditEntry]) -> Handler<'_> {
+    Rules::for_controllers(Level::FIFTH).with_events(move |_| {
+        entries.iter().map(|entry| Event::AuditRecorded { entry: Box::new(entry.clone()) }).collect()
+    })
+}
+
+/// A new URL gets all stored entries. The same URL continues, for example with a new password.
+pub(crate) fn set_server(server: Option<&AuditServer>) -> Handler<'_> {
+    // The controller adds the origin of the URL. The path and the query can contain a key.
+    let audit = move |_: &State| AuditEntry::new("audit.set-server", "");
+    let redact = |command: &mut Command| {
+        if let Command::SetAuditServer { server: Some(server) } = command {
+            redact_audit_server(server);
+        }
+    };
+    let rules = Rules::for_admins(Level::FIFTH, audit).with_secrets(redact);
+    rules.with_events(move |state| {
+        let server = server.map(|server| {
+            let earlier = state.audit_server().filter(|earlier| earlier.url == server.url);
+            Arc::new(AuditServer {
+                delivered: earlier.map_or(0, |earlier| earlier.delivered),
+                ..server.clone()
+            })
+        });
+        vec![Event::AuditServerSet { server }]
+    })
+}
+
+pub(crate) fn confirm_delivery(url: &str, sequence: u64) -> Handler<'_> {
+    let redact = |command: &mut Command| {
+        if let Command::ConfirmAuditDelivery { url, .. } = command {
+            redact_text(url);
+        }
+    };
+    let rules = Rules::for_controllers(Level::FIFTH).with_secrets(redact);
+    rules.with_events(move |state| {
+        let server = state.audit_server().filter(|server| server.url == url && server.delivered < sequence);
+        let advanced =
+            server.map(|server| Arc::new(AuditServer { delivered: sequence, ..(**server).clone() }));
+        advanced.map(|server| Event::AuditServerSet { server: Some(server) }).into_iter().collect()
+    })
+}

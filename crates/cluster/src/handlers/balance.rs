@@ -1,0 +1,56 @@
+//! Commands of rebalancing. [`crate::rebalance`] decides which tasks move.
+
+use super::rules::{Handler, Rules};
+use crate::{
+    error::Obstacle,
+    event::Event,
+    feasibility::{Locations, check_move, count_free_turns},
+    ids::TaskId,
+    level::Level,
+    model::{AuditEntry, BalanceSettings, DesiredState, RebalanceMove},
+    state::{Rejection, State},
+};
+
+pub(crate) fn set(settings: BalanceSettings) -> Handler<'static> {
+    let audit = move |_: &State| {
+        let switches =
+            [("automatic", settings.stable_time.is_some()), ("node loss", settings.checks_node_loss)];
+        let names = switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name);
+        AuditEntry::new("cluster.set-balance", "").with_names("on", names)
+    };
+    Rules::for_admins(Level::SIXTH, audit).with_events(move |_| vec![Event::BalanceSet { settings }])
+}
+
+/// Creates the successor of a running task on another node. The orchestrator stops the task when the successor can take over.
+pub(crate) fn start_move(step: RebalanceMove) -> Handler<'static> {
+    let audit = move |state: &State| {
+        let detail = format!("to {}", state.node_name(step.to));
+        AuditEntry::for_task(state, "task.rebalance", step.task).with_detail(detail)
+    };
+    Rules::for_admins(Level::SIXTH, audit).with_effects(move |state| {
+        let reject = |Obstacle(reason): Obstacle| {
+            Rejection::Precondition(format!("task {} stays: {reason}", step.task))
+        };
+        let mut locations = Locations::new(state);
+        let checked = check_move(&locations, step).map_err(reject)?;
+        let (service, candidate) = (checked.service, checked.candidate);
+        if count_free_turns(state, service, state.now()) == 0 {
+            return Err(reject(Obstacle("other tasks of its service are moving".to_owned())));
+        }
+        let (id, template_version) = (TaskId(state.next_id()), service.template_version);
+        // The orchestrator lets the successor run, because it knows what has to end first.
+        let (slot, desired) = (candidate.slot, DesiredState::Ready);
+        let mut events = vec![Event::TaskCreated {
+            id,
+            service: service.id,
+            slot,
+            template_version,
+            desired,
+            hold_until: None,
+        }];
+        events.push(Event::TaskRebalancing { id, step });
+        events.extend(locations.add_placement(candidate, step.to));
+        events.push(Event::TaskPlaced { id, node: step.to, allocation: checked.allocation });
+        Ok(events)
+    })
+}

@@ -1,0 +1,123 @@
+//! Commands that record and revoke certificates, and rotate the CA.
+
+use super::{
+    cluster::rotate_token,
+    rules::{Handler, Rules},
+};
+use crate::{
+    command::Command,
+    event::Event,
+    level::Level,
+    model::{AuditEntry, CertificateHolder, HolderRole, JoinRole, NewAuthority, Rotation},
+    state::{Rejection, State, redaction::redact_text},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Largest number of holders that an error names.
+const MAX_NAMED_HOLDERS: usize = 5;
+
+fn find_or_create(state: &State, role: HolderRole, id: &str) -> CertificateHolder {
+    let create = || CertificateHolder {
+        role,
+        id: id.to_owned(),
+        created: state.now(),
+        used: None,
+        revoked: None,
+        has_new_authority: false,
+    };
+    state.certificate_holder(role, id).map_or_else(create, |holder| (**holder).clone())
+}
+
+pub(crate) fn record<'a>(
+    role: HolderRole,
+    id: &'a str,
+    address: Option<&'a str>,
+    authority: Option<&'a str>,
+) -> Handler<'a> {
+    Rules::for_controllers(Level::FIFTH).with_events(move |state| {
+        let is_new = state.rotation().is_some_and(|rotation| Some(&*rotation.authority.hash) == authority);
+        if !role.is_revocable() && !is_new {
+            return Vec::new();
+        }
+        let mut holder = find_or_create(state, role, id);
+        holder.has_new_authority |= is_new;
+        if let Some(address) = address {
+            holder.used = Some((state.now(), address.to_owned()));
+        }
+        vec![Event::HolderRecorded { holder: Arc::new(holder) }]
+    })
+}
+
+pub(crate) fn revoke(role: HolderRole, id: &str) -> Handler<'_> {
+    let audit = move |_: &State| AuditEntry::new("certificate.revoke", format!("{role} {id}"));
+    Rules::for_admins(Level::FIFTH, audit).with_effects(move |state| {
+        if !role.is_revocable() {
+            return Err(Rejection::Invalid(format!(
+                "only the certificates of admins and registries are revoked; to lock out {role} {id}, remove it from the cluster"
+            )));
+        }
+        let mut holder = find_or_create(state, role, id);
+        holder.revoked.get_or_insert(state.now());
+        Ok(vec![Event::HolderRecorded { holder: Arc::new(holder) }])
+    })
+}
+
+pub(crate) fn start_rotation<'a>(
+    authority: &'a NewAuthority,
+    tokens: &'a BTreeMap<JoinRole, String>,
+) -> Handler<'a> {
+    let audit = move |_: &State| AuditEntry::new("authority.rotate", &authority.hash);
+    let redact = |command: &mut Command| {
+        if let Command::StartRotation { authority, tokens } = command {
+            redact_text(&mut authority.ca_key);
+            tokens.values_mut().for_each(redact_text);
+        }
+    };
+    let rules = Rules::for_admins(Level::FIFTH, audit).with_secrets(redact);
+    rules.with_effects(move |state| {
+        if state.rotation().is_some() {
+            return Err(Rejection::Conflict(
+                "a rotation of the authority is running; `wharf certificate ls` shows its state".to_owned(),
+            ));
+        }
+        let rotation = Box::new(Rotation { authority: authority.clone(), started: state.now() });
+        let mut events = vec![Event::RotationStarted { rotation }];
+        // Whoever has the old key from a backup also has the old secrets, and could join with them afterwards.
+        for (role, secret) in tokens {
+            events.extend(
+                rotate_token(*role, secret, state.token(*role).and_then(|token| token.expires))
+                    .derive_events(state)?,
+            );
+        }
+        Ok(events)
+    })
+}
+
+pub(crate) fn finish_rotation(force: bool) -> Handler<'static> {
+    let audit = move |_: &State| {
+        AuditEntry::new("authority.finish-rotation", "").with_detail(if force { "forced" } else { "" })
+    };
+    Rules::for_admins(Level::FIFTH, audit).with_effects(move |state| {
+        if state.rotation().is_none() {
+            return Err(Rejection::Precondition(
+                "no rotation of the authority is running; to start one: wharf certificate rotate-authority"
+                    .to_owned(),
+            ));
+        }
+        let identities = state.list_identities();
+        let waiting: Vec<String> = identities
+            .iter()
+            .filter(|known| known.needs_new_authority)
+            .map(|known| format!("{} {}", known.role, known.name))
+            .collect();
+        if !waiting.is_empty() && !force {
+            let more = if waiting.len() > MAX_NAMED_HOLDERS { " and others" } else { "" };
+            return Err(Rejection::Precondition(format!(
+                "the new authority is still unknown to {}{more}; see `wharf certificate ls`, or lock them out with --force",
+                waiting[..waiting.len().min(MAX_NAMED_HOLDERS)].join(", ")
+            )));
+        }
+        // A stolen certificate of the old authority may have logged a browser in.
+        Ok([Event::RotationFinished].into_iter().chain(crate::handlers::console_sessions::end_all(state)).collect())
+    })
+}

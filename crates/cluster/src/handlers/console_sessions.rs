@@ -1,0 +1,65 @@
+//! Commands that log browsers in to the console, and out.
+
+use super::rules::{Handler, Rules};
+use crate::{
+    command::Command,
+    event::Event,
+    level::Level,
+    model::ConsoleSession,
+    state::{Rejection, State, redaction::redact_text},
+};
+use std::{cmp::Reverse, sync::Arc};
+
+/// Largest number of logins of one holder, and of its links. A new one ends the oldest.
+const MAX_PER_HOLDER: usize = 20;
+
+/// Stores a login or a link. `link` is the hash of the link that it uses up.
+pub(crate) fn open<'a>(session: &'a ConsoleSession, link: Option<&'a str>) -> Handler<'a> {
+    let redact = |command: &mut Command| {
+        if let Command::OpenConsoleSession { session, link } = command {
+            link.iter_mut().chain([&mut session.hash]).for_each(redact_text);
+        }
+    };
+    Rules::for_controllers(Level::SIXTH).with_secrets(redact).with_effects(move |state| {
+        if state.proxy_settings().console_host.is_empty() {
+            return Err(Rejection::Precondition(
+                "the console has no host name; an admin gives it one: wharf proxy set --console-host NAME"
+                    .to_owned(),
+            ));
+        }
+        if link
+            .is_some_and(|link| !state.console_session(link, state.now()).is_some_and(|known| known.is_link))
+        {
+            return Err(Rejection::not_found("the link was used or has expired"));
+        }
+        let (expired, mut own): (Vec<_>, Vec<_>) =
+            state.console_sessions().values().partition(|known| known.expires <= state.now());
+        own.retain(|known| {
+            (known.role, &known.holder, known.is_link) == (session.role, &session.holder, session.is_link)
+        });
+        own.sort_by_key(|known| Reverse(known.expires));
+        let ended = expired.into_iter().chain(own.into_iter().skip(MAX_PER_HOLDER - 1));
+        let ended = ended.map(|known| known.hash.as_str()).chain(link);
+        let opened = Event::ConsoleSessionOpened { session: Arc::new(session.clone()) };
+        Ok(ended.map(derive_end).chain([opened]).collect())
+    })
+}
+
+/// Ends a login.
+pub(crate) fn close(hash: &str) -> Handler<'_> {
+    let redact = |command: &mut Command| {
+        if let Command::CloseConsoleSession { hash } = command {
+            redact_text(hash);
+        }
+    };
+    Rules::for_controllers(Level::SIXTH).with_secrets(redact).with_events(move |_| vec![derive_end(hash)])
+}
+
+/// Returns the events that end all logins and links.
+pub(super) fn end_all(state: &State) -> impl Iterator<Item = Event> {
+    state.console_sessions().keys().map(|hash| derive_end(hash))
+}
+
+fn derive_end(hash: &str) -> Event {
+    Event::ConsoleSessionEnded { hash: hash.to_owned() }
+}

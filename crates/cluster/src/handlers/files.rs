@@ -1,0 +1,276 @@
+//! Commands about secrets and configs, and the effects of applying a stack on them.
+
+use super::{
+    rules::{EventsResult, Handler, Rules, join_service_names},
+    volumes::{backups, csi},
+};
+use crate::{
+    access::{Subject, User},
+    command::Command,
+    event::Event,
+    level::Level,
+    model::{AuditEntry, Blob, FileKind, FileSpec, ServiceSpec, StackSpec, StoredFile},
+    state::{Rejection, State, redaction::redact_blob},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+const KINDS: [FileKind; 2] = [FileKind::Secret, FileKind::Config];
+
+pub(crate) fn store<'a>(
+    kind: FileKind,
+    name: &'a str,
+    labels: &'a BTreeMap<String, String>,
+    version: &'a str,
+    data: &'a Blob,
+    size: u64,
+    replace: bool,
+) -> Handler<'a> {
+    let check = move |user: User| user.check_file(kind, name, labels);
+    let audit = move |state: &State| {
+        AuditEntry::for_object(state, &format!("{kind}.store"), name, Subject::File(kind, name))
+            .or_labelled(name, labels)
+    };
+    let redact = |command: &mut Command| {
+        if let Command::StoreFile { data, .. } = command {
+            redact_blob(data);
+        }
+    };
+    let rules = Rules::for_users(Level::THIRD, check, audit).with_secrets(redact);
+    rules.with_effects(move |state| {
+        let known = state.file(kind, name);
+        if known.is_some() && !replace {
+            return Err(Rejection::Conflict(format!(
+                "there is already a {kind} {name}: choose another name, or replace its content with --replace"
+            )));
+        }
+        known.map_or(Ok(()), |known| check_undeclared(known))?;
+        let mut events = vec![Event::FileStored {
+            kind,
+            name: name.into(),
+            stack: None,
+            labels: labels.clone(),
+            version: version.into(),
+            data: Some(data.clone()),
+            size,
+        }];
+        events.extend(derive_version_pruning(state, kind, name, version, None));
+        Ok(events)
+    })
+}
+
+/// Rejects a change of a secret or config that a stack declares.
+fn check_undeclared(file: &StoredFile) -> Result<(), Rejection> {
+    let StoredFile { kind, name, .. } = file;
+    file.stack.as_ref().map_or(Ok(()), |stack| {
+        Err(Rejection::Conflict(format!(
+            "{kind} {name} is declared by stack {stack}: change it there, and apply the stack"
+        )))
+    })
+}
+
+pub(crate) fn label<'a>(kind: FileKind, name: &'a str, labels: &'a BTreeMap<String, String>) -> Handler<'a> {
+    let check = move |user: User| user.check_file(kind, name, labels);
+    let audit = move |state: &State| {
+        AuditEntry::for_object(state, &format!("{kind}.label"), name, Subject::File(kind, name))
+    };
+    Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
+        let known = state.file(kind, name);
+        let known = known.ok_or_else(|| Rejection::missing(kind, name))?;
+        check_undeclared(known)?;
+        Ok(vec![derive_undeclared_file(state, known, labels)])
+    })
+}
+
+/// Returns the event that gives an existing secret or config these labels, and makes it belong to no stack.
+fn derive_undeclared_file(state: &State, file: &StoredFile, labels: &BTreeMap<String, String>) -> Event {
+    Event::FileStored {
+        kind: file.kind,
+        name: file.name.clone(),
+        stack: None,
+        labels: labels.clone(),
+        version: file.current.clone(),
+        // The state has the content already.
+        data: None,
+        size: state.file_version(file.kind, &file.name, &file.current).map_or(0, |stored| stored.size),
+    }
+}
+
+pub(crate) fn remove(kind: FileKind, name: &str) -> Handler<'_> {
+    let check = move |user: User| Subject::File(kind, name).check_change(user.state, user.rights);
+    let audit = move |state: &State| {
+        AuditEntry::for_object(state, &format!("{kind}.remove"), name, Subject::File(kind, name))
+    };
+    Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
+        if state.file(kind, name).is_none() {
+            return Err(Rejection::missing(kind, name));
+        }
+        if kind == FileKind::Secret {
+            backups::check_secret_unused(state, name)?;
+            csi::check_secret_unused(state, name)?;
+        }
+        let users = state.services_using_file(kind, name);
+        if users.is_empty() {
+            return Ok(vec![Event::FileRemoved { kind, name: name.into() }]);
+        }
+        Err(Rejection::Precondition(format!("{kind} {name} is in use by {}", join_service_names(&users))))
+    })
+}
+
+/// Returns `spec` with the versions of the secrets and configs that its services use.
+pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<StackSpec, Rejection> {
+    let mut spec = spec.clone();
+    let StackSpec { services, secrets, configs, .. } = &mut spec;
+    for (short, service) in services {
+        for file in &mut service.template.container.files {
+            let declared = match file.kind {
+                FileKind::Secret => secrets.get(&file.source),
+                FileKind::Config => configs.get(&file.source),
+            };
+            let (kind, name) = (file.kind, &file.source);
+            let version = match declared {
+                Some(FileSpec { external: false, version, .. }) => version.clone(),
+                Some(_) => match state.file(kind, name) {
+                    Some(known) => known.current.to_string(),
+                    None => {
+                        // `wharf config` is another command: it prints the Compose model.
+                        let noun = if kind == FileKind::Secret { "secret" } else { "config-object" };
+                        return Err(Rejection::Precondition(format!(
+                            "external {kind} {name} does not exist; to create it: wharf {noun} create {name} FILE"
+                        )));
+                    }
+                },
+                None => {
+                    return Err(Rejection::Invalid(format!(
+                        "service {short} uses {kind} {name}, which the stack does not declare"
+                    )));
+                }
+            };
+            file.version = version;
+        }
+    }
+    Ok(spec)
+}
+
+/// Returns the events that store the secrets and configs of the stack `spec`, and delete those that nothing needs
+/// afterwards.
+pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
+    let stack: Arc<str> = spec.name.as_str().into();
+    let mut events = Vec::new();
+    for kind in KINDS {
+        for (name, file) in spec.files(kind).iter().filter(|(_, file)| !file.external) {
+            let known = state.file(kind, name);
+            if let Some(known) = known.filter(|known| known.stack.as_ref() != Some(&stack)) {
+                let owner = match &known.stack {
+                    Some(other) => format!("stack {other} declares"),
+                    None => "no stack declares".to_owned(),
+                };
+                return Err(Rejection::Conflict(format!(
+                    "there is already a {kind} {name}, which {owner}: declare it with external: true, or choose \
+                     another name"
+                )));
+            }
+            let is_stored = state.file_version(kind, name, &file.version).is_some();
+            // The leader omitted the content, because the cluster had it. The content has been deleted since.
+            if !is_stored && file.data.is_none() {
+                return Err(Rejection::Conflict(format!(
+                    "{kind} {name} has changed in the meantime: apply the stack again"
+                )));
+            }
+            let is_unchanged =
+                known.is_some_and(|known| *known.current == *file.version && known.labels == file.labels);
+            if is_stored && is_unchanged {
+                continue;
+            }
+            events.push(Event::FileStored {
+                kind,
+                name: name.as_str().into(),
+                stack: Some(stack.clone()),
+                labels: file.labels.clone(),
+                version: file.version.as_str().into(),
+                data: file.data.clone().filter(|_| !is_stored),
+                size: file.size,
+            });
+            events.extend(derive_version_pruning(state, kind, name, &file.version, Some(spec)));
+        }
+    }
+    let undeclared = state.files().filter(|file| {
+        file.stack.as_ref() == Some(&stack)
+            && spec.files(file.kind).get(&*file.name).is_none_or(|file| file.external)
+    });
+    for file in undeclared {
+        // A file that the stack now declares as external stays, and belongs to no stack any more. Below feature level 4, some
+        // controllers may have a version that treats all of these files as undeclared.
+        if spec.files(file.kind).contains_key(&*file.name) && state.level() >= Level::FOURTH {
+            events.push(derive_undeclared_file(state, file, &state.label_released(&file.labels, &stack)));
+            continue;
+        }
+        // A rollback to an older template may need the file.
+        if !find_needed_versions(state, file.kind, &file.name, Some(spec)).is_empty()
+            || is_needed_by_driver(state, file)
+        {
+            continue;
+        }
+        events.push(Event::FileRemoved { kind: file.kind, name: file.name.clone() });
+    }
+    Ok(events)
+}
+
+/// Returns whether a file is a secret that has to stay as long as a CSI volume, which outlives its stack.
+fn is_needed_by_driver(state: &State, file: &StoredFile) -> bool {
+    file.kind == FileKind::Secret && state.csi_volumes_with_secret(&file.name).next().is_some()
+}
+
+/// Returns the events that remove a stack's secrets and configs, except those that other stacks use.
+pub(super) fn derive_stack_removal(state: &State, stack: &str) -> Vec<Event> {
+    state
+        .files()
+        .filter(|file| file.stack.as_deref() == Some(stack) && !is_needed_by_driver(state, file))
+        .filter(|file| {
+            state.services_using_file(file.kind, &file.name).iter().all(|user| *user.stack == *stack)
+        })
+        .map(|file| Event::FileRemoved { kind: file.kind, name: file.name.clone() })
+        .collect()
+}
+
+/// Returns the events that delete the versions of a secret or config that no template needs, except its `current`
+/// version. `spec` is the stack that is being applied, if any: its templates are not in the state yet.
+fn derive_version_pruning(
+    state: &State,
+    kind: FileKind,
+    name: &str,
+    current: &str,
+    spec: Option<&StackSpec>,
+) -> Vec<Event> {
+    let needed = find_needed_versions(state, kind, name, spec);
+    state
+        .file_versions_of(kind, name)
+        .filter(|(version, _)| ***version != *current && !needed.contains(&***version))
+        .map(|(version, _)| Event::FilePruned { kind, name: name.into(), version: version.clone() })
+        .collect()
+}
+
+/// Returns the versions of a secret or config that a template needs: one of the state's, or one of the
+/// services of `spec`.
+fn find_needed_versions<'a>(
+    state: &'a State,
+    kind: FileKind,
+    name: &str,
+    spec: Option<&'a StackSpec>,
+) -> BTreeSet<&'a str> {
+    let existing = state
+        .services()
+        .flat_map(|service| service.templates.values())
+        .flat_map(|template| &template.spec.container.files);
+    let declared = spec.into_iter().flat_map(|spec| spec.services.values());
+    // A source returns to these services if its commit fails.
+    let declared = declared.chain(state.list_fallbacks().flat_map(|spec| spec.services.values()));
+    let declared = declared.flat_map(|service: &ServiceSpec| &service.template.container.files);
+    existing
+        .chain(declared)
+        .filter(|file| file.kind == kind && file.source == name)
+        .map(|file| file.version.as_str())
+        .collect()
+}

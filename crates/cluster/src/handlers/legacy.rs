@@ -1,0 +1,86 @@
+//! Migrations that run once, when a cluster reaches a feature level. Old logs are replayed with them, so they
+//! must not change.
+
+use crate::{
+    access::{has_limited_routes, limit_routes},
+    event::Event,
+    level::Level,
+    model::{ProxyRecord, Service, VolumeSpec},
+    state::State,
+};
+use std::{collections::BTreeSet, sync::Arc};
+use wharf_routes::labels::is_traefik_label;
+
+/// Returns the events that make the routes of existing containers need permits, when the level rises to 6. Until then, a container
+/// has got route labels from its image, too, and the image's author must not choose a host name.
+pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterator<Item = Event> {
+    let reaches_sixth = state.level() < Level::SIXTH && to >= Level::SIXTH;
+    let containers =
+        state.services().filter(move |service| reaches_sixth && service.is_standalone() && !service.removing);
+    containers.filter(|container| !has_limited_routes(&container.spec)).filter_map(|container| {
+        let mut spec = (*container.spec).clone();
+        limit_routes(&mut spec);
+        has_limited_routes(&spec).then(|| Event::ServiceUpdated {
+            id: container.id,
+            spec: Arc::new(spec),
+            template_version: container.template_version,
+            rollout: None,
+        })
+    })
+}
+
+/// Returns the event with the settings of a cluster whose level rises, if they change.
+///
+/// Proxies serve the labels of services from level 5 on, and those of standalone containers from level 6 on. Traefik's labels that
+/// exist before are meant for Traefik, which may protect the services in ways that the labels do not show.
+pub(super) fn choose_settings(state: &State, to: Level) -> Option<Event> {
+    let has_labels = |service: &&Arc<Service>| {
+        let mut labels = service.spec.labels.keys().chain(service.spec.template.container.labels.keys());
+        labels.any(|label| is_traefik_label(label))
+    };
+    let mut settings = state.proxy_settings().clone();
+    if state.level() < Level::FIFTH && to >= Level::FIFTH {
+        settings.ignores_traefik_labels = state.services().any(|service| has_labels(&service));
+        // No visitor depends on a route of this cluster yet.
+        settings.prefers_https = to >= Level::SIXTH;
+    } else if state.level() == Level::FIFTH {
+        let (containers, services): (Vec<_>, Vec<_>) =
+            state.services().filter(has_labels).partition(|service| service.is_run());
+        let is_of_cluster =
+            |service: &&Arc<Service>| service.spec.run.is_some_and(|run| !run.created_by_node_user);
+        settings.ignores_traefik_labels |= services.is_empty() && containers.iter().any(is_of_cluster);
+    }
+    (settings != *state.proxy_settings())
+        .then(|| Event::ProxyRecordStored { record: ProxyRecord::Settings(Arc::new(settings)) })
+}
+
+/// Returns the events that add the volumes that stacks declare or tasks use. They are needed when the cluster reaches
+/// feature level 3, because controllers manage volumes from this level on.
+pub(super) fn record_existing_volumes(state: &State) -> Vec<Event> {
+    let mut events = Vec::new();
+    let mut recorded = BTreeSet::new();
+    for stack in state.stacks() {
+        for (name, spec) in &stack.volumes {
+            if recorded.insert(name.as_str()) {
+                let (name, stack) = (name.as_str().into(), Some(stack.name.as_str().into()));
+                // `external` only says that this stack does not create the volume.
+                let spec = VolumeSpec { external: false, ..spec.clone() };
+                events.push(Event::VolumeRecorded { name, stack, spec });
+            }
+        }
+    }
+    let mut placed = BTreeSet::new();
+    for task in state.tasks().filter(|task| !task.is_final()) {
+        let (Some(node), Some(template)) = (task.node, state.template_of(task)) else { continue };
+        for name in template.container.volume_names() {
+            if recorded.insert(name) {
+                let stack = state.service(task.service).map(|service| service.name.stack.clone());
+                events.push(Event::VolumeRecorded { name: name.into(), stack, spec: VolumeSpec::default() });
+            }
+            if placed.insert((name, node)) {
+                events.push(Event::VolumePlaced { name: name.into(), node });
+            }
+        }
+    }
+    events
+}

@@ -1,0 +1,71 @@
+//! Assigns the numbers of the ports that services publish on every node.
+
+use crate::{
+    level::Level,
+    model::{ContainerSpec, Port, PortMode, PortRange, ServiceName},
+    state::{Rejection, State, networks::ports::list_port_numbers},
+};
+use std::collections::BTreeSet;
+
+/// Range for published ports whose number the user did not choose, as in Docker and Kubernetes.
+const DYNAMIC_PORTS: PortRange = PortRange { first: 30_000, last: 32_767 };
+/// Like `DYNAMIC_PORTS`, but for standalone containers. The range is larger, because a cluster may have many of them.
+/// The part above `DYNAMIC_PORTS` is used last, because nodes use it for outgoing connections.
+const DYNAMIC_CONTAINER_PORTS: PortRange = PortRange { first: 30_000, last: 60_999 };
+
+/// Assigns numbers to ports that are published on every node, if the user did not choose them. A service keeps the
+/// numbers that it had. `wanted` contains the services that the command creates or updates.
+pub(crate) fn assign_numbers<'a>(
+    state: &State,
+    wanted: impl Iterator<Item = (ServiceName, &'a mut ContainerSpec)>,
+) -> Result<(), Rejection> {
+    let needs_number = |port: &Port| port.mode == PortMode::Ingress && port.published.is_none();
+    let mut used_numbers = BTreeSet::new();
+    let mut unassigned = Vec::new();
+    // First, each service gets its old numbers again.
+    for (name, container) in wanted {
+        let dynamic_ports = if container.is_standalone() { DYNAMIC_CONTAINER_PORTS } else { DYNAMIC_PORTS };
+        let allowed_range = |port: &Port| port.published_range.unwrap_or(dynamic_ports);
+        let chosen_numbers: BTreeSet<_> = list_port_numbers(container).collect();
+        let existing = state.service_named(&name);
+        let old_ports = existing.map_or(&[][..], |service| &service.spec.template.container.ports);
+        let mut reusable: Vec<(&Port, u16)> = old_ports
+            .iter()
+            .filter(|port| port.mode == PortMode::Ingress)
+            .filter_map(|port| Some((port, port.published?)))
+            .filter(|(port, number)| !chosen_numbers.contains(&(*number, port.protocol)))
+            .collect();
+        for port in container.ports.iter_mut().filter(|port| needs_number(port)) {
+            let is_same_port = |(old, number): &(&Port, u16)| {
+                old.target == port.target
+                    && old.protocol == port.protocol
+                    && allowed_range(port).numbers().contains(number)
+            };
+            let index = reusable.iter().position(is_same_port);
+            port.published = index.map(|index| reusable.remove(index).1);
+        }
+        used_numbers.extend(list_port_numbers(container));
+        let without_number = container.ports.iter_mut().filter(|port| needs_number(port));
+        unassigned.extend(without_number.map(|port| (allowed_range(port), port)));
+    }
+    if unassigned.is_empty() {
+        return Ok(());
+    }
+    // Ports without an old number get a free one, now that all used numbers are known.
+    used_numbers
+        .extend(state.services().flat_map(|service| list_port_numbers(&service.spec.template.container)));
+    // Whoever has a port of the proxies gets the requests for all routes, so nobody gets one by chance.
+    let options = &state.proxy_settings().options;
+    let is_of_proxies = |number: &u16| {
+        state.level() >= Level::SIXTH && [options.http_port, options.https_port].contains(number)
+    };
+    for (range, port) in unassigned {
+        let mut numbers =
+            range.numbers().filter(|number| port.published_range.is_some() || !is_of_proxies(number));
+        let free_number = numbers.find(|number| used_numbers.insert((*number, port.protocol)));
+        port.published = Some(free_number.ok_or_else(|| {
+            Rejection::Precondition(format!("no port of {range} is free: choose another range"))
+        })?);
+    }
+    Ok(())
+}

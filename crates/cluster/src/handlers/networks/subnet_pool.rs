@@ -1,0 +1,25 @@
+//! Command that sets the range from which networks get their subnets.
+
+use crate::{
+    event::Event,
+    handlers::rules::{Handler, Rules},
+    level::Level,
+    model::{AuditEntry, Subnet},
+    state::{Rejection, State},
+};
+
+/// Longest prefix of a pool: room for four overlay networks.
+const MAX_POOL_PREFIX: u8 = 16;
+
+/// Changes the pool. Existing networks keep their subnets.
+pub(crate) fn set(pool: Subnet) -> Handler<'static> {
+    let audit = move |_: &State| AuditEntry::new("cluster.set-subnet-pool", "").with_detail(pool.to_string());
+    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |_| {
+        if pool.prefix() > MAX_POOL_PREFIX {
+            return Err(Rejection::Invalid(format!(
+                "pool {pool} is too small for several networks: choose a /12, or at least a /{MAX_POOL_PREFIX}"
+            )));
+        }
+        Ok(vec![Event::SubnetPoolSet { pool }])
+    })
+}

@@ -1,0 +1,229 @@
+//! Commands that register, describe, label and remove nodes.
+
+use super::{
+    rules::{Handler, Rules},
+    volumes::backups,
+};
+use crate::{
+    event::Event,
+    feasibility::NodeSubnets,
+    ids::NodeId,
+    level::Level,
+    model::{
+        AuditEntry, Availability, INGRESS_NETWORK, Node, NodeDescription, NodeState, NodeStatus, NodeVolumes,
+        RUN_STACK, Volume, local_name::is_created_on,
+    },
+    state::{Rejection, State},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+pub(super) fn find_node(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
+    state.node(id).ok_or_else(|| Rejection::missing("node", id))
+}
+
+pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
+    Rules::for_controllers(description.level()).with_effects(move |state| {
+        // The second node with the same host name gets `NAME-2`.
+        let hostname = if description.hostname.is_empty() { "node" } else { &description.hostname };
+        let mut name = hostname.to_owned();
+        let mut number = 2;
+        while state.node_named(&name).is_some() {
+            name = format!("{hostname}-{number}");
+            number += 1;
+        }
+        let node = Node {
+            id: NodeId(state.next_id()),
+            name,
+            labels: BTreeMap::new(),
+            availability: Availability::Active,
+            status: NodeStatus {
+                state: NodeState::Unknown,
+                since: state.now(),
+                message: "joined; no session yet".to_owned(),
+            },
+            description: Arc::new(state.reject_foreign_keys(NodeId(state.next_id()), description)),
+            joined: state.now(),
+            volumes: NodeVolumes::default(),
+            encrypts_outside_site: state.level() >= Level::SIXTH,
+        };
+        let id = node.id;
+        let mut events = vec![Event::NodeRegistered { node }];
+        // The new node also publishes the ports that are published on every node, so it needs a subnet of their
+        // network.
+        events.extend(NodeSubnets::new(state, state.networks_by_name()).assign_subnet(INGRESS_NETWORK, id));
+        Ok(events)
+    })
+}
+
+/// Removes a node. Its tasks become orphaned: they count as ended without a report of the agent. Its subnets are released.
+pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
+    let audit = move |state: &State| AuditEntry::new("node.remove", state.node_name(id));
+    Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
+        let node = find_node(state, id)?;
+        if node.status.state == NodeState::Ready && !force {
+            return Err(Rejection::Precondition(format!(
+                "node {} is ready: drain it and stop its agent first, or remove it with --force",
+                node.name
+            )));
+        }
+        let message: Arc<str> = format!("node {} was removed", node.name).into();
+        let mut events: Vec<Event> = state
+            .load(id)
+            .tasks
+            .iter()
+            .map(|task| Event::TaskEnded { id: *task, orphaned: true, message: message.clone() })
+            .collect();
+        let networks = state.networks().filter(|network| network.nodes.contains_key(&id));
+        events.extend(
+            networks.map(|network| Event::NodeSubnetReleased { name: network.name.clone(), node: id }),
+        );
+        events.push(Event::NodeRemoved { node: id });
+        // Controllers of all versions must create the same events, so this begins when all of them support it.
+        if state.level() >= Level::FOURTH {
+            // No node is left that could report the deletion of these volumes.
+            let is_only_here = |volume: &&Arc<Volume>| {
+                // `volume.nodes` also contains nodes that have left the cluster.
+                let remaining = volume.nodes.keys().filter(|node| state.node(**node).is_some());
+                volume.removing && remaining.eq([&id])
+            };
+            let removed = state.volumes().filter(is_only_here);
+            events.extend(removed.map(|volume| Event::VolumeRemoved { name: volume.name.clone() }));
+        }
+        Ok(events)
+    })
+}
+
+/// Removes the node `old` and gives its name and labels to `new`. `volumes` is true if `new` has the data of the
+/// volumes and bind mounts that are on `old`.
+pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'static> {
+    let audit = move |state: &State| {
+        AuditEntry::new("node.replace", state.node_name(old))
+            .with_detail(format!("by {}", state.node_name(new)))
+    };
+    Rules::for_admins(Level::FOURTH, audit).with_effects(move |state| {
+        let (old_node, successor) = (find_node(state, old)?, find_node(state, new)?);
+        if old == new {
+            return Err(Rejection::Invalid(format!("node {} cannot replace itself", old_node.name)));
+        }
+        if old_node.status.state == NodeState::Ready {
+            return Err(Rejection::Precondition(format!(
+                "node {} is ready: drain it and stop its agent first, because its machine is still in use",
+                old_node.name
+            )));
+        }
+        check_no_local_objects(state, successor)?;
+        // The node is not ready, so its removal needs no force.
+        let force = false;
+        let mut events = remove(old, force).derive_events(state)?;
+        events.push(Event::NodeRenamed { node: new, name: old_node.name.clone() });
+        // If both nodes have a label, the value of the new node stays.
+        let mut labels = old_node.labels.clone();
+        labels.extend(successor.labels.clone());
+        if labels != successor.labels {
+            events.push(Event::NodeLabelled { node: new, labels });
+        }
+        let moved = state.volumes().filter(|volume| volumes && volume.nodes.contains_key(&old));
+        for volume in moved {
+            if !successor.volumes.holds(&volume.name) {
+                events.extend(backups::pause(state, volume));
+            }
+            events.push(Event::VolumePlaced { name: volume.name.clone(), node: new });
+            events.push(Event::VolumeDeletedOnNode { name: volume.name.clone(), node: old });
+        }
+        let moved = state.directories_on(old).filter(|_| volumes);
+        events.extend(moved.map(|directory| Event::DirectoryAssigned {
+            key: directory.key.clone(),
+            node: new,
+            evidence: directory.evidence,
+        }));
+        Ok(events)
+    })
+}
+
+/// Fails if users of a node's Docker socket have created objects there. Their names contain the name of the node, which
+/// changes when it replaces another one.
+fn check_no_local_objects(state: &State, node: &Node) -> Result<(), Rejection> {
+    let services = state.services_of(RUN_STACK).map(|service| &*service.name.service);
+    let volumes = state.volumes().map(|volume| &*volume.name);
+    let mut names = services.chain(volumes).chain(state.networks().map(|network| &*network.name));
+    match names.find(|name| is_created_on(name, &node.name)) {
+        None => Ok(()),
+        Some(name) => Err(Rejection::Precondition(format!(
+            "node {} gets another name, but has {name}, which users of its Docker socket have created: remove what they have \
+             created there first",
+            node.name
+        ))),
+    }
+}
+
+pub(crate) fn set_availability(id: NodeId, availability: Availability) -> Handler<'static> {
+    let audit = move |state: &State| {
+        AuditEntry::new("node.set-availability", state.node_name(id)).with_detail(availability.to_string())
+    };
+    Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
+        if find_node(state, id)?.availability == availability {
+            return Ok(Vec::new());
+        }
+        Ok(vec![Event::AvailabilityChanged { node: id, availability }])
+    })
+}
+
+pub(crate) fn set_labels<'a>(
+    id: NodeId,
+    set: &'a BTreeMap<String, String>,
+    remove: &'a [String],
+) -> Handler<'a> {
+    let audit = move |state: &State| {
+        AuditEntry::new("node.label", state.node_name(id))
+            .with_names("keys", set.keys().chain(remove).map(String::as_str))
+    };
+    Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
+        let node = find_node(state, id)?;
+        let mut labels = node.labels.clone();
+        for key in remove {
+            labels.remove(key);
+        }
+        labels.extend(set.iter().map(|(key, value)| (key.clone(), value.clone())));
+        if labels == node.labels {
+            return Ok(Vec::new());
+        }
+        Ok(vec![Event::NodeLabelled { node: id, labels }])
+    })
+}
+
+pub(crate) fn describe(id: NodeId, description: &NodeDescription) -> Handler<'_> {
+    Rules::for_controllers(description.level()).with_effects(move |state| {
+        let description = state.reject_foreign_keys(id, description);
+        if *find_node(state, id)?.description == description {
+            return Ok(Vec::new());
+        }
+        Ok(vec![Event::NodeDescribed { node: id, description: Arc::new(description) }])
+    })
+}
+
+pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
+    let audit = move |state: &State| {
+        AuditEntry::merge(
+            "node.down",
+            nodes.iter().map(|(node, ..)| AuditEntry::new("", state.node_name(*node))),
+        )
+    };
+    Rules::for_admins(Level::FIRST, audit).with_events(move |state| {
+        // A ready node can have a message, for example about a full disk, which may change without its state. All controllers
+        // must create the same events, so this begins when all of them support it.
+        let has_new_message = |node: &Node, to: NodeState, message: &str| {
+            state.level() >= Level::FOURTH && to == NodeState::Ready && node.status.message != message
+        };
+        let is_new =
+            |node: &Node, to, message: &str| node.status.state != to || has_new_message(node, to, message);
+        nodes
+            .iter()
+            .filter(|(id, to, message)| state.node(*id).is_some_and(|node| is_new(node, *to, message)))
+            .map(|(id, to, message)| Event::NodeStateChanged {
+                node: *id,
+                state: *to,
+                message: message.clone(),
+            })
+            .collect()
+    })
+}

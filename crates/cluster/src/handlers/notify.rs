@@ -1,0 +1,222 @@
+//! Commands about notification targets, their queues, and silences.
+
+use super::rules::{EventsResult, Handler, Rules};
+use crate::{
+    access::{Action, Refusal, User},
+    command::Command,
+    event::Event,
+    level::Level,
+    model::{
+        AuditEntry, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, NotifyChange, SentMessage, Silence,
+        Target, TargetSpec, TargetUpdate,
+    },
+    state::{Rejection, State, notify::redact_target},
+};
+use imbl::OrdMap;
+use std::sync::Arc;
+
+/// Largest number of targets of all admins, of one user, and of all users.
+const MAX_ADMIN_TARGETS: usize = 50;
+const MAX_OWN_TARGETS: usize = 10;
+const MAX_USER_TARGETS: usize = 200;
+/// Largest number of silences of one stack or of the cluster itself, and of all stacks.
+const MAX_OWN_SILENCES: usize = 50;
+const MAX_STACK_SILENCES: usize = 1000;
+
+pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
+    match change {
+        NotifyChange::Store { spec, replace } => store(spec, *replace),
+        NotifyChange::Remove { name, owner } => remove(name, owner.as_deref()),
+        NotifyChange::Update { name, revision, update } => Rules::for_controllers(Level::SIXTH)
+            .with_effects(move |state| record_update(state, name, *revision, update)),
+        NotifyChange::Attempt { name, result } => {
+            Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
+                record_attempt(
+                    state,
+                    name,
+                    result.as_ref().ok().copied(),
+                    result.as_ref().err().map(String::as_str),
+                )
+            })
+        }
+        NotifyChange::PartialDelivery { name, number, reason } => Rules::for_controllers(Level::SEVENTH)
+            .with_effects(move |state| record_attempt(state, name, Some(*number), Some(reason.as_str()))),
+        NotifyChange::Silence(silence) => set_silence(silence),
+    }
+}
+
+/// Checks a caller who is no admin. Without an owner, a target would have the rights of an admin.
+fn check_owner(user: User, owner: Option<&str>) -> Result<(), Refusal> {
+    user.rights.check_anywhere(if owner.is_some() { Action::Deploy } else { Action::Manage })
+}
+
+fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
+    let check = move |user: User| {
+        check_owner(user, spec.owner.as_deref())?;
+        let is_readable = |wanted| user.rights.list_patterns(Action::Read).any(|own| own.overlaps(wanted));
+        match spec.stacks.iter().find(|wanted| !is_readable(*wanted)) {
+            Some(wanted) => user.rights.check(Action::Read, &wanted.to_string()),
+            None => Ok(()),
+        }
+    };
+    let audit = move |_: &State| AuditEntry::new("target.store", &*spec.name).with_detail(&*spec.service);
+    let redact = |command: &mut Command| {
+        if let Command::Notify { change: NotifyChange::Store { spec, .. } } = command {
+            redact_target(spec);
+        }
+    };
+    let level = if spec.added_by.is_empty() { Level::SIXTH } else { Level::SEVENTH };
+    Rules::for_users(level, check, audit).with_secrets(redact).with_effects(move |state| {
+        let name = &spec.name;
+        let known = state.target(name);
+        match known {
+            None => check_room(state, spec)?,
+            Some(known) if spec.owner.is_some() && known.spec.owner != spec.owner => {
+                return Err(Rejection::Conflict(format!(
+                    "somebody else has a target {name}; choose another name"
+                )));
+            }
+            Some(_) if !replace => {
+                return Err(Rejection::Conflict(format!(
+                    "target {name} exists already; to change it, use --replace"
+                )));
+            }
+            Some(_) => {}
+        }
+        // A call at intervals has no messages.
+        let kept = known.filter(|_| spec.interval == 0);
+        let mut target = kept.map(|known| Target::clone(known)).unwrap_or_default();
+        if !spec.reports_deployments {
+            target.deployed = OrdMap::new();
+        } else if !target.spec.reports_deployments || target.spec.stacks != spec.stacks {
+            // Earlier deployments are not reported.
+            target.deployed = state.stacks().map(|stack| (stack.name.clone(), stack.updated)).collect();
+        }
+        let (spec, revision) = (spec.clone(), choose_revision(state));
+        Ok(record(Target { spec, revision, failure: String::new(), failing_since: None, ..target }))
+    })
+}
+
+fn check_room(state: &State, spec: &TargetSpec) -> Result<(), Rejection> {
+    let own = state.targets().filter(|target| target.spec.owner == spec.owner).count();
+    let of_users = state.targets().filter(|target| target.spec.owner.is_some()).count();
+    let (holders, limit) = match spec.owner {
+        None if own >= MAX_ADMIN_TARGETS => ("admins", MAX_ADMIN_TARGETS),
+        Some(_) if own >= MAX_OWN_TARGETS => ("you", MAX_OWN_TARGETS),
+        Some(_) if of_users >= MAX_USER_TARGETS => ("users", MAX_USER_TARGETS),
+        _ => return Ok(()),
+    };
+    Err(Rejection::Precondition(format!(
+        "{holders} already have {limit} targets, the largest number; to remove one: wharf notify rm NAME"
+    )))
+}
+
+fn remove<'a>(name: &'a str, owner: Option<&'a str>) -> Handler<'a> {
+    let audit = move |_: &State| AuditEntry::new("target.remove", name);
+    Rules::for_users(Level::SIXTH, move |user: User| check_owner(user, owner), audit).with_effects(
+        move |state| {
+            let known =
+                state.target(name).filter(|known| owner.is_none() || known.spec.owner.as_deref() == owner);
+            let known = known.ok_or_else(|| Rejection::missing("target", name))?;
+            Ok(vec![Event::TargetRemoved { name: known.spec.name.clone() }])
+        },
+    )
+}
+
+fn record_update(state: &State, name: &str, revision: u64, update: &TargetUpdate) -> EventsResult {
+    let mut target = copy_target(state, name)?;
+    if target.revision != revision {
+        return Err(Rejection::Conflict(format!("target {name} has changed in the meantime")));
+    }
+    target.revision = choose_revision(state);
+    change_entries(&mut target.reported, &update.reported);
+    change_entries(&mut target.deployed, &update.deployed);
+    if let Some(message) = &update.message {
+        target.waiting.push_back(Arc::new(Message { number: target.revision, ..message.clone() }));
+    }
+    if target.waiting.len() > MAX_WAITING_MESSAGES {
+        target.waiting.pop_front();
+        target.dropped += 1;
+    }
+    Ok(record(target))
+}
+
+fn change_entries<T: Clone>(entries: &mut OrdMap<String, T>, changes: &[(String, Option<T>)]) {
+    for (key, value) in changes {
+        match value {
+            Some(value) => entries.insert(key.clone(), value.clone()),
+            None => entries.remove(key),
+        };
+    }
+}
+
+/// `done` is the number of the message that needs no repetition.
+fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<&str>) -> EventsResult {
+    let mut target = copy_target(state, name)?;
+    if let Some(oldest) = target.waiting.front().filter(|oldest| Some(oldest.number) == done).cloned() {
+        target.waiting.pop_front();
+        target.dropped = 0;
+        if state.level() >= Level::SEVENTH {
+            let sent = SentMessage {
+                number: oldest.number,
+                at: state.now(),
+                kind: oldest.kind,
+                title: oldest.title.clone(),
+            };
+            target.sent.push_back(Arc::new(sent));
+        }
+        if target.sent.len() > MAX_SENT_MESSAGES {
+            target.sent.pop_front();
+        }
+    }
+    failure.unwrap_or_default().clone_into(&mut target.failure);
+    target.failing_since = failure.map(|_| target.failing_since.unwrap_or(state.now()));
+    Ok(record(target))
+}
+
+fn copy_target(state: &State, name: &str) -> Result<Target, Rejection> {
+    state.target(name).map(|known| Target::clone(known)).ok_or_else(|| Rejection::missing("target", name))
+}
+
+/// Returns an unused number. The first id is 0, which stands for no message.
+fn choose_revision(state: &State) -> u64 {
+    state.next_id().max(1)
+}
+
+fn record(target: Target) -> Vec<Event> {
+    vec![Event::TargetRecorded { target: Arc::new(target) }]
+}
+
+fn set_silence(silence: &Silence) -> Handler<'_> {
+    let check = move |user: User| match silence.stack.as_str() {
+        "" => user.rights.check_anywhere(Action::Manage).map_err(|Refusal(reason)| {
+            Refusal(format!("{reason}; to silence the problems of one stack, use --stack"))
+        }),
+        stack => user.rights.check(Action::Restart, stack),
+    };
+    let audit = move |state: &State| {
+        let action = if silence.until > state.now() { "silence.set" } else { "silence.remove" };
+        AuditEntry::new(action, &*silence.problem).in_stack(&silence.stack).with_detail(&*silence.node)
+    };
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let is_same = |known: &Arc<Silence>| {
+            known.problem == silence.problem && known.stack == silence.stack && known.node == silence.node
+        };
+        let active = state.silences().filter(|known| known.until > state.now()).cloned();
+        let (replaced, mut silences): (Vec<_>, Vec<_>) = active.partition(is_same);
+        if silence.until > state.now() {
+            let own = silences.iter().filter(|known| known.stack == silence.stack).count();
+            if own >= MAX_OWN_SILENCES || !silence.stack.is_empty() && silences.len() >= MAX_STACK_SILENCES {
+                return Err(Rejection::Precondition(
+                    "there are too many silences; to list them: wharf notify silences".to_owned(),
+                ));
+            }
+            silences.push(Arc::new(silence.clone()));
+        } else if replaced.is_empty() {
+            return Err(Rejection::not_found(
+                "there is no such silence; to list them: wharf notify silences",
+            ));
+        }
+        Ok(vec![Event::SilencesSet { silences }])
+    })
+}

@@ -1,0 +1,115 @@
+//! Commands about the settings, certificates and keys of the proxies.
+
+use super::{
+    console_sessions,
+    rules::{Handler, Rules},
+};
+use crate::{
+    access::{User, check_proxy_ports},
+    command::Command,
+    event::Event,
+    feasibility::NodeSubnets,
+    ids::{NodeId, Timestamp},
+    level::Level,
+    model::{AuditEntry, Issuer, IssuerKey, ProxyRecord, SiteCertificate},
+    state::{Rejection, State, proxy::redact_proxy_record},
+};
+use std::sync::Arc;
+
+pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
+    let level = match record {
+        ProxyRecord::Addresses { .. } => Level::SEVENTH,
+        ProxyRecord::Settings(settings)
+            if !settings.record_domains.is_empty() || !settings.takeovers.is_empty() =>
+        {
+            Level::SEVENTH
+        }
+        ProxyRecord::Settings(settings)
+            if settings.acme.needs_sixth_level()
+                || settings.prefers_https
+                || settings.floating_address.is_some()
+                || !settings.console_host.is_empty()
+                || !settings.traefik_file.is_empty() =>
+        {
+            Level::SIXTH
+        }
+        ProxyRecord::Certificate(known) if known.postponements > 0 => Level::SIXTH,
+        _ => Level::FIFTH,
+    };
+    let audit = move |_: &State| match record {
+        ProxyRecord::Settings(_) => AuditEntry::new("proxy.set", ""),
+        ProxyRecord::Certificate(new) if new.issuer == Issuer::User => {
+            AuditEntry::new("certificate.add", &*new.name)
+        }
+        ProxyRecord::Certificate(new) => AuditEntry::new("certificate.renew", &*new.name),
+        ProxyRecord::Key(key) => AuditEntry::new("certificate.create-key", &*key.name),
+        ProxyRecord::Addresses { host, .. } => AuditEntry::new("proxy.record", &**host),
+    };
+    let guard = move |user: User| match record {
+        ProxyRecord::Settings(settings) => check_proxy_ports(user.state, settings),
+        _ => Ok(()),
+    };
+    let redact = |command: &mut Command| {
+        if let Command::StoreProxyRecord { record } = command {
+            redact_proxy_record(record);
+        }
+    };
+    let rules = Rules::for_admins(level, audit).with_guard(guard).with_secrets(redact);
+    rules.with_effects(move |state| {
+        let mut events = vec![Event::ProxyRecordStored { record: record.clone() }];
+        // Browsers would send their cookies to the next owner of the old name.
+        if matches!(record, ProxyRecord::Settings(new) if new.console_host != state.proxy_settings().console_host) {
+            events.extend(console_sessions::end_all(state));
+        }
+        match record {
+            // The new settings may be the cure, so failed requests do not wait any longer.
+            ProxyRecord::Settings(settings) if settings.acme != state.proxy_settings().acme => {
+                let failed = state.site_certificates().filter(|certificate| certificate.failures > 0);
+                events.extend(failed.map(|failed| {
+                    let certificate = SiteCertificate {
+                        due: Timestamp(0),
+                        failures: 0,
+                        postponements: 0,
+                        problem: String::new(),
+                        ..(**failed).clone()
+                    };
+                    Event::ProxyRecordStored { record: ProxyRecord::Certificate(Arc::new(certificate)) }
+                }));
+            }
+            // Clients may already trust the existing one.
+            ProxyRecord::Key(key)
+                if *key.name == *IssuerKey::AUTHORITY && state.issuer_key(&key.name).is_some() =>
+            {
+                return Err(Rejection::Conflict(
+                    "the cluster already has an authority for host names".to_owned(),
+                ));
+            }
+            _ => {}
+        }
+        Ok(events)
+    })
+}
+
+pub(crate) fn remove_certificate(issuer: Issuer, name: &str) -> Handler<'_> {
+    let audit = move |_: &State| AuditEntry::new("certificate.remove", name);
+    Rules::for_admins(Level::FIFTH, audit).with_effects(move |state| {
+        match state.site_certificate(issuer, name) {
+            Some(known) => Ok(vec![Event::SiteCertificateRemoved { issuer, name: known.name.clone() }]),
+            None => Err(Rejection::not_found(format!(
+                "no certificate with the name {name} was added; to list them: wharf get certificates"
+            ))),
+        }
+    })
+}
+
+/// Gives nodes their subnets of a network, as far as there are free ones.
+pub(crate) fn extend_network<'a>(name: &'a str, nodes: &'a [NodeId]) -> Handler<'a> {
+    Rules::for_controllers(Level::FIFTH).with_events(move |state| {
+        let mut subnets = NodeSubnets::new(state, state.networks_by_name());
+        nodes
+            .iter()
+            .filter(|node| state.node(**node).is_some())
+            .filter_map(|node| subnets.assign_subnet(name, *node))
+            .collect()
+    })
+}

@@ -1,0 +1,438 @@
+//! Services and their rollouts. Runs, the services that `wharf run` and `docker run` create for a single task, cannot be
+//! changed.
+//!
+//! `single_services` creates and changes services without the rest of their stack.
+
+pub(super) mod canaries;
+pub(super) mod changes;
+pub(super) mod containers;
+pub(super) mod executions;
+pub(super) mod image_updates;
+pub(super) mod kept_numbers;
+pub(super) mod run_queue;
+pub(super) mod runs;
+pub(super) mod scaling;
+pub(super) mod single_services;
+pub(super) mod stacks;
+
+use super::{
+    networks,
+    rules::{EventsResult, Handler, Rules},
+    volumes,
+};
+use crate::{
+    access::{Action, User, is_route_label, limit_routes},
+    directories::mount_current_volumes,
+    event::{Event, NewRollout},
+    ids::ServiceId,
+    level::Level,
+    model::{
+        AuditEntry, Mode, RollbackCause, Rollout, RolloutState, Schedule, Service, ServiceName, ServiceSpec,
+        TaskTemplate,
+    },
+    planted_bugs::{self, Bug},
+    state::{Rejection, State, change::choose_rollback_version, services::change_records},
+};
+use changes::{Cause, extend_rollback};
+use runs::check_not_a_run;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+fn find_service<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>, Rejection> {
+    state.service_named(name).ok_or_else(|| Rejection::missing("service", name))
+}
+
+/// Returns the events that increment the versions of `stacks`. A change that a client has planned with an earlier version
+/// is then rejected.
+fn update_stack_versions(state: &State, stacks: impl IntoIterator<Item = Arc<str>>) -> Vec<Event> {
+    let stacks: BTreeSet<Arc<str>> = stacks.into_iter().collect();
+    stacks
+        .into_iter()
+        .filter_map(|name| {
+            let volumes = state.stack(&name)?.volumes.clone();
+            Some(Event::StackUpdated { stack: name, volumes })
+        })
+        .collect()
+}
+
+/// Returns the version of `template` in `service`: that of an equal existing template, else the next number.
+fn choose_template_version(service: &Service, template: &TaskTemplate) -> u64 {
+    let equal = service.templates.iter().rev().find(|(_, existing)| *existing.spec == *template);
+    match equal {
+        Some((version, _)) => *version,
+        None => service.templates.keys().next_back().copied().unwrap_or(0) + 1,
+    }
+}
+
+/// Returns the event that gives `service` the spec `wanted` of its stack, if that differs from the current spec. A
+/// Compose file does not contain the number of requested restarts, so this number stays.
+pub(super) fn update(service: &Service, wanted: &ServiceSpec) -> Result<Option<Event>, Rejection> {
+    let mut wanted = wanted.clone();
+    wanted.template.restarted = service.spec.template.restarted;
+    replace_spec(service, wanted)
+}
+
+/// Returns the event that gives `service` the spec `wanted`, if that differs from the current spec.
+pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result<Option<Event>, Rejection> {
+    check_not_a_run(service)?;
+    // A colleague who applies the same file changes nothing.
+    let author = std::mem::replace(&mut wanted.author, service.spec.author.clone());
+    if wanted == *service.spec {
+        return Ok(None);
+    }
+    wanted.author = author;
+    // Executions with parameters must not be dropped silently, nor be taken for those of a schedule.
+    if wanted.parameters.is_empty() != service.spec.parameters.is_empty()
+        && service.executions.iter().any(|execution| !execution.has_ended())
+    {
+        return Err(Rejection::Precondition(format!(
+            "job {0} cannot get or lose x-wharf-parameters until its runs have ended; to list them: wharf describe job {0}",
+            service.name
+        )));
+    }
+    // A service can become a job by getting a schedule or parameters, which stops its tasks.
+    if wanted.mode.is_global() != service.spec.mode.is_global()
+        || wanted.mode.is_job() != service.spec.mode.is_job() && !wanted.has_runs()
+    {
+        return Err(Rejection::Precondition(format!(
+            "service {} cannot change its mode: remove it first (wharf rm service {})",
+            service.name, service.name
+        )));
+    }
+    let (template_version, rollout) = if wanted.template == service.spec.template {
+        (service.template_version, None)
+    } else {
+        (choose_template_version(service, &wanted.template), Some(NewRollout::Update))
+    };
+    Ok(Some(Event::ServiceUpdated { id: service.id, spec: Arc::new(wanted), template_version, rollout }))
+}
+
+pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
+    let level = if volumes { Level::FOURTH } else { Level::FIRST };
+    let check = move |user: User| user.check_service(Action::Deploy, name);
+    let audit = move |state: &State| AuditEntry::for_service(state, "service.remove", name);
+    Rules::for_users(level, check, audit).with_effects(move |state| {
+        let service = find_service(state, name)?;
+        // Clients of the Docker Engine API create and remove only services. A stack that exists only for this service is removed
+        // with it.
+        let mut events = if single_services::removes_stack(state, service) {
+            vec![Event::StackRemoved { stack: name.stack.clone() }]
+        } else {
+            update_stack_versions(state, [name.stack.clone()])
+        };
+        let jobs = state.services_of(&name.stack).filter(|job| job.is_declared_by(service) && !job.removing);
+        events.extend(jobs.map(|job| Event::ServiceRemoving { id: job.id, volumes: false }));
+        events.push(Event::ServiceRemoving { id: service.id, volumes });
+        Ok(events)
+    })
+}
+
+pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
+    let check =
+        move |user: User| replicas.iter().try_for_each(|(name, _)| user.check_service(Action::Scale, name));
+    let audit = move |state: &State| {
+        let parts = replicas
+            .iter()
+            .map(|(name, count)| AuditEntry::for_service(state, "", name).with_detail(count.to_string()));
+        AuditEntry::merge("service.scale", parts)
+    };
+    Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
+        let mut events = Vec::new();
+        let mut stacks = Vec::new();
+        for (name, number) in replicas {
+            let service = find_service(state, name)?;
+            check_not_a_run(service)?;
+            let mode = match service.spec.mode {
+                Mode::Replicated { .. } => Mode::Replicated { replicas: *number },
+                Mode::ReplicatedJob { concurrent, .. } => {
+                    Mode::ReplicatedJob { completions: *number, concurrent }
+                }
+                Mode::GlobalJob if service.spec.schedule.is_some() => {
+                    check_suspension(state, name, *number)?;
+                    Mode::GlobalJob
+                }
+                Mode::Global | Mode::GlobalJob => {
+                    return Err(Rejection::Invalid(format!(
+                        "service {name} is global and cannot be scaled: it has one task on every suitable node"
+                    )));
+                }
+            };
+            let suspended = mode == Mode::GlobalJob && *number == 0;
+            let schedule = service.spec.schedule.clone().map(|schedule| Schedule { suspended, ..schedule });
+            let mut spec = ServiceSpec { mode, schedule, ..(*service.spec).clone() };
+            scaling::accept_number(name, &mut spec)?;
+            if spec != *service.spec {
+                let spec = Arc::new(spec);
+                stacks.push(name.stack.clone());
+                events.push(Event::ServiceUpdated {
+                    id: service.id,
+                    spec,
+                    template_version: service.template_version,
+                    rollout: None,
+                });
+            }
+        }
+        // The events of stacks come before those of their services.
+        events.splice(0..0, update_stack_versions(state, stacks));
+        Ok(events)
+    })
+}
+
+/// Checks that scaling a global job with a schedule suspends or resumes it.
+fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<(), Rejection> {
+    let reason = match number {
+        // Older versions reject the command, so all replicas must.
+        _ if state.level() < Level::SIXTH => "to suspend it, upgrade all controllers first",
+        0 | 1 => return Ok(()),
+        _ => "0 suspends it, and 1 resumes it",
+    };
+    Err(Rejection::Invalid(format!("job {name} is global and cannot be scaled: {reason}")))
+}
+
+pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
+    let check = move |user: User| user.check_service(Action::Restart, name);
+    let audit = move |state: &State| AuditEntry::for_service(state, "service.restart", name);
+    Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
+        let service = find_service(state, name)?;
+        check_not_a_run(service)?;
+        if service.spec.schedule.is_some() {
+            return executions::start_now(state, service);
+        }
+        if !service.spec.parameters.is_empty() {
+            return Err(Rejection::Precondition(format!(
+                "job {name} has parameters; to run it: wharf job start {name} NAME=VALUE"
+            )));
+        }
+        let mut events = update_stack_versions(state, [name.stack.clone()]);
+        events.push(derive_restart(service, &service.spec));
+        restart_dependents(state, &name.stack, &mut events);
+        Ok(events)
+    })
+}
+
+/// Adds restarts to `events`: a service restarts if `events` update a service that it depends on, and its
+/// `depends_on` requests a restart in this case.
+pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Event>) {
+    let mut updated: Vec<ServiceName> = events
+        .iter()
+        .filter_map(|event| match event {
+            Event::ServiceUpdated { id, rollout: Some(_), .. } => Some(state.service(*id)?.name.clone()),
+            _ => None,
+        })
+        .collect();
+    // All services of a stack can change at once, so the loop below must not search the events or visit each service.
+    let mut positions = BTreeMap::new();
+    for (position, event) in events.iter().enumerate() {
+        if let Event::ServiceUpdated { id, .. } | Event::ServiceRemoving { id, .. } = event {
+            positions.entry(*id).or_insert(position);
+        }
+    }
+    let may_restart = |service: &&Arc<Service>| {
+        positions.get(&service.id).map_or(!service.spec.depends_on.is_empty(), |position| {
+            matches!(events[*position], Event::ServiceUpdated { rollout: None, .. })
+        })
+    };
+    let candidates: Vec<&Arc<Service>> = state.services_of(stack).filter(may_restart).collect();
+    while let Some(name) = updated.pop() {
+        for service in &candidates {
+            let position = positions.get(&service.id).copied();
+            let spec = match position.map(|position| &events[position]) {
+                // The tasks of this service are replaced or removed anyway.
+                Some(Event::ServiceUpdated { rollout: Some(_), .. } | Event::ServiceRemoving { .. }) => {
+                    continue;
+                }
+                Some(Event::ServiceUpdated { spec, .. }) => spec,
+                _ => &service.spec,
+            };
+            if !spec.depends_on.get(&*name.service).is_some_and(|dependency| dependency.restart) {
+                continue;
+            }
+            let restart = derive_restart(service, spec);
+            match position {
+                Some(position) => events[position] = restart,
+                None => {
+                    positions.insert(service.id, events.len());
+                    events.push(restart);
+                }
+            }
+            // Services that depend on this one may restart too.
+            updated.push(service.name.clone());
+        }
+    }
+}
+
+/// Returns the event that replaces a service's tasks without a change of the template in `spec`.
+fn derive_restart(service: &Service, spec: &ServiceSpec) -> Event {
+    let mut spec = spec.clone();
+    // The counter is higher than in every existing template, so that the template is new even after a
+    // rollback.
+    let highest = service.templates.values().map(|template| template.spec.restarted).max().unwrap_or(0);
+    spec.template.restarted = highest + 1;
+    let template_version = choose_template_version(service, &spec.template);
+    Event::ServiceUpdated {
+        id: service.id,
+        spec: Arc::new(spec),
+        template_version,
+        rollout: Some(NewRollout::Update),
+    }
+}
+
+pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
+    let check = move |user: User| user.check_rollback(name, to);
+    let audit = move |state: &State| AuditEntry::for_service(state, "service.undo", name);
+    Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
+        let service = find_service(state, name)?;
+        if to.is_none() && is_undone(state, service) {
+            return Err(Rejection::Precondition(format!(
+                "service {name}: the last update failed and was undone automatically, so there is nothing to undo. To choose an \
+                 older version: wharf rollout history {name}"
+            )));
+        }
+        // Without a requested version, the service returns to the one before its last rollout, else to the next older one.
+        let previous = service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
+        let older = service.templates.keys().rev().find(|version| **version < service.template_version).copied();
+        let Some(to) = to.or(previous.filter(|from| *from != service.template_version)).or(older) else {
+            return Err(Rejection::Precondition(format!("service {name} has no older version to return to")));
+        };
+        if to == service.template_version {
+            return Err(Rejection::Precondition(format!("service {name} already has version {to}")));
+        }
+        let mut events = update_stack_versions(state, [name.stack.clone()]);
+        events.extend(restore_template(state, service, to, Cause::Request)?);
+        Ok(extend_rollback(state, service, Cause::Request, events))
+    })
+}
+
+/// Returns whether the cluster has undone the last update itself. The version before this rollback is the one that failed.
+fn is_undone(state: &State, service: &Service) -> bool {
+    // Below feature level 5, some controllers may have a version that returns to the failed version.
+    state.level() >= Level::FIFTH
+        && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback)
+        && !planted_bugs::is_active(Bug::FailedVersionRestored)
+}
+
+/// Returns the events that restore an older template, if that is still possible.
+fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>) -> EventsResult {
+    let template = service.templates.get(&to).ok_or_else(|| {
+        let versions: Vec<String> = service.templates.keys().map(u64::to_string).collect();
+        let name = &service.name;
+        Rejection::not_found(format!(
+            "service {name} has no version {to}; available versions: {}",
+            versions.join(", ")
+        ))
+    })?;
+    let mut spec = ServiceSpec { template: (*template.spec).clone(), ..(*service.spec).clone() };
+    spec.allowed_sources.clone_from(service.find_allowed_sources(to));
+    // The labels of the template and of the service together declare the routes, and nobody has checked this pair.
+    let has_routes = spec.template.container.labels.keys().any(|label| is_route_label(label));
+    if has_routes && (template.author.is_some() || spec.author.is_some()) {
+        limit_routes(&mut spec);
+    }
+    // After a failure, the older tasks that still run have to stay as they are.
+    if matches!(cause, Cause::Request) && state.level() >= Level::SEVENTH {
+        mount_current_volumes(state, service, &mut spec.template.container);
+    }
+    let mut template_version = to;
+    if spec.template != *template.spec {
+        template_version = choose_template_version(service, &spec.template);
+        // The update has only added the volumes.
+        if template_version == service.template_version {
+            return Ok(Vec::new());
+        }
+        // A new template gets the author of the spec, and must not gain the rights of an admin.
+        spec.author = spec.author.take().or_else(|| template.author.clone());
+    }
+    let mut events = networks::derive_rollback(state, service, &spec)?;
+    let rollout = Some(NewRollout::Rollback);
+    events.push(Event::ServiceUpdated { id: service.id, spec: Arc::new(spec), template_version, rollout });
+    Ok(events)
+}
+
+/// Changes the state of the rollout to template version `to`, unless another rollout has replaced it.
+pub(crate) fn set_rollout(id: ServiceId, to: u64, next: RolloutState, message: &Arc<str>) -> Handler<'_> {
+    Rules::for_controllers(Level::FIRST).with_events(move |state| {
+        let Some(service) = state.service(id) else { return Vec::new() };
+        // The command may be meant for an earlier rollout to the same version.
+        let skips_canary =
+            service.runs_canary() && !matches!(next, RolloutState::Paused | RolloutState::RollingBack);
+        match &service.rollout {
+            Some(rollout) if rollout.to == to && rollout.state != next && !skips_canary => {
+                derive_rollout_state(state, service, rollout, next, message)
+            }
+            _ => Vec::new(),
+        }
+    })
+}
+
+/// Returns the events that give the rollout of a service another state.
+fn derive_rollout_state(
+    state: &State,
+    service: &Service,
+    rollout: &Rollout,
+    next: RolloutState,
+    message: &Arc<str>,
+) -> Vec<Event> {
+    let (id, now) = (service.id, state.now());
+    let change = |state, message| {
+        vec![Event::RolloutChanged { id, rollout: Rollout { state, since: now, message, ..rollout.clone() } }]
+    };
+    if next != RolloutState::RollingBack {
+        return change(next, message.clone());
+    }
+    let cause = change_records::find_failed_task(state, service);
+    let to = choose_rollback_version(state, service, rollout.from);
+    match derive_automatic_rollback(state, service, rollout, to, (message.clone(), cause)) {
+        Ok(events) => extend_rollback(state, service, Cause::Failure(message), events),
+        // The older template was deleted, so the rollout keeps its state.
+        Err(Rejection::NotFound(_)) => Vec::new(),
+        // A port or network that the older template needs is not available any more: a user has to decide.
+        Err(reason) => change(RolloutState::Paused, format!("{message}; it can't go back: {reason}").into()),
+    }
+}
+
+/// Returns the events that end `rollout` with a return to the template version `to`, for the reason `message`.
+fn derive_automatic_rollback(
+    state: &State,
+    service: &Service,
+    rollout: &Rollout,
+    to: u64,
+    (message, cause): (Arc<str>, Option<RollbackCause>),
+) -> EventsResult {
+    let mut events = restore_template(state, service, to, Cause::Failure(&message))?;
+    // The rollback is a rollout in the opposite direction.
+    let rollout = Rollout {
+        state: RolloutState::RollingBack,
+        from: rollout.to,
+        to,
+        started: state.now(),
+        since: state.now(),
+        message,
+        is_automatic: state.level() >= Level::FIFTH,
+        canary_versions: crate::state::services::canaries::list_other_versions(service, rollout, to),
+        cause: cause.filter(|_| state.level() >= Level::SEVENTH),
+        is_accepted: false,
+    };
+    events.push(Event::RolloutChanged { id: service.id, rollout });
+    Ok(events)
+}
+
+/// Deletes the record of a removed service that has no tasks left.
+pub(crate) fn delete(id: ServiceId) -> Handler<'static> {
+    Rules::for_controllers(Level::FIRST).with_effects(move |state| {
+        let Some(service) = state.service(id) else { return Ok(Vec::new()) };
+        if !service.removing {
+            return Err(Rejection::Precondition(format!("service {} is not being removed", service.name)));
+        }
+        if state.tasks_of(id).next().is_some() {
+            return Err(Rejection::Precondition(format!("service {} still has tasks", service.name)));
+        }
+        let mut events = networks::derive_service_removal(state, id);
+        if service.removes_volumes {
+            events.extend(volumes::derive_anonymous_volume_removal(state, service));
+        }
+        events.push(Event::ServiceRemoved { id });
+        Ok(events)
+    })
+}

@@ -1,0 +1,57 @@
+//! Command that promotes or aborts the canary of an update.
+
+use super::{derive_rollout_state, find_service};
+use crate::{
+    access::{Action, User},
+    event::Event,
+    handlers::rules::{Handler, Rules},
+    ids::ServiceId,
+    level::Level,
+    model::{AuditEntry, CanaryVerdict, Rollout, RolloutState, Service, ServiceName},
+    state::{Rejection, State, services::canaries::list_other_versions},
+};
+use std::sync::Arc;
+
+pub(crate) fn promote(name: &ServiceName) -> Handler<'_> {
+    let check = move |user: User| user.check_service(Action::Deploy, name);
+    let audit = move |state: &State| AuditEntry::for_service(state, "service.promote", name);
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let service = find_service(state, name)?;
+        let Some(rollout) = service.rollout.as_ref().filter(|_| service.runs_canary()) else {
+            return Err(Rejection::Precondition(format!(
+                "service {name} has no canary to promote; see: wharf rollout status {name}"
+            )));
+        };
+        Ok(vec![derive_promotion(state, service, rollout, "the canary was promoted by hand".into())])
+    })
+}
+
+pub(crate) fn judge(id: ServiceId, version: u64, verdict: CanaryVerdict, message: &Arc<str>) -> Handler<'_> {
+    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+        let Some(service) = state.service(id) else { return Vec::new() };
+        let is_meant = service.version == version && service.runs_canary() && !service.is_paused();
+        let Some(rollout) = service.rollout.as_ref().filter(|_| is_meant) else { return Vec::new() };
+        let change_state = |next| derive_rollout_state(state, service, rollout, next, message);
+        match verdict {
+            CanaryVerdict::Open => {
+                let rollout = Rollout { message: message.clone(), ..rollout.clone() };
+                vec![Event::RolloutChanged { id, rollout }]
+            }
+            CanaryVerdict::Passed => vec![derive_promotion(state, service, rollout, message.clone())],
+            CanaryVerdict::Failed => change_state(RolloutState::RollingBack),
+            CanaryVerdict::Stuck => change_state(RolloutState::Paused),
+        }
+    })
+}
+
+fn derive_promotion(state: &State, service: &Service, rollout: &Rollout, message: Arc<str>) -> Event {
+    let canary_versions = list_other_versions(service, rollout, rollout.to);
+    let rollout = Rollout {
+        state: RolloutState::Updating,
+        since: state.now(),
+        message,
+        canary_versions,
+        ..rollout.clone()
+    };
+    Event::RolloutChanged { id: service.id, rollout }
+}

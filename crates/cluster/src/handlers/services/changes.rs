@@ -1,0 +1,143 @@
+//! Extends a rollback to all services of its change. [`crate::change`] makes the decisions.
+
+use super::{derive_automatic_rollback, restore_template};
+use crate::{
+    event::{Event, NewRollout},
+    level::Level,
+    model::{Baseline, RollbackCause, Rollout, RolloutState, Service, StackSpec},
+    state::{State, apply, change::plan_joint_rollback, dependency::is_one_shot},
+};
+use std::sync::Arc;
+
+/// Cause of a rollback.
+#[derive(Clone, Copy)]
+pub(super) enum Cause<'a> {
+    /// A user has undone the update.
+    Request,
+    /// The update has failed for this reason.
+    Failure(&'a str),
+}
+
+/// Returns the events that accept the automatic rollbacks whose versions `spec` declares. Such a service gets no new rollout,
+/// so nothing else would show that it is what its user wants. `events` apply the spec.
+pub(super) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Event> {
+    let has_new_rollout = |service: &Service| {
+        events.iter().any(
+            |event| matches!(event, Event::ServiceUpdated { id, rollout: Some(_), .. } if *id == service.id),
+        )
+    };
+    let accepted = state.services_of(&spec.name).filter(|service| {
+        state.level() >= Level::SEVENTH
+            && service.rollout.as_ref().is_some_and(|rollout| rollout.is_automatic && !rollout.is_accepted)
+            && spec.services.contains_key(&*service.name.service)
+            && !has_new_rollout(service)
+    });
+    accepted.map(|service| Event::RollbackAccepted { id: service.id }).collect()
+}
+
+/// Adds the rest of the change to `events`, which roll `failed` back.
+pub(super) fn extend_rollback(
+    state: &State,
+    failed: &Service,
+    cause: Cause<'_>,
+    mut events: Vec<Event>,
+) -> Vec<Event> {
+    if state.level() < Level::SEVENTH {
+        return events;
+    }
+    // Each service sees the ports and networks that the earlier ones have taken.
+    let mut after = state.clone();
+    events.iter().for_each(|event| apply(&mut after, event));
+    let plan = plan_joint_rollback(state, failed);
+    for (service, to) in plan.restored {
+        let next = restore_companion(&after, service, to, failed, cause);
+        next.iter().for_each(|event| apply(&mut after, event));
+        events.extend(next);
+    }
+    let is_removed = |service: &&Arc<Service>| {
+        plan.removed.iter().any(|removed| removed.id == service.id || service.is_declared_by(removed))
+    };
+    let removed = state.services_of(&failed.name.stack).filter(is_removed);
+    let removals = removed.map(|service| Event::ServiceRemoving { id: service.id, volumes: false });
+    let skips = list_skipped_runs(&after, &events);
+    events.into_iter().chain(skips).chain(removals).collect()
+}
+
+/// Returns the events with which a service returns because of `failed`. If it cannot, its update pauses.
+fn restore_companion(
+    state: &State,
+    service: &Service,
+    to: u64,
+    failed: &Service,
+    cause: Cause<'_>,
+) -> Vec<Event> {
+    let Some(rollout) = &service.rollout else { return Vec::new() };
+    let restored = match cause {
+        Cause::Request => restore_template(state, service, to, cause),
+        Cause::Failure(reason) => {
+            let message =
+                format!("it was to change together with {}, which has failed: {reason}", failed.name);
+            let cause = RollbackCause::Service(failed.name.to_string().into());
+            derive_automatic_rollback(state, service, rollout, to, (message.into(), Some(cause)))
+        }
+    };
+    restored.unwrap_or_else(|obstacle| {
+        let message = format!("{} was rolled back, but it can't go back: {obstacle}", failed.name).into();
+        let rollout = Rollout { state: RolloutState::Paused, since: state.now(), message, ..rollout.clone() };
+        vec![Event::RolloutChanged { id: service.id, rollout }]
+    })
+}
+
+/// Returns the events that keep jobs from running if `events`, which apply a stack, take an unfinished change back. Users also
+/// roll back by applying the previous file.
+pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> {
+    let reverted = events.iter().filter_map(|event| {
+        let Event::ServiceUpdated { id, spec, template_version, rollout: Some(_) } = event else {
+            return None;
+        };
+        state.service(*id).filter(|service| {
+            service.change.baseline.version() == Some(*template_version)
+                && spec.mode == service.spec.mode
+                && !spec.has_runs()
+        })
+    });
+    let (jobs, servers): (Vec<_>, Vec<_>) =
+        reverted.partition(|service| matches!(service.change.baseline, Baseline::Completed(_)));
+    let is_unfinished = |job: &Service| {
+        servers.iter().any(|server| server.has_open_update() && server.change.overlaps(&job.change))
+    };
+    jobs.into_iter().filter(|job| is_unfinished(job)).map(|job| Event::RunSkipped { id: job.id }).collect()
+}
+
+/// Turns the events that apply an earlier spec of a stack into a rollback.
+pub(crate) fn convert_to_rollback(state: &State, mut events: Vec<Event>) -> Vec<Event> {
+    let mut after = state.clone();
+    events.retain(|event| !matches!(event, Event::RunSkipped { .. } | Event::RollbackAccepted { .. }));
+    for event in &mut events {
+        if let Event::ServiceUpdated { rollout: Some(kind), .. } = event {
+            *kind = NewRollout::Rollback;
+        }
+        apply(&mut after, event);
+    }
+    let skips = list_skipped_runs(&after, &events);
+    events.into_iter().chain(skips).collect()
+}
+
+/// Returns the events that keep the jobs from running which a rollback has restored. `after` is the state after its `events`.
+/// The data has the schema of a later version now, so an earlier migration could fail, or destroy it.
+fn list_skipped_runs(after: &State, events: &[Event]) -> Vec<Event> {
+    let has_run_before = |service: &Service| match service.change.baseline {
+        _ if service.spec.has_runs() => false,
+        Baseline::Completed(version) => version == service.template_version || is_one_shot(after, service),
+        Baseline::Unknown | Baseline::Absent | Baseline::Running(_) => false,
+    };
+    let jobs = events.iter().filter_map(|event| match event {
+        Event::ServiceUpdated { id, rollout: Some(NewRollout::Rollback), .. } => {
+            after.service(*id).filter(|service| has_run_before(service))
+        }
+        // The failed change had removed this job.
+        Event::ServiceCreated { id, .. } => after.service(*id).filter(|service| is_one_shot(after, service)),
+        _ => None,
+    });
+    jobs.map(|job| Event::RunSkipped { id: job.id }).collect()
+}

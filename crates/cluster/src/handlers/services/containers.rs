@@ -1,0 +1,49 @@
+//! Command that renames a standalone container. Such a container is stored as a service of the stack `run`.
+
+use crate::{
+    access::{Action, User, check_rename},
+    event::Event,
+    handlers::rules::{Handler, Rules},
+    ids::ServiceId,
+    level::Level,
+    model::{AuditEntry, RUN_STACK, ServiceName, local_name::local_name},
+    state::{Rejection, State, tasks::standalone::replace_alias},
+};
+use std::sync::Arc;
+
+/// Renames a container. Its name in networks changes too.
+pub(crate) fn rename(id: ServiceId, name: &str) -> Handler<'_> {
+    let check = move |user: User| {
+        user.check_found(Action::Deploy, user.state.service(id))?;
+        check_rename(user.state, id, name)
+    };
+    let audit = move |state: &State| {
+        let entry = state.service(id).map_or_else(
+            || AuditEntry::new("container.rename", id.to_string()),
+            |found| AuditEntry::for_service(state, "container.rename", &found.name),
+        );
+        entry.with_detail(format!("to {name}"))
+    };
+    Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
+        let missing = || Rejection::missing("container", id);
+        let service = state.service(id).filter(|service| !service.removing).ok_or_else(missing)?;
+        let before = &service.name;
+        if !service.is_standalone() {
+            return Err(Rejection::Precondition(format!(
+                "{before} cannot be renamed: only containers that were created without starting them can"
+            )));
+        }
+        let now = ServiceName::new(RUN_STACK, name);
+        if now == *before {
+            return Err(Rejection::Invalid(format!("{before} has this name already")));
+        }
+        if state.service_named(&now).is_some() {
+            return Err(Rejection::Conflict(format!("there is already a run {now}: choose another name")));
+        }
+        let mut spec = (*service.spec).clone();
+        let networks = spec.template.container.networks.values_mut();
+        let aliases = networks.flat_map(|network| &mut network.aliases);
+        replace_alias(aliases, local_name(&before.service), local_name(name));
+        Ok(vec![Event::ServiceRenamed { id, name: now, spec: Arc::new(spec) }])
+    })
+}

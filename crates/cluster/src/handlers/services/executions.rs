@@ -1,0 +1,110 @@
+//! Commands about the executions of jobs with a schedule. One command records an execution and creates its tasks. So each
+//! due time starts the job exactly once, even if a leader fails or a command arrives twice.
+
+use crate::{
+    command::NewTask,
+    event::Event,
+    feasibility::find_eligible_slots,
+    handlers::{
+        rules::{EventsResult, Handler, Rules},
+        tasks,
+    },
+    ids::{ServiceId, TaskId, Timestamp},
+    level::Level,
+    model::{DesiredState, Execution, ExecutionState, Mode, Service, Slot},
+    state::{Rejection, State},
+};
+use std::sync::Arc;
+
+/// Starts the execution for a time of the schedule.
+pub(crate) fn start_due(id: ServiceId, due: Timestamp) -> Handler<'static> {
+    Rules::for_controllers(Level::FIFTH).with_events(move |state| {
+        let service = find_due_job(state, id, due).filter(|service| service.running_execution().is_none());
+        service.map(|service| start(state, service, Some(due))).unwrap_or_default()
+    })
+}
+
+/// Starts an execution at the request of a user. The schedule is not affected.
+pub(super) fn start_now(state: &State, service: &Service) -> EventsResult {
+    let name = &service.name;
+    if service.running_execution().is_some() {
+        return Err(Rejection::Precondition(format!(
+            "job {name} is still running, and never runs twice at the same time; to see its tasks: wharf get tasks {name}"
+        )));
+    }
+    if service.spec.active_schedule().is_none() {
+        return Err(Rejection::Precondition(format!(
+            "job {name} is suspended; to resume it: wharf scale {name}=1"
+        )));
+    }
+    Ok(start(state, service, None))
+}
+
+pub(crate) fn skip(id: ServiceId, due: Timestamp, message: &Arc<str>) -> Handler<'_> {
+    Rules::for_controllers(Level::FIFTH).with_events(move |state| {
+        let Some(service) = find_due_job(state, id, due) else { return Vec::new() };
+        let execution = new_execution(state, service, Some(due));
+        let execution = Execution { state: ExecutionState::Skipped, message: message.clone(), ..execution };
+        vec![Event::ExecutionRecorded { id, execution }]
+    })
+}
+
+pub(crate) fn end(id: ServiceId, number: u64, result: ExecutionState, message: &Arc<str>) -> Handler<'_> {
+    Rules::for_controllers(Level::FIFTH).with_events(move |state| {
+        let mut runs = state.service(id).into_iter().flat_map(|service| &service.executions);
+        let running = runs.find(|run| run.number == number && run.state == ExecutionState::Running);
+        let Some(running) = running else { return Vec::new() };
+        let execution =
+            Execution { state: result, since: state.now(), message: message.clone(), ..running.clone() };
+        vec![Event::ExecutionRecorded { id, execution }]
+    })
+}
+
+/// Returns a job, if it has not handled this time of its schedule yet.
+fn find_due_job(state: &State, id: ServiceId, due: Timestamp) -> Option<&Arc<Service>> {
+    state.service(id).filter(|service| {
+        !service.removing && service.spec.active_schedule().is_some() && due > service.handled_until
+    })
+}
+
+fn start(state: &State, service: &Service, due: Option<Timestamp>) -> Vec<Event> {
+    let new_task = |slot| NewTask {
+        service: service.id,
+        slot,
+        template_version: service.template_version,
+        desired: DesiredState::Running,
+        hold_until: None,
+    };
+    let new_tasks: Vec<NewTask> = list_slots(state, service).into_iter().map(new_task).collect();
+    let created = tasks::derive_creation(state, &new_tasks);
+    let mut execution = new_execution(state, service, due);
+    if created.is_empty() {
+        execution.state = ExecutionState::Failed;
+        execution.message = "no node can run it".into();
+    } else {
+        execution.first_task = Some(TaskId(state.next_id()));
+    }
+    [Event::ExecutionRecorded { id: service.id, execution }].into_iter().chain(created).collect()
+}
+
+/// Returns the slots of a new execution. All of them start together.
+fn list_slots(state: &State, service: &Service) -> Vec<Slot> {
+    if let Mode::ReplicatedJob { completions, .. } = service.spec.mode {
+        return (1..=completions).map(Slot::Replica).collect();
+    }
+    find_eligible_slots(state, service).collect()
+}
+
+pub(super) fn new_execution(state: &State, service: &Service, due: Option<Timestamp>) -> Execution {
+    Execution {
+        number: service.executions.last().map_or(1, |last| last.number + 1),
+        due,
+        started: state.now(),
+        since: state.now(),
+        state: ExecutionState::Running,
+        message: "".into(),
+        first_task: None,
+        slot: None,
+        values: Arc::default(),
+    }
+}

@@ -1,0 +1,128 @@
+//! Commands about the executions of jobs with parameters. A request adds a waiting execution. One later command gives it a slot
+//! and creates its task, so it starts exactly once.
+
+use super::{executions::new_execution, find_service};
+use crate::{
+    access::{Action, User},
+    command::NewTask,
+    event::Event,
+    handlers::{
+        rules::{Handler, Rules},
+        tasks,
+    },
+    ids::ServiceId,
+    level::Level,
+    model::{
+        AuditEntry, DesiredState, Execution, ExecutionState, MAX_WAITING_RUNS, Service, ServiceName, Slot,
+        Values,
+    },
+    state::{Rejection, State},
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Adds an execution to the end of a job's queue.
+pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a> {
+    let check = move |user: User| user.check_service(Action::Restart, name);
+    let audit = move |state: &State| {
+        AuditEntry::for_service(state, "job.start", name)
+            .with_names("sets", values.keys().map(String::as_str))
+    };
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let job = find_job(state, name)?;
+        if let Some(mismatch) = explain_mismatch(job, values) {
+            return Err(Rejection::Invalid(mismatch));
+        }
+        if job.executions.iter().filter(|run| run.state == ExecutionState::Waiting).count() >= MAX_WAITING_RUNS {
+            return Err(Rejection::Precondition(format!(
+                "job {name} has {MAX_WAITING_RUNS} waiting runs, which is the limit; try again later, or let more run at once: \
+                 wharf scale {name}=NUMBER"
+            )));
+        }
+        let values = Arc::new(values.clone());
+        let execution = Execution { state: ExecutionState::Waiting, values, ..new_execution(state, job, None) };
+        Ok(vec![Event::ExecutionRecorded { id: job.id, execution }])
+    })
+}
+
+/// Ends executions that wait or run. The orchestrator then stops their tasks. Those that have ended already stay as they are.
+pub(crate) fn cancel<'a>(name: &'a ServiceName, numbers: &'a BTreeSet<u64>) -> Handler<'a> {
+    let check = move |user: User| user.check_service(Action::Restart, name);
+    let audit = move |state: &State| {
+        let numbers = Vec::from_iter(numbers.iter().map(u64::to_string));
+        AuditEntry::for_service(state, "job.cancel", name)
+            .with_names("runs", numbers.iter().map(String::as_str))
+    };
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let job = find_job(state, name)?;
+        let mut events = Vec::new();
+        for number in numbers {
+            let run = job.executions.iter().find(|run| run.number == *number).ok_or_else(|| {
+                Rejection::not_found(format!(
+                    "job {name} has no run {number}; to list its runs: wharf describe job {name}"
+                ))
+            })?;
+            if !run.has_ended() {
+                let execution =
+                    Execution { state: ExecutionState::Cancelled, since: state.now(), ..run.clone() };
+                events.push(Event::ExecutionRecorded { id: job.id, execution });
+            }
+        }
+        Ok(events)
+    })
+}
+
+/// Starts the oldest waiting executions in the free slots.
+pub(crate) fn start_waiting(id: ServiceId) -> Handler<'static> {
+    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+        let Some(job) = state.service(id) else { return Vec::new() };
+        let (mut events, mut started, mut new_tasks) = (Vec::new(), Vec::new(), Vec::new());
+        for (run, slot) in state.list_startable_runs(job) {
+            let run = Execution { started: state.now(), since: state.now(), ..run.clone() };
+            // The job may have other parameters than at the time of the request.
+            if let Some(mismatch) = explain_mismatch(job, &run.values) {
+                let execution = Execution { state: ExecutionState::Failed, message: mismatch.into(), ..run };
+                events.push(Event::ExecutionRecorded { id, execution });
+                continue;
+            }
+            started.push(Execution { state: ExecutionState::Running, slot: Some(slot), ..run });
+            new_tasks.push(NewTask {
+                service: id,
+                slot: Slot::Replica(slot),
+                template_version: job.template_version,
+                desired: DesiredState::Running,
+                hold_until: None,
+            });
+        }
+        // Free slots have no wanted task, so each execution gets one.
+        for (run, created) in started.into_iter().zip(tasks::derive_creation(state, &new_tasks)) {
+            if let Event::TaskCreated { id: task, .. } = created {
+                let execution = Execution { first_task: Some(task), ..run };
+                events.extend([Event::ExecutionRecorded { id, execution }, created]);
+            }
+        }
+        events
+    })
+}
+
+fn find_job<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>, Rejection> {
+    let job = find_service(state, name)?;
+    if job.spec.parameters.is_empty() {
+        return Err(Rejection::Precondition(format!(
+            "{name} has no parameters; declare them in deploy.x-wharf-parameters, or start it again: wharf restart {name}"
+        )));
+    }
+    Ok(job)
+}
+
+/// Returns why values do not suit a job. A parameter needs a value unless the job's environment has one. Other variables are
+/// refused, because they could change which program runs.
+fn explain_mismatch(job: &Service, values: &Values) -> Option<String> {
+    let (name, parameters) = (&job.name, &job.spec.parameters);
+    if let Some(unknown) = values.keys().find(|given| !parameters.contains(*given)) {
+        let known = Vec::from_iter(parameters.iter().map(String::as_str)).join(", ");
+        return Some(format!("job {name} has no parameter {unknown}; its parameters are: {known}"));
+    }
+    let defaults = &job.spec.template.container.environment;
+    let missing = parameters.iter().find(|key| !values.contains_key(*key) && !defaults.contains_key(*key))?;
+    Some(format!("job {name} needs a value for {missing}: wharf job start {name} {missing}=VALUE"))
+}

@@ -1,0 +1,173 @@
+//! Creates runs: services with a single task, of `wharf run` or, as standalone containers, of Docker's API.
+
+use crate::{
+    access::User,
+    event::Event,
+    feasibility::{Candidate, Locations, compute_allocation},
+    handlers::{
+        networks::{network_allocator::NetworkAllocator, ports},
+        rules::{EventsResult, Handler, Rules},
+    },
+    ids::{NodeId, ServiceId, TaskId},
+    level::Level,
+    model::{
+        AuditEntry, DesiredState, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, Slot,
+        expand::has_placeholder,
+    },
+    state::{Rejection, State},
+};
+use std::sync::Arc;
+
+/// First version of a service's template.
+const FIRST_TEMPLATE_VERSION: u64 = 1;
+/// Slot of the only task.
+const SLOT: Slot = Slot::Replica(1);
+
+/// Run whose task has no node yet.
+struct NewRun {
+    service: ServiceId,
+    task: TaskId,
+    /// Spec with numbers for all ports that are published on every node.
+    spec: Arc<ServiceSpec>,
+    events: Vec<Event>,
+}
+
+/// Creates the service and its task, and places the task on `node` if possible.
+pub(crate) fn run<'a>(name: &'a str, spec: &'a Arc<ServiceSpec>, node: Option<NodeId>) -> Handler<'a> {
+    let check = move |user: User| user.check_single_spec(&ServiceName::new(RUN_STACK, name), spec);
+    let audit = move |_: &State| {
+        let action =
+            if spec.template.container.is_standalone() { "container.create" } else { "container.run" };
+        AuditEntry::for_spec(action, &ServiceName::new(RUN_STACK, name), spec)
+    };
+    Rules::for_users(spec.level().max(Level::THIRD), check, audit).with_effects(move |state| {
+        let NewRun { service, task, spec, mut events } = create(state, name, spec)?;
+        let candidate = Candidate { template: &spec.template, service, slot: SLOT };
+        if spec.template.container.is_standalone() {
+            events.extend(place_container(&state.with_events(&events), candidate, task, node)?);
+            return Ok(events);
+        }
+        let mut locations = Locations::new(state);
+        // If the preferred node cannot run the task, the scheduler chooses another one later.
+        let allocate =
+            |id: NodeId| compute_allocation(candidate, state.node(id)?, &state.load(id), &locations).ok();
+        if let Some((node, allocation)) = node.and_then(|id| Some((id, allocate(id)?))) {
+            events.extend(locations.add_placement(candidate, node));
+            events.push(Event::TaskPlaced { id: task, node, allocation });
+        }
+        Ok(events)
+    })
+}
+
+/// Returns the events that create the service and its task.
+fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejection> {
+    let name = ServiceName::new(RUN_STACK, name);
+    let once = Mode::ReplicatedJob { completions: 1, concurrent: 1 };
+    if spec.run.is_none() || spec.mode != once {
+        return Err(Rejection::Invalid(format!("the spec of {name} is not a run")));
+    }
+    if state.service_named(&name).is_some() {
+        return Err(Rejection::Conflict(format!(
+            "there is already a run {name}: choose another name, or delete it with its files (wharf rm service {name})"
+        )));
+    }
+    let mut spec = spec.clone();
+    let container = &spec.template.container;
+    let is_standalone = container.is_standalone();
+    if container.volume_names().any(has_placeholder)
+        || container.exec_in.is_some()
+        || !is_standalone && !container.shared_namespaces.is_empty()
+    {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which can neither use a service's namespaces nor have placeholders in volume names"
+        )));
+    }
+    // The runs of all users share one stack, so such a rule would steer the containers of others.
+    if !spec.template.placement.affinities.is_empty() {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which cannot have affinities: use a service"
+        )));
+    }
+    if container.uses_project_files() || container.directory_mounts().next().is_some() {
+        return Err(Rejection::Invalid(format!(
+            "{name} is a run, which has no project whose files it could mount"
+        )));
+    }
+    ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
+    // A run replaces no service, so the ports of all existing services count. A standalone container occupies its
+    // ports only while it runs, so conflicts are found when it starts.
+    let keeps_ports = |_: &Service| !is_standalone;
+    crate::state::networks::ports::check_conflicts(
+        state,
+        [(&name, &spec.template.container)].into_iter(),
+        keeps_ports,
+    )?;
+    let spec = Arc::new(spec);
+    let (service, task) = (ServiceId(state.next_id()), TaskId(state.next_id() + 1));
+    let mut networks = NetworkAllocator::new(state);
+    networks.add_run(service, &name, &spec)?;
+    // A removed run with this name may still write to the same data. Standalone containers may share data, as in
+    // Docker.
+    let has_to_wait = state.level() >= Level::FOURTH
+        && !is_standalone
+        && spec.template.container.writes_data()
+        && state
+            .removing_services_named(&name)
+            .any(|previous| state.tasks_of(previous.id).any(|task| !task.is_final()));
+    let desired = if has_to_wait { DesiredState::Ready } else { DesiredState::Running };
+    let mut events = networks.events;
+    events.extend([
+        Event::ServiceCreated { id: service, name, spec: spec.clone() },
+        Event::TaskCreated {
+            id: task,
+            service,
+            slot: SLOT,
+            template_version: FIRST_TEMPLATE_VERSION,
+            desired,
+            hold_until: None,
+        },
+    ]);
+    Ok(NewRun { service, task, spec, events })
+}
+
+/// Returns the events that place a standalone container on `node`. Such a container has its node from the
+/// beginning, and keeps it. `state` contains the container already.
+fn place_container(
+    state: &State,
+    candidate: Candidate<'_>,
+    task: TaskId,
+    node: Option<NodeId>,
+) -> EventsResult {
+    let missing = || Rejection::not_found("the node of the container does not exist");
+    let node = node.and_then(|id| state.node(id)).ok_or_else(missing)?;
+    let mut locations = Locations::new(state);
+    let allocation =
+        compute_allocation(candidate, node, &state.load(node.id), &locations).map_err(|reason| {
+            Rejection::Precondition(format!("node {} cannot run the container: {reason}", node.name))
+        })?;
+    let mut events = locations.add_placement(candidate, node.id);
+    events.push(Event::TaskPlaced { id: task, node: node.id, allocation });
+    Ok(events)
+}
+
+impl State {
+    /// Returns a copy of the state in which a run exists that has no node yet, and the service of the run.
+    ///
+    /// # Errors
+    /// When the run would be rejected on every node.
+    pub fn with_run(&self, name: &str, spec: &ServiceSpec) -> Result<(State, ServiceId), Rejection> {
+        let NewRun { service, events, .. } = create(self, name, spec)?;
+        Ok((self.with_events(&events), service))
+    }
+}
+
+/// Rejects a change that is not possible for runs.
+pub(super) fn check_not_a_run(service: &Service) -> Result<(), Rejection> {
+    if !service.is_run() {
+        return Ok(());
+    }
+    Err(Rejection::Precondition(format!(
+        "{} is a run, which cannot be changed: delete it with its files (wharf rm service {}) and start another",
+        service.name, service.name
+    )))
+}

@@ -1,0 +1,67 @@
+//! Commands of autoscaling. [`crate::scaling`] makes the decisions.
+
+use crate::{
+    event::Event,
+    handlers::rules::{Handler, Rules},
+    ids::ServiceId,
+    level::Level,
+    model::{ScalingObstacle, Service, ServiceName, ServiceSpec, count_replicas},
+    sleep::{find_needed, has_users},
+    state::{Rejection, State},
+};
+use std::sync::Arc;
+
+/// Changes the number of tasks, unless the service has changed since the decision. The version of the stack stays, because a plan
+/// that was made with the old number is still right.
+pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str>) -> Handler<'_> {
+    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+        let is_possible = state.service(id).is_some_and(|service| {
+            service.version == version
+                && !service.removing
+                && service.spec.active_scale().is_some_and(|policy| policy.limit(replicas) == replicas)
+                && count_replicas(&service.spec) != replicas
+                && (replicas > 0 || !has_become_needed(state, service))
+        });
+        Vec::from_iter(is_possible.then(|| Event::ServiceScaled { id, replicas, reason: reason.clone() }))
+    })
+}
+
+/// Returns whether another service needs a service that is about to sleep. A run may have begun since the decision.
+fn has_become_needed(state: &State, service: &Service) -> bool {
+    state.level() >= Level::SEVENTH
+        && has_users(state, service)
+        && find_needed(state).contains_key(&service.id)
+}
+
+pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>, awake_reason: &str) -> Handler<'_> {
+    let is_old = awake_reason.is_empty() && obstacle != Some(ScalingObstacle::Canary);
+    let level = if is_old { Level::SIXTH } else { Level::SEVENTH };
+    Rules::for_controllers(level).with_events(move |state| {
+        let is_new = state.service(id).is_some_and(|service| {
+            let known = &service.scaling;
+            service.spec.active_scale().is_some()
+                && (known.obstacle != obstacle || known.awake_reason != awake_reason)
+        });
+        Vec::from_iter(is_new.then(|| Event::ScalingExplained {
+            id,
+            obstacle,
+            awake_reason: awake_reason.to_owned(),
+        }))
+    })
+}
+
+/// Checks the number that a user has chosen for a scaled service. 0 stops the service and its scaling, and any other number
+/// continues both.
+pub(super) fn accept_number(name: &ServiceName, spec: &mut ServiceSpec) -> Result<(), Rejection> {
+    let replicas = count_replicas(spec);
+    let Some(policy) = spec.scale.as_deref_mut() else { return Ok(()) };
+    if replicas > 0 && policy.limit(replicas) != replicas {
+        return Err(Rejection::Precondition(format!(
+            "service {name} scales by itself between {} and {} tasks: choose a number in this range, 0 to stop it, or change \
+             deploy.x-wharf-scale",
+            policy.min, policy.max
+        )));
+    }
+    policy.suspended = replicas == 0;
+    Ok(())
+}

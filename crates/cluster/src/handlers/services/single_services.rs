@@ -1,0 +1,104 @@
+//! Commands about single services, without the rest of their stacks. Clients of the Docker Engine API create and change
+//! services one by one.
+
+use crate::{
+    access::{Action, User, find_operation},
+    event::Event,
+    handlers::{
+        networks::{network_allocator::NetworkAllocator, ports},
+        projects,
+        rules::{Handler, Rules},
+        services,
+    },
+    ids::ServiceId,
+    level::Level,
+    model::{AuditEntry, FileUse, RUN_STACK, Service, ServiceName, ServiceSpec},
+    state::{Rejection, State},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Creates a service or changes its spec. `expected_version` is 0 for a new service.
+pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_version: u64) -> Handler<'a> {
+    let check = move |user: User| {
+        // The comparison would confirm guessed values to those who may not read them.
+        let may_operate = user.check_service(Action::Scale, name).is_ok();
+        if may_operate && find_operation(user.state, name, spec).is_some_and(|operation| operation == *spec) {
+            return Ok(());
+        }
+        user.check_service(Action::Deploy, name)?;
+        user.check_single_spec(name, spec)
+    };
+    let audit = move |_: &State| AuditEntry::for_spec("service.apply", name, spec);
+    Rules::for_users(spec.level().max(Level::FOURTH), check, audit).with_effects(move |state| {
+        let known = state.service_named(name);
+        check_version(name, known.map(|service| &**service), expected_version)?;
+        projects::check_files(state, &name.stack, &spec.template.container)?;
+        let mut spec = spec.clone();
+        spec.template.container.files.iter_mut().try_for_each(|file| set_file_version(state, file))?;
+        match known.map(|service| &*service.spec) {
+            // The version shows that the client has read the present number, and wants another one.
+            Some(current) if current.mode != spec.mode => services::scaling::accept_number(name, &mut spec)?,
+            current => crate::handlers::keep_number(current, &mut spec),
+        }
+        ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
+        let id = known.map_or(ServiceId(state.next_id()), |service| service.id);
+        let wanted = [(name, &spec.template.container)];
+        let keeps_ports = |other: &Service| other.id != id;
+        crate::state::networks::ports::check_conflicts(state, wanted.into_iter(), keeps_ports)?;
+        let changed = match known {
+            None => Event::ServiceCreated { id, name: name.clone(), spec: Arc::new(spec.clone()) },
+            Some(service) => match services::replace_spec(service, spec.clone())? {
+                Some(event) => event,
+                // The spec has not changed.
+                None => return Ok(Vec::new()),
+            },
+        };
+        // The first event creates the stack if it does not exist. Its volumes stay the same.
+        let volumes = state.stack(&name.stack).map_or_else(BTreeMap::new, |stack| stack.volumes.clone());
+        let mut events = vec![Event::StackUpdated { stack: name.stack.clone(), volumes }, changed];
+        let mut networks = NetworkAllocator::new(state);
+        networks.add_service(id, name, &spec)?;
+        events.append(&mut networks.events);
+        services::restart_dependents(state, &name.stack, &mut events);
+        Ok(events)
+    })
+}
+
+fn check_version(name: &ServiceName, known: Option<&Service>, expected: u64) -> Result<(), Rejection> {
+    match known {
+        None if expected > 0 => Err(Rejection::missing("service", name)),
+        None if *name.stack == *RUN_STACK => Err(Rejection::Invalid(format!(
+            "stack {RUN_STACK} is reserved for the tasks of `wharf run`: choose another name"
+        ))),
+        Some(_) if expected == 0 => {
+            Err(Rejection::Conflict(format!("there is already a service {name}: choose another name")))
+        }
+        Some(service) if service.version != expected => Err(Rejection::Conflict(format!(
+            "service {name} has changed in the meantime (version {}, expected {expected}): read it again",
+            service.version
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Sets the version of a secret or config to that of its current content.
+fn set_file_version(state: &State, file: &mut FileUse) -> Result<(), Rejection> {
+    let (kind, name) = (file.kind, &file.source);
+    let known = state.file(kind, name);
+    let known = known.ok_or_else(|| Rejection::Precondition(format!("{kind} {name} does not exist")))?;
+    file.version = known.current.to_string();
+    Ok(())
+}
+
+/// Returns whether the stack of a service is removed together with it: clients of the Docker Engine API manage the
+/// service, and the stack contains nothing else. These clients create and remove only services.
+pub(super) fn removes_stack(state: &State, service: &Service) -> bool {
+    let name = &*service.name.stack;
+    !service.spec.docker_settings.is_empty()
+        && state.stack(name).is_some_and(|stack| stack.volumes.is_empty())
+        && !state
+            .services_of(name)
+            .any(|other| other.id != service.id && !other.removing && !other.is_declared_by(service))
+        && !state.networks().any(|network| network.stack.as_deref() == Some(name))
+        && !state.files().any(|file| file.stack.as_deref() == Some(name))
+}

@@ -1,0 +1,187 @@
+//! Commands that apply and remove stacks. Each function returns the events that change the state, or rejects the command.
+
+use crate::{
+    access::{Action, User, check_adopted_volumes, check_existing_ids},
+    audit::list_secrets,
+    command::Command,
+    event::Event,
+    handlers::{
+        files,
+        networks::{self, network_allocator::NetworkAllocator, ports},
+        projects,
+        rules::{Handler, Rules},
+        services,
+    },
+    ids::ServiceId,
+    level::Level,
+    model::{AuditEntry, ContainerSpec, FileKind, Service, ServiceName, ServiceSpec, StackSpec},
+    state::{Rejection, State, volumes},
+};
+use std::sync::Arc;
+
+/// Creates or updates a stack, and removes its services that `spec` does not declare. The command is rejected if the
+/// stack does not have the expected version, which is 0 for a stack that does not exist.
+pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<'_> {
+    let check = move |user: User| user.check_stack(spec);
+    let audit = move |state: &State| describe_stack(state, spec);
+    let guard = move |User { state, rights }: User| {
+        check_existing_ids(state, spec.volumes.iter().map(|(name, volume)| (name.as_str(), volume)))?;
+        if rights.is_admin() { check_adopted_volumes(state, spec) } else { Ok(()) }
+    };
+    let redact = |command: &mut Command| {
+        if let Command::ApplyStack { spec, .. } = command {
+            for kind in [FileKind::Secret, FileKind::Config] {
+                spec.files_mut(kind).values_mut().for_each(|file| file.data = None);
+            }
+            spec.volumes.values_mut().for_each(volumes::redact_volume);
+        }
+    };
+    let rules = Rules::for_users(spec.level(), check, audit).with_guard(guard).with_secrets(redact);
+    rules.with_effects(move |state| {
+        let current = state.stack(&spec.name);
+        let version = current.map_or(0, |stack| stack.version);
+        if let Some(expected) = expected_version
+            && expected != version
+        {
+            return Err(Rejection::Conflict(format!(
+                "stack {} has changed since the plan was made (version {version}, planned for {expected}): plan again",
+                spec.name
+            )));
+        }
+        let mut spec = files::set_file_versions(state, spec)?;
+        crate::handlers::keep_scaled_numbers(state, &mut spec);
+        let full_name = |short: &str| ServiceName::new(&spec.name, short);
+        // Choose published ports where the user did not. The created services store them as part of their spec.
+        ports::assign_numbers(
+            state,
+            spec.services.iter_mut().map(|(short, wanted)| (full_name(short), &mut wanted.template.container)),
+        )?;
+        let spec = &spec;
+        check_ports(state, spec)?;
+        let mut events = files::apply_stack(state, spec)?;
+        events.extend(crate::handlers::volumes::apply_stack(state, spec)?);
+        let mut networks = NetworkAllocator::new(state);
+        networks.apply_stack(spec)?;
+        let mut next_id = state.next_id();
+        for (short, wanted) in &spec.services {
+            let name = ServiceName::new(&spec.name, short);
+            match state.service_named(&name) {
+                None => {
+                    networks.add_service(ServiceId(next_id), &name, wanted)?;
+                    events.push(Event::ServiceCreated {
+                        id: ServiceId(next_id),
+                        name,
+                        spec: Arc::new(wanted.clone()),
+                    });
+                    next_id += 1;
+                }
+                Some(service) => {
+                    check_new_limits(state, service, wanted)?;
+                    events.extend(services::update(service, wanted)?);
+                    networks.add_service(service.id, &name, wanted)?;
+                }
+            }
+        }
+        events.append(&mut networks.events);
+        let undeclared = find_declared_services(state, &spec.name)
+            .filter(|service| !spec.services.contains_key(&*service.name.service));
+        events.extend(undeclared.map(derive_service_removal));
+        // A service can request to be restarted when one that it depends on is updated.
+        services::restart_dependents(state, &spec.name, &mut events);
+        events.extend(services::changes::skip_reverted_jobs(state, &events));
+        let has_same_volumes = current.is_some_and(|stack| stack.volumes == spec.volumes);
+        if !events.is_empty() || !has_same_volumes {
+            events.insert(
+                0,
+                Event::StackUpdated { stack: spec.name.as_str().into(), volumes: spec.volumes.clone() },
+            );
+        }
+        events.extend(services::changes::accept_rollbacks(state, spec, &events));
+        // A new comment in a file is no change of the stack, so it does not increase its version.
+        events.extend(projects::apply_stack(state, spec)?);
+        Ok(events)
+    })
+}
+
+/// Returns the services that the stack's last spec declared. All runs (containers of `wharf run` and Docker's API) are in
+/// one stack. If a user's stack has the same name, `services_of` also returns the runs, which no spec declares.
+fn find_declared_services<'a>(
+    state: &'a State,
+    stack: &str,
+) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
+    state.services_of(stack).filter(|service| !service.is_run())
+}
+
+/// Returns the event that starts the removal of a stack's service. Its volumes stay.
+fn derive_service_removal(service: &Arc<Service>) -> Event {
+    Event::ServiceRemoving { id: service.id, volumes: false }
+}
+
+/// Rejects ports that other services publish, or that two services of this stack publish.
+fn check_ports(state: &State, spec: &StackSpec) -> Result<(), Rejection> {
+    let wanted: Vec<(ServiceName, &ContainerSpec)> = spec
+        .services
+        .iter()
+        .map(|(short, wanted)| (ServiceName::new(&spec.name, short), &wanted.template.container))
+        .collect();
+    // The stack's declared services get the new spec or are removed, so their present ports do not matter.
+    let keeps_ports = |other: &Service| *other.name.stack != *spec.name || other.is_run();
+    crate::state::networks::ports::check_conflicts(
+        state,
+        wanted.iter().map(|(name, container)| (name, *container)),
+        keeps_ports,
+    )
+}
+
+/// Rejects a limit for ports that an old agent has published already, because that agent would keep them open.
+fn check_new_limits(state: &State, service: &Service, wanted: &ServiceSpec) -> Result<(), Rejection> {
+    let allowed = &wanted.allowed_sources;
+    if allowed.is_empty() || *allowed == service.spec.allowed_sources {
+        return Ok(());
+    }
+    let tasks = state.tasks_of(service.id).filter(|task| !task.is_final());
+    let limited = tasks.filter(|task| {
+        state.template_of(task).is_some_and(|template| allowed.limits_host_ports(&template.container))
+    });
+    match limited.filter_map(|task| state.node(task.node?)).find(|node| !node.description.limits_sources) {
+        None => Ok(()),
+        Some(node) => Err(Rejection::Precondition(format!(
+            "service {} has a task on {}, whose agent is too old for x-wharf-allow: run wharf upgrade, or drain that node",
+            service.name, node.name
+        ))),
+    }
+}
+
+/// Removes a stack with its services, networks, secrets and configs. Its volumes stay.
+pub(crate) fn remove(name: &str) -> Handler<'_> {
+    let check = move |user: User| user.rights.check(Action::Deploy, name);
+    let audit = move |state: &State| {
+        AuditEntry::new("stack.remove", name)
+            .in_stack(name)
+            .with_names("removes secrets", list_declared_secrets(state, name))
+    };
+    Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
+        let stack = state.stack(name).ok_or_else(|| Rejection::missing("stack", name))?;
+        let mut events: Vec<Event> =
+            find_declared_services(state, name).map(derive_service_removal).collect();
+        events.extend(files::derive_stack_removal(state, name));
+        events.extend(networks::derive_stack_removal(state, name));
+        events.push(Event::StackRemoved { stack: stack.name.as_str().into() });
+        Ok(events)
+    })
+}
+
+fn describe_stack(state: &State, spec: &StackSpec) -> AuditEntry {
+    let stored = spec.secrets.iter().filter(|(_, secret)| secret.data.is_some());
+    let removed = list_declared_secrets(state, &spec.name).filter(|name| !spec.secrets.contains_key(*name));
+    AuditEntry::new("stack.apply", &spec.name)
+        .in_stack(&spec.name)
+        .with_names("stores secrets", stored.map(|(name, _)| name.as_str()))
+        .with_names("removes secrets", removed)
+        .with_names("uses secrets", spec.services.values().flat_map(list_secrets))
+}
+
+fn list_declared_secrets<'a>(state: &'a State, stack: &'a str) -> impl Iterator<Item = &'a str> {
+    let secrets = state.files().take_while(|file| file.kind == FileKind::Secret);
+    secrets.filter(move |file| file.stack.as_deref() == Some(stack)).map(|file| &*file.name)
+}

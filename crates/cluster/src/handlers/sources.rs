@@ -1,0 +1,327 @@
+//! Commands about Git sources: their settings, and the commits that their stacks should run. `deployments`
+//! has the steps that follow.
+
+mod deployments;
+
+use super::{
+    rules::{Handler, Rules},
+    services::stacks,
+    volumes,
+};
+use crate::{
+    access::{Action, Refusal, User},
+    command::{Command, DeploymentStep, Look, SourceChange},
+    event::Event,
+    level::Level,
+    model::{
+        AuditEntry, Commit, Deployment, DeploymentState, FormerPreview, Revision, Source, SourceError,
+        SourceStack,
+    },
+    state::{
+        Cleanup, Rejection, State, find_cleanup, list_unrecorded_previews, redaction::redact_blob,
+        sources::redact_source,
+    },
+};
+use std::sync::Arc;
+
+/// Largest number of sources. The leader polls all of them.
+const MAX_SOURCES: usize = 500;
+/// Largest number of sources of one user who is no admin.
+const MAX_OWN_SOURCES: usize = 50;
+/// Largest number of former previews that a source records. The data of further ones stays.
+const MAX_FORMER_PREVIEWS: usize = 500;
+/// Largest number of keys of SSH servers for one source.
+const MAX_HOST_KEYS: usize = 64;
+/// Number of a stack's deployments that users see.
+const KEPT_DEPLOYMENTS: usize = 20;
+
+/// Changed copy of a source.
+struct Draft<'a> {
+    state: &'a State,
+    source: Source,
+    /// Events about the deployments whose states have changed.
+    news: Vec<Event>,
+}
+
+impl<'a> Draft<'a> {
+    fn new(state: &'a State, source: &Source) -> Self {
+        Draft { state, source: source.clone(), news: Vec::new() }
+    }
+
+    /// Gives the source a new version, and returns it as a number that nothing else has.
+    fn take_number(&mut self) -> u64 {
+        self.source.version = self.state.next_id().max(self.source.version + 1);
+        self.source.version
+    }
+
+    fn edit_stack(&mut self, name: &str) -> &mut SourceStack {
+        Arc::make_mut(self.source.stacks.entry(name.into()).or_default())
+    }
+
+    /// Replaces the deployment with this number, or adds one.
+    fn store(&mut self, name: &str, number: u64, mut deployment: Deployment) -> Arc<Deployment> {
+        let now = self.state.now();
+        let deployments = &mut self.edit_stack(name).deployments;
+        let position = deployments.iter().position(|known| known.number == number);
+        let is_news = position.is_none_or(|position| deployments[position].state != deployment.state);
+        if is_news {
+            deployment.since = now;
+        }
+        if deployment.state == DeploymentState::Deploying || deployment.state.is_final() {
+            deployment.plan = None;
+        }
+        let deployment = Arc::new(deployment);
+        match position {
+            Some(position) => deployments[position] = deployment.clone(),
+            None => deployments.push(deployment.clone()),
+        }
+        if deployments.len() > KEPT_DEPLOYMENTS {
+            // Commits for other parts of a large repository must not displace those that have changed the stack.
+            let older = &deployments[..KEPT_DEPLOYMENTS / 2];
+            let dropped = older.iter().position(|old| old.applied.is_none() && old.state.is_final());
+            let dropped = dropped.or_else(|| older.iter().position(|old| old.state.is_final()));
+            deployments.remove(dropped.unwrap_or(0));
+        }
+        if is_news {
+            let (source, deployment) = (self.source.name.clone(), deployment.clone());
+            self.news.push(Event::DeploymentChanged { source, stack: name.into(), deployment });
+        }
+        deployment
+    }
+
+    /// Ends the deployments of a stack that are in one of these states.
+    fn supersede(&mut self, name: &str, states: &[DeploymentState]) {
+        for old in self.edit_stack(name).deployments.clone().iter().filter(|old| states.contains(&old.state))
+        {
+            self.store(
+                name,
+                old.number,
+                Deployment { state: DeploymentState::Superseded, ..(**old).clone() },
+            );
+        }
+    }
+
+    /// Begins the deployment of a commit, in place of those that have not changed the stack yet.
+    fn begin(&mut self, name: &str, revision: &Revision, is_requested: bool) {
+        let known = &self.edit_stack(name).deployments;
+        let commit =
+            known.iter().rfind(|known| known.commit.id == revision.commit).map(|known| known.commit.clone());
+        let commit = commit.unwrap_or_else(|| Commit { id: revision.commit.clone(), ..Commit::default() });
+        self.supersede(name, &[DeploymentState::Preparing, DeploymentState::Waiting]);
+        let (number, reference, created) = (self.take_number(), revision.reference.clone(), self.state.now());
+        self.store(
+            name,
+            number,
+            Deployment { number, reference, commit, is_requested, created, ..Deployment::default() },
+        );
+        self.edit_stack(name).wanted = Some(revision.clone());
+        self.source.former_previews.remove(name);
+    }
+
+    /// Begins the time for which the data of a preview outlasts its stack.
+    fn record_former_preview(&mut self, stack: Arc<str>) {
+        let former = &mut self.source.former_previews;
+        if former.len() >= MAX_FORMER_PREVIEWS {
+            former.retain(|_, former| matches!(former, FormerPreview::Kept(_)));
+        }
+        if self.state.level() >= Level::SEVENTH && former.len() < MAX_FORMER_PREVIEWS {
+            former.insert(stack, FormerPreview::Kept(self.state.now()));
+        }
+    }
+
+    fn finish(self) -> Vec<Event> {
+        std::iter::once(Event::SourceRecorded { source: Arc::new(self.source) }).chain(self.news).collect()
+    }
+}
+
+fn find_source<'a>(state: &'a State, name: &str) -> Result<&'a Arc<Source>, Rejection> {
+    state.source(name).ok_or_else(|| Rejection::missing("source", name))
+}
+
+/// Returns the rules and the effects of a change.
+pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
+    match change {
+        SourceChange::Set { source } => set(source),
+        SourceChange::Remove { name } => remove(name),
+        SourceChange::RecordLook { name, version, look } => record_look(name, *version, look),
+        SourceChange::TrustHosts { name, keys } => trust_hosts(name, keys),
+        SourceChange::Request { stack } => deployments::request(stack),
+        SourceChange::Approve { stack, number } => deployments::approve(stack, *number),
+        SourceChange::Advance { stack, number, step } => deployments::advance(stack, *number, step),
+        SourceChange::CleanUp { name, stack } => clean_up(name, stack),
+    }
+}
+
+/// Creates a source or changes its settings. `wanted` has these settings, and the version that the source must have.
+fn set(wanted: &Source) -> Handler<'_> {
+    let name = &*wanted.name;
+    let check = move |user: User| {
+        user.rights.check(Action::Deploy, name)?;
+        check_share(user.state, wanted)
+    };
+    let is_plain = wanted.ca_pem.is_empty() && wanted.keep_preview_data.is_none();
+    let level = if is_plain { Level::SIXTH } else { Level::SEVENTH };
+    let audit = move |state: &State| {
+        let action = if state.source(name).is_some() { "source.set" } else { "source.add" };
+        AuditEntry::new(action, name).in_stack(name).with_detail(&*wanted.spec.url)
+    };
+    Rules::for_users(level, check, audit).with_secrets(redact_command).with_effects(move |state| {
+        let known = state.source(name);
+        if known.map_or(0, |known| known.version) != wanted.version {
+            return Err(Rejection::Conflict(match wanted.version {
+                0 => format!("there is already a source {name}; to change it: wharf source set {name}"),
+                _ => format!("source {name} has changed in the meantime; try again"),
+            }));
+        }
+        if let Some(other) = state.find_source_of(name).filter(|_| known.is_none()) {
+            return Err(Rejection::Conflict(format!("stack {name} is a preview of source {}", other.name)));
+        }
+        if known.is_none() && state.sources().count() >= MAX_SOURCES {
+            return Err(Rejection::Precondition(format!(
+                "there are already {MAX_SOURCES} sources, the largest number; to remove one: wharf source rm"
+            )));
+        }
+        let stacks = known.map(|known| known.stacks.clone()).unwrap_or_default();
+        let created = known.map_or(state.now(), |known| known.created);
+        let former_previews = known.map(|known| known.former_previews.clone()).unwrap_or_default();
+        let mut draft =
+            Draft::new(state, &Source { stacks, created, former_previews, error: None, ..wanted.clone() });
+        draft.take_number();
+        if let Some(known) = known.filter(|known| known.keep_preview_data.is_none())
+            && wanted.keep_preview_data.is_some()
+        {
+            list_unrecorded_previews(state, known)
+                .into_iter()
+                .for_each(|stack| draft.record_former_preview(stack));
+        }
+        // The same commit can mean something else now, and the repository may be another one.
+        for stack in known.into_iter().flat_map(|known| known.stacks.keys()) {
+            draft.supersede(stack, &[DeploymentState::Preparing, DeploymentState::Waiting]);
+            draft.edit_stack(stack).wanted = None;
+        }
+        Ok(draft.finish())
+    })
+}
+
+/// Checks that a user leaves some of the cluster's sources to others. One who has more may still change them.
+fn check_share(state: &State, wanted: &Source) -> Result<(), Refusal> {
+    let own: Vec<_> =
+        state.sources().filter(|source| source.author.account == wanted.author.account).collect();
+    if own.len() < MAX_OWN_SOURCES || own.iter().any(|source| source.name == wanted.name) {
+        return Ok(());
+    }
+    Err(Refusal(format!(
+        "you already have {MAX_OWN_SOURCES} sources, the largest number; to remove one: wharf source rm"
+    )))
+}
+
+/// Deletes the volumes of a former preview, or forgets the preview.
+fn clean_up<'a>(name: &'a str, stack: &'a str) -> Handler<'a> {
+    Rules::for_controllers(Level::SEVENTH).with_effects(move |state| {
+        let known = find_source(state, name)?;
+        let (mut draft, mut events) = (Draft::new(state, known), Vec::new());
+        match find_cleanup(state, known, stack, state.now()) {
+            None => return Err(Rejection::Conflict(format!("source {name} has changed in the meantime"))),
+            Some(Cleanup::Forget) => {
+                draft.source.former_previews.remove(stack);
+            }
+            Some(Cleanup::Expire(names)) => {
+                for volume in &names {
+                    events.extend(volumes::remove(volume, false).derive_events(state)?);
+                }
+                draft.source.former_previews.insert(stack.into(), FormerPreview::Expired(state.now()));
+            }
+        }
+        events.extend(draft.finish());
+        Ok(events)
+    })
+}
+
+/// Removes a source. Its stacks stay.
+fn remove(name: &str) -> Handler<'_> {
+    let check = move |user: User| user.rights.check(Action::Deploy, name);
+    let audit = move |_: &State| AuditEntry::new("source.remove", name).in_stack(name);
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        Ok(vec![Event::SourceRemoved { name: find_source(state, name)?.name.clone() }])
+    })
+}
+
+/// Records a look at a repository, unless the source has changed since it began. So a slow look brings no old commit back.
+fn record_look<'a>(name: &'a str, version: u64, look: &'a Look) -> Handler<'a> {
+    Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
+        let known = find_source(state, name)?;
+        if known.version != version {
+            return Err(Rejection::Conflict(format!("source {name} has changed in the meantime")));
+        }
+        let mut draft = Draft::new(state, known);
+        let (wanted, skipped_branches) = match look {
+            Look::Found { stacks, skipped_branches } => (stacks, skipped_branches),
+            Look::Failed(message) => {
+                let since = known.error.as_ref().map_or(state.now(), |error| error.since);
+                draft.source.error = Some(SourceError { message: message.clone(), since });
+                return Ok(draft.finish());
+            }
+        };
+        draft.take_number();
+        draft.source.error = None;
+        draft.source.skipped_branches.clone_from(skipped_branches);
+        for (stack, revision) in wanted {
+            let is_known =
+                known.stacks.get(stack.as_str()).is_some_and(|known| known.wanted.as_ref() == Some(revision));
+            if !is_known && (stack == name || state.is_free_for_preview(known, stack)) {
+                draft.begin(stack, revision, false);
+            }
+        }
+        // Each removal sees the earlier ones, because the stacks may share objects.
+        let (mut events, mut after) = (Vec::new(), state.clone());
+        for (stack, preview) in
+            known.stacks.iter().filter(|(stack, _)| ***stack != *name && !wanted.contains_key(&***stack))
+        {
+            draft.supersede(
+                stack,
+                &[DeploymentState::Preparing, DeploymentState::Waiting, DeploymentState::Deploying],
+            );
+            draft.source.stacks.remove(stack);
+            if state.stack(stack).is_some_and(|found| Some(found.created) == preview.stack_created) {
+                let removal = stacks::remove(stack).derive_events(&after)?;
+                removal.iter().for_each(|event| crate::state::apply(&mut after, event));
+                events.extend(removal);
+            }
+            if after.stack(stack).is_none() {
+                draft.record_former_preview(stack.clone());
+            }
+        }
+        events.extend(draft.finish());
+        Ok(events)
+    })
+}
+
+/// Stores the keys of SSH servers that the source has met for the first time.
+fn trust_hosts<'a>(name: &'a str, keys: &'a [String]) -> Handler<'a> {
+    Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
+        let known = find_source(state, name)?;
+        let is_new = |key: &&String| {
+            known.host_keys.iter().all(|other| other.split(' ').next() != key.split(' ').next())
+        };
+        let mut draft = Draft::new(state, known);
+        draft.source.host_keys.extend(keys.iter().filter(is_new).cloned());
+        if draft.source.host_keys.len() > MAX_HOST_KEYS {
+            return Err(Rejection::Precondition(format!(
+                "source {name} has met more than {MAX_HOST_KEYS} SSH servers"
+            )));
+        }
+        Ok(draft.finish())
+    })
+}
+
+fn redact_command(command: &mut Command) {
+    match command {
+        Command::Source { change: SourceChange::Set { source } } => redact_source(source),
+        Command::Source { change: SourceChange::Advance { step, .. } } => match &mut **step {
+            DeploymentStep::Wait { plan, .. } => redact_blob(plan),
+            DeploymentStep::Apply { command, .. } => command.remove_secrets(),
+            _ => {}
+        },
+        _ => {}
+    }
+}

@@ -1,0 +1,277 @@
+//! Steps of deployments. A step that changes a stack records that in the same command, so no leader repeats or loses it.
+
+use super::{Draft, redact_command};
+use crate::{
+    access::{Action, User},
+    command::{Command, DeploymentStep, Preparation},
+    diff::list_changes_by_hand,
+    handlers::{
+        derive_events,
+        rules::{EventsResult, Handler, Rules},
+        services::changes::convert_to_rollback,
+    },
+    level::Level,
+    model::{
+        AuditEntry, Deployment, DeploymentState, FileKind, ServiceSpecs, Source, SourceStack, StackSpec,
+        Trial, TrialPhase,
+    },
+    state::{Rejection, State, apply},
+};
+use std::sync::Arc;
+
+impl State {
+    /// Returns the command with which a stack returns to an earlier spec.
+    pub(crate) fn plan_return(&self, fallback: &StackSpec) -> Command {
+        let mut spec = fallback.clone();
+        // Contents that none of its services has used may be gone.
+        for kind in [FileKind::Secret, FileKind::Config] {
+            spec.files_mut(kind).retain(|name, file| {
+                if file.external || self.file_version(kind, name, &file.version).is_some() {
+                    return true;
+                }
+                self.file(kind, name).map(|stored| file.version = stored.current.to_string()).is_some()
+            });
+        }
+        Command::ApplyStack { spec, expected_version: None }
+    }
+}
+
+fn find_stack<'a>(
+    state: &'a State,
+    name: &str,
+) -> Result<(&'a Arc<Source>, &'a Arc<SourceStack>), Rejection> {
+    let source = state.find_source_of(name).ok_or_else(|| Rejection::missing("source", name))?;
+    Ok((source, source.stacks.get(name).ok_or_else(|| refuse_unread(source))?))
+}
+
+fn refuse_unread(source: &Source) -> Rejection {
+    let reason = source.error.as_ref().map_or("try again in a moment", |error| &error.message);
+    Rejection::Precondition(format!("source {} does not know its newest commit: {reason}", source.name))
+}
+
+fn describe(state: &State, action: &str, name: &str) -> AuditEntry {
+    let last = find_stack(state, name).ok().and_then(|(_, stack)| stack.deployments.last());
+    let detail = last.map(|last| last.commit.describe()).unwrap_or_default();
+    AuditEntry::new(action, name).in_stack(name).with_detail(detail)
+}
+
+/// Deploys the wanted commit of a stack again, also if it has failed or changes nothing.
+pub(super) fn request(name: &str) -> Handler<'_> {
+    let check = move |user: User| user.rights.check(Action::Deploy, name);
+    let audit = move |state: &State| describe(state, "source.deploy", name);
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let (source, stack) = find_stack(state, name)?;
+        let wanted = stack.wanted.as_ref().filter(|_| source.error.is_none());
+        let mut draft = Draft::new(state, source);
+        draft.begin(name, wanted.ok_or_else(|| refuse_unread(source))?, true);
+        Ok(draft.finish())
+    })
+}
+
+/// Approves the plan of the deployment with this number.
+pub(super) fn approve(name: &str, number: u64) -> Handler<'_> {
+    let check = move |user: User| user.rights.check(Action::Deploy, name);
+    let audit = move |state: &State| describe(state, "source.approve", name);
+    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+        let (source, stack) = find_stack(state, name)?;
+        let waiting =
+            stack.find_in_state(DeploymentState::Waiting).filter(|waiting| waiting.number == number);
+        let waiting = waiting.ok_or_else(|| {
+            Rejection::Conflict(format!(
+                "this plan no longer waits for approval; see: wharf source show {name}"
+            ))
+        })?;
+        let mut draft = Draft::new(state, source);
+        let approved =
+            Deployment { state: DeploymentState::Preparing, message: String::new(), ..(**waiting).clone() };
+        draft.store(name, number, approved);
+        Ok(draft.finish())
+    })
+}
+
+/// Takes a step of the deployment with this number.
+pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) -> Handler<'a> {
+    let level = match step {
+        DeploymentStep::Recheck { .. } | DeploymentStep::Conclude { .. } => Level::SEVENTH,
+        _ => Level::SIXTH,
+    };
+    Rules::for_controllers(level).with_secrets(redact_command).with_effects(move |state| {
+        let (source, stack) = find_stack(state, name)?;
+        let phase = stack.trial.as_ref().map(|trial| trial.phase).unwrap_or_default();
+        let found = match step {
+            DeploymentStep::Succeed | DeploymentStep::Fail { .. } if phase != TrialPhase::Applied => None,
+            DeploymentStep::Succeed | DeploymentStep::Fail { .. } | DeploymentStep::Conclude { .. } => {
+                stack.find_in_state(DeploymentState::Deploying)
+            }
+            _ => stack.find_preparation(),
+        };
+        let found =
+            found.filter(|deployment| deployment.number == number).ok_or_else(|| refuse_late(name))?;
+        let (mut draft, mut next) = (Draft::new(state, source), (**found).clone());
+        let mut events = Vec::new();
+        next.message.clear();
+        match step {
+            DeploymentStep::Delay { commit, message } => {
+                (next.commit, next.message) = (commit.clone(), message.clone());
+            }
+            DeploymentStep::Refuse { commit, message } => {
+                (next.state, next.commit, next.message) =
+                    (DeploymentState::Failed, commit.clone(), message.clone());
+            }
+            DeploymentStep::Skip { prepared } | DeploymentStep::Recheck { prepared }
+                if !stack.is_unchanged_by(found, &prepared.fingerprint) =>
+            {
+                return Err(refuse_late(name));
+            }
+            DeploymentStep::Skip { prepared } => {
+                record_preparation(&mut next, prepared, DeploymentState::Unchanged);
+            }
+            DeploymentStep::Recheck { prepared } => {
+                record_preparation(&mut next, prepared, DeploymentState::Deploying);
+                draft.edit_stack(name).trial = Some(begin_watch(state, TrialPhase::Unchanged));
+            }
+            DeploymentStep::Wait { prepared, plan } => {
+                if next.plan.replace(plan.clone()).is_some() {
+                    "the plan has changed since it was approved".clone_into(&mut next.message);
+                }
+                // An approval of the earlier plan does not count for this one.
+                next.number = draft.take_number();
+                record_preparation(&mut next, prepared, DeploymentState::Waiting);
+            }
+            DeploymentStep::Apply { prepared, command } => {
+                events = begin_trial(&mut draft, name, stack, command)?;
+                record_preparation(&mut next, prepared, DeploymentState::Deploying);
+                next.applied = Some(state.now());
+            }
+            DeploymentStep::Succeed => {
+                next.state = DeploymentState::Deployed;
+                draft.edit_stack(name).trial = None;
+            }
+            DeploymentStep::Fail { message, returns_from } => {
+                next.message.clone_from(message);
+                events = end_failed_trial(&mut draft, name, &mut next, *returns_from)?;
+            }
+            DeploymentStep::Conclude { outage } => {
+                (next.state, next.message) = conclude(name, phase, &found.message, outage.as_deref());
+                draft.edit_stack(name).trial = None;
+            }
+        }
+        let stored = draft.store(name, number, next);
+        // After an outage that the commit has not caused, the stack keeps it, and the next commit can return to it.
+        let is_kept = matches!(step, DeploymentStep::Conclude { .. }) && phase != TrialPhase::RollingBack;
+        if is_kept || matches!(stored.state, DeploymentState::Deployed | DeploymentState::Unchanged) {
+            draft.edit_stack(name).running = Some(stored);
+        }
+        // The source comes first, so that the other events delete no content that its fallback needs.
+        Ok(draft.finish().into_iter().chain(events).collect())
+    })
+}
+
+/// Returns a trial that only waits until the stack runs.
+fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
+    Trial { since: state.now(), fallback: None, earlier_services: None, phase }
+}
+
+/// Returns the last state of a deployment with its message. `failure` is the reason of its rollback, if it has one.
+fn conclude(name: &str, phase: TrialPhase, failure: &str, outage: Option<&str>) -> (DeploymentState, String) {
+    match (phase, outage) {
+        (TrialPhase::Applied, None) => (DeploymentState::Deployed, String::new()),
+        (TrialPhase::Unchanged, None) => (DeploymentState::Unchanged, String::new()),
+        (TrialPhase::RollingBack, None) => (DeploymentState::RolledBack, failure.to_owned()),
+        (TrialPhase::RollingBack, Some(outage)) => (
+            DeploymentState::Failed,
+            format!("{failure}; the stack does not run after its rollback: {outage}"),
+        ),
+        (TrialPhase::Applied | TrialPhase::Unchanged, Some(outage)) => (
+            DeploymentState::Failed,
+            format!(
+                "{outage}; the commit has not changed this service; after a repair: wharf source deploy {name}"
+            ),
+        ),
+    }
+}
+
+fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state: DeploymentState) {
+    let Preparation { commit, fingerprint, builds, changes } = prepared.clone();
+    *deployment = Deployment { commit, state, changes, fingerprint, builds, ..std::mem::take(deployment) };
+}
+
+fn refuse_late(name: &str) -> Rejection {
+    Rejection::Conflict(format!("the deployment of stack {name} has changed in the meantime"))
+}
+
+/// Returns the events that apply a commit, and keeps what the stack can return to.
+fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: &Command) -> EventsResult {
+    let state = draft.state;
+    if !matches!(command, Command::ApplyStack { spec, .. } if spec.name == name) {
+        return Err(Rejection::Invalid(format!("a deployment of stack {name} can only apply this stack")));
+    }
+    let is_preview = *draft.source.name != *name;
+    if is_preview && state.stack(name).is_some_and(|found| Some(found.created) != stack.stack_created) {
+        return Err(Rejection::Precondition(format!(
+            "somebody else has created a stack {name}; rename the branch"
+        )));
+    }
+    let trial = stack.trial.clone().filter(|trial| trial.phase == TrialPhase::Applied).unwrap_or_else(|| {
+        // What a failed commit has left is no better than the next one.
+        let is_broken = stack.running.is_none()
+            && stack.services.is_some()
+            && list_changes_by_hand(state, name, stack).is_empty();
+        let current = state.stack(name).filter(|_| !is_broken);
+        let fallback =
+            current.map(|current| Arc::new(state.complete_spec(current, state.list_declared_specs(name))));
+        Trial {
+            since: state.now(),
+            fallback,
+            earlier_services: stack.services.clone(),
+            phase: TrialPhase::Applied,
+        }
+    });
+    draft.supersede(name, &[DeploymentState::Deploying]);
+    draft.edit_stack(name).trial = Some(trial);
+    // The command must delete no content that the fallback needs.
+    let mut after = state.with_source(draft.source.clone());
+    let events = derive_events(&after, command)?;
+    events.iter().for_each(|event| apply(&mut after, event));
+    let services: ServiceSpecs = after
+        .services_of(name)
+        .map(|service| (service.name.service.to_string(), service.spec.clone()))
+        .collect();
+    let changed = draft.edit_stack(name);
+    (changed.services, changed.stack_created) =
+        (Some(services), after.stack(name).map(|found| found.created));
+    Ok(events)
+}
+
+/// Returns the events with which a stack returns to what it was before its trial. From feature level 7 on, the deployment
+/// then lasts until the stack runs again.
+fn end_failed_trial(
+    draft: &mut Draft<'_>,
+    name: &str,
+    deployment: &mut Deployment,
+    returns_from: Option<u64>,
+) -> EventsResult {
+    let state = draft.state;
+    if returns_from.is_some() && returns_from != state.stack(name).map(|stack| stack.version) {
+        return Err(refuse_late(name));
+    }
+    let stack = draft.edit_stack(name);
+    if let Some(Trial { fallback: Some(fallback), earlier_services, .. }) = stack.trial.take()
+        && returns_from.is_some()
+    {
+        match derive_events(state, &state.plan_return(&fallback)) {
+            Ok(events) if state.level() >= Level::SEVENTH => {
+                stack.services = earlier_services;
+                stack.trial = Some(begin_watch(state, TrialPhase::RollingBack));
+                return Ok(convert_to_rollback(state, events));
+            }
+            Ok(events) => {
+                (deployment.state, stack.services) = (DeploymentState::RolledBack, earlier_services);
+                return Ok(events);
+            }
+            Err(reason) => deployment.message = format!("{}; it can't go back: {reason}", deployment.message),
+        }
+    }
+    (deployment.state, stack.running) = (DeploymentState::Failed, None);
+    Ok(Vec::new())
+}

@@ -1,0 +1,343 @@
+//! Commands about tasks: batches of independent parts. Parts that no longer apply are omitted, because the
+//! state may change between the decision of a leader's loop and the command. The planted bugs are
+//! deliberate: with them, tests prove that the simulation finds such bugs. Released programs have none.
+//!
+//! A task that has started can become lost when its node goes down: it loses its slot to a successor, but may still run.
+//! It stays recoverable until it ends or is asked to stop: if the node returns, an orchestrator keeps one of the two tasks.
+//!
+//! `first_use` decides what belongs to a node after a task's first reports. `preemption` stops tasks for more
+//! important ones.
+
+mod first_use;
+pub(super) mod preemption;
+pub(super) mod task_moves;
+
+use super::rules::{Handler, Rules};
+use crate::{
+    access::{Action, User},
+    command::{NewTask, TaskReport},
+    event::Event,
+    feasibility::{Candidate, Locations, check_placement_rules, compute_allocation},
+    ids::{NodeId, ServiceId, TaskId},
+    level::Level,
+    model::{AuditEntry, DesiredState, NodeState, Slot, Task, TaskState},
+    planted_bugs::{self, Bug},
+    state::{NodeLoad, State},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Creates tasks, unless their slot already has a wanted task with the same template: one that should be ready or
+/// running, and has not lost its slot. A task waits if another one of its slot may run.
+pub(crate) fn create(tasks: &[NewTask]) -> Handler<'_> {
+    Rules::for_controllers(Level::FIRST).with_events(move |state| derive_creation(state, tasks))
+}
+
+pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
+    let mut next_id = state.next_id();
+    let mut created: BTreeSet<(ServiceId, Slot, u64)> = BTreeSet::new();
+    // Slots in which a task of this command may run.
+    let mut running: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
+    let mut events = Vec::with_capacity(tasks.len());
+    for task in tasks {
+        let Some(service) = state.service(task.service) else { continue };
+        let has_same_task = state.slot_tasks(task.service, task.slot).any(|other| {
+            other.is_wanted()
+                && other.template_version == task.template_version
+                && !is_leaving_node(state, other)
+        });
+        let is_valid = service.templates.contains_key(&task.template_version) && !service.removing;
+        if has_same_task || !is_valid || task.desired > DesiredState::Running {
+            continue;
+        }
+        if !created.insert((task.service, task.slot, task.template_version)) {
+            continue;
+        }
+        // The command was created for an older state. If the slot has another task by now, the new one must
+        // not run beside it.
+        // Below feature level 4, some controllers may have a version that knows only the older rule, `is_occupied`: every task
+        // of the slot counts that has not ended, unless its node is down. For `find_blocking_task`, tasks that are only
+        // prepared do not count, but a task on a node that is down does if both tasks may write to the same data. With
+        // start-first updates, both rules let a task run beside the one that it replaces.
+        let is_occupied = match state.level() < Level::FOURTH {
+            true => state.is_occupied(task.service, task.slot, None),
+            false => {
+                state.find_blocking_task(task.into()).is_some()
+                    || running.contains(&(task.service, task.slot))
+            }
+        };
+        let desired = if is_occupied { DesiredState::Ready } else { task.desired };
+        if desired == DesiredState::Running {
+            running.insert((task.service, task.slot));
+        }
+        events.push(Event::TaskCreated {
+            id: TaskId(next_id),
+            service: task.service,
+            slot: task.slot,
+            template_version: task.template_version,
+            desired,
+            hold_until: task.hold_until,
+        });
+        next_id += 1;
+    }
+    events
+}
+
+/// Returns whether a task has to leave its node, so that another task of the same template may be created before this one
+/// is stopping: the node no longer meets the rules of the template (since feature level 4), or is drained or shuts down
+/// (since feature level 5).
+fn is_leaving_node(state: &State, task: &Task) -> bool {
+    let node = task.node.filter(|_| state.level() >= Level::FOURTH).and_then(|node| state.node(node));
+    let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
+    if state.level() >= Level::FIFTH && node.must_release_tasks() || state.breaks_affinity(task) {
+        return true;
+    }
+    check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()
+}
+
+/// Places tasks that still need a node, if the placement is still feasible. If a task's volumes or networks are new on
+/// its node, other events record that before `TaskPlaced`.
+pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
+    Rules::for_controllers(Level::FIRST).with_events(move |state| {
+        let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();
+        // Nodes of volumes and networks, including those that earlier placements of this command add.
+        let mut locations = Locations::new(state);
+        let mut placed: BTreeSet<TaskId> = BTreeSet::new();
+        let mut events = Vec::with_capacity(placements.len());
+        for (id, node_id) in placements {
+            let (Some(task), Some(node)) = (state.task(*id), state.node(*node_id)) else { continue };
+            // If a lost task of the slot has returned with its node, an orchestrator first chooses one of the two.
+            if task.node.is_some()
+                || !task.is_wanted()
+                || placed.contains(id)
+                || state.has_returned_predecessor(task)
+            {
+                continue;
+            }
+            let Some(template) = state.template_of(task) else { continue };
+            let load = loads.entry(*node_id).or_insert_with(|| state.load(*node_id));
+            let candidate = Candidate { template, service: task.service, slot: task.slot };
+            let checked = compute_allocation(candidate, node, load, &locations);
+            if checked.is_ok() || planted_bugs::is_active(Bug::PlacementUnchecked) {
+                let allocation = checked.ok().flatten();
+                load.add_task(*id, task.service, template);
+                load.assign_devices(*id, allocation.as_ref());
+                placed.insert(*id);
+                events.extend(locations.add_placement(candidate, *node_id));
+                events.push(Event::TaskPlaced { id: *id, node: *node_id, allocation });
+            }
+        }
+        events
+    })
+}
+
+/// Stores new reasons why tasks have no node. Tasks that were `new` become `pending`.
+pub(crate) fn explain<'a>(
+    reasons: &'a [(ServiceId, u64, Option<Arc<str>>)],
+    waits: &'a [(ServiceId, u64)],
+) -> Handler<'a> {
+    let level = if waits.is_empty() { Level::FIRST } else { Level::SIXTH };
+    Rules::for_controllers(level).with_events(move |state| {
+        let mut events = Vec::new();
+        let mut explained: BTreeSet<(ServiceId, u64)> = BTreeSet::new();
+        for (id, version, reason) in reasons {
+            let Some(service) = state.service(*id) else { continue };
+            if reason.is_some() {
+                explained.insert((*id, *version));
+            }
+            if service.unplaced.get(version) != reason.as_ref() && service.templates.contains_key(version) {
+                let (reason, is_wait) = (reason.clone(), waits.contains(&(*id, *version)));
+                events.push(Event::UnplacedExplained {
+                    id: *id,
+                    template_version: *version,
+                    reason,
+                    is_wait,
+                });
+            }
+        }
+        let new_tasks =
+            explained.iter().flat_map(|(service, version)| state.unplaced_tasks_of(*service, *version));
+        let new_tasks = new_tasks.filter(|task| task.status.state == TaskState::New);
+        events.extend(new_tasks.map(|task| Event::TaskPending { id: task.id }));
+        events
+    })
+}
+
+/// Accepts reports of a task's own node, if they advance the task's state or contain other news.
+pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
+    let level = reports.iter().map(TaskReport::level).max().unwrap_or_default();
+    Rules::for_controllers(level).with_events(move |state| {
+        let mut reached: BTreeMap<TaskId, TaskState> = BTreeMap::new();
+        let mut events = Vec::with_capacity(reports.len());
+        for report in reports {
+            let Some(task) = state.task(report.task) else { continue };
+            let from = reached.get(&report.task).copied().unwrap_or(task.status.state);
+            // Only controllers set the other states.
+            let is_agent_state = report.state > TaskState::Assigned && report.state != TaskState::Orphaned;
+            // `has_news` compares a report with the state before the command. After another report of the same command, a
+            // report that restores that state is news too: for example, a container was paused and then resumed.
+            let repeats_earlier_report = state.level() >= Level::FOURTH
+                && !from.is_final()
+                && reached.get(&report.task) == Some(&report.state);
+            let is_forward = from.may_become(report.state)
+                || repeats_earlier_report
+                || has_news(state, task, report)
+                || planted_bugs::is_active(Bug::ReportsGoBack);
+            if task.node == Some(report.node) && is_agent_state && is_forward {
+                reached.insert(report.task, report.state);
+                events.push(Event::TaskReported { report: report.clone() });
+            }
+        }
+        // Below this level, some controllers may have a version that leaves volumes on the node of the first placement.
+        if state.level() >= Level::FIFTH {
+            let settled = first_use::settle(state, &events);
+            events.extend(settled);
+        }
+        events
+    })
+}
+
+impl State {
+    /// Returns whether a report only repeats the status of its task.
+    #[must_use]
+    pub fn has_report(&self, report: &TaskReport) -> bool {
+        self.task(report.task).is_some_and(|task| {
+            task.node == Some(report.node)
+                && task.status.state == report.state
+                && !has_news(self, task, report)
+        })
+    }
+}
+
+/// Returns whether a report that repeats the state of `task` contains other changes: the progress of preparing, the
+/// reason for waiting, or a running task's pause, addresses or message. Below feature level 3, such reports are
+/// ignored, and below feature level 4 new reasons for waiting are.
+fn has_news(state: &State, task: &Task, report: &TaskReport) -> bool {
+    let has_changes = match report.state {
+        TaskState::Preparing => task.status.message != report.message,
+        TaskState::Ready => state.level() >= Level::FOURTH && task.status.message != report.message,
+        TaskState::Starting | TaskState::Running => {
+            let has_new_addresses = !report.addresses.is_empty() && task.status.addresses != report.addresses;
+            // The first report after a move has the process id on the new node.
+            let has_arrived =
+                state.level() >= Level::FIFTH && task.status.pid.is_none() && report.pid.is_some();
+            has_new_addresses
+                || has_arrived
+                || task.status.paused != report.paused
+                || task.status.message != report.message
+                || has_container_news(task, report)
+        }
+        _ => false,
+    };
+    has_changes && state.level() >= Level::THIRD && task.status.state == report.state
+}
+
+/// Returns whether a report differs from the last one about a standalone container.
+fn has_container_news(task: &Task, report: &TaskReport) -> bool {
+    let status = &task.status;
+    report.container.is_some()
+        && (status.container != report.container
+            || (status.exit, status.pid) != (report.exit, report.pid)
+            || status.ports != report.ports
+            || status.addresses != report.addresses
+            || status.started.is_some_and(|started| started != report.at))
+}
+
+/// Sets desired states that go forward. A task without a node has no agent to stop it, and ends at once.
+pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
+    let check =
+        move |user: User| tasks.iter().try_for_each(|(task, _)| user.check_task(Action::Restart, *task));
+    let audit = move |state: &State| {
+        AuditEntry::merge(
+            "task.restart",
+            tasks.iter().map(|(task, _)| AuditEntry::for_task(state, "", *task)),
+        )
+    };
+    Rules::for_users(Level::FIRST, check, audit).with_events(move |state| {
+        let mut reached: BTreeMap<TaskId, DesiredState> = BTreeMap::new();
+        let mut running: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
+        let mut events = Vec::with_capacity(tasks.len());
+        for (id, desired) in tasks {
+            let Some(task) = state.task(*id) else { continue };
+            let from = reached.get(id).copied().unwrap_or(task.desired);
+            if *desired <= from {
+                continue;
+            }
+            if *desired == DesiredState::Running && !may_run(state, task, &mut running) {
+                continue;
+            }
+            reached.insert(*id, *desired);
+            events.push(Event::TaskDesired { id: *id, desired: *desired });
+            let stops = from <= DesiredState::Running && *desired > DesiredState::Running;
+            if stops && task.node.is_none() && !task.is_final() {
+                events.push(Event::TaskEnded { id: *id, orphaned: false, message: "never placed".into() });
+            }
+        }
+        events
+    })
+}
+
+/// Returns whether a task may run: no task has to end first, and the same command lets no other task of the slot run.
+/// `running` contains the slots in which it does. The slot of `task` is added.
+fn may_run(state: &State, task: &Task, running: &mut BTreeSet<(ServiceId, Slot)>) -> bool {
+    // `create` explains the two rules.
+    if state.level() < Level::FOURTH {
+        return !state.is_occupied(task.service, task.slot, Some(task.id));
+    }
+    let is_removed = state.service(task.service).is_none_or(|service| service.removing);
+    !is_removed
+        && state.find_blocking_task(task.into()).is_none()
+        && running.insert((task.service, task.slot))
+}
+
+/// Marks tasks as lost that lose their slots together with their nodes. Removes the mark from tasks that get
+/// their slots back. Stopping and ended tasks are not changed.
+pub(crate) fn set_lost(tasks: &[(TaskId, bool)]) -> Handler<'_> {
+    Rules::for_controllers(Level::FOURTH).with_events(move |state| {
+        let tasks: BTreeMap<TaskId, bool> = tasks.iter().copied().collect();
+        let changes = tasks.into_iter().filter(|(id, lost)| {
+            state.task(*id).is_some_and(|task| {
+                let is_live = task.is_recoverable() || task.is_wanted() && task.node.is_some();
+                is_live && task.lost != *lost
+            })
+        });
+        changes.map(|(id, lost)| Event::TaskLost { id, lost }).collect()
+    })
+}
+
+/// Deletes ended tasks.
+pub(crate) fn remove(tasks: &[TaskId]) -> Handler<'_> {
+    Rules::for_controllers(Level::FIRST).with_events(move |state| {
+        let tasks: BTreeSet<TaskId> = tasks.iter().copied().collect();
+        tasks
+            .into_iter()
+            .filter(|id| state.task(*id).is_some_and(|task| task.is_final()))
+            .map(|id| Event::TaskRemoved { id })
+            .collect()
+    })
+}
+
+/// Marks tasks as orphaned whose node is not ready or has left.
+pub(crate) fn orphan(tasks: &[TaskId]) -> Handler<'_> {
+    Rules::for_controllers(Level::FIRST).with_events(move |state| {
+        let tasks: BTreeSet<TaskId> = tasks.iter().copied().collect();
+        tasks
+            .into_iter()
+            .filter_map(|id| {
+                let task = state.task(id)?;
+                let node = state.node(task.node?);
+                let is_ready = node.is_some_and(|node| node.status.state == NodeState::Ready);
+                if task.is_final() || is_ready {
+                    return None;
+                }
+                let message = match node {
+                    Some(node) => format!("node {} has not answered for too long", node.name),
+                    None => "its node is gone".to_owned(),
+                };
+                Some(Event::TaskEnded { id, orphaned: true, message: message.into() })
+            })
+            .collect()
+    })
+}

@@ -1,0 +1,22 @@
+//! Command that sets the cluster's time back after the controllers' clocks were ahead.
+
+use super::rules::{Handler, Rules};
+use crate::{
+    event::Event,
+    ids::Timestamp,
+    level::Level,
+    model::AuditEntry,
+    state::{Rejection, State},
+};
+
+/// `from` is the time of the leader. That of the state is only as recent as its last command.
+pub(crate) fn set_back(from: Timestamp, to: Timestamp) -> Handler<'static> {
+    let audit = move |_: &State| {
+        let detail = format!("back by {} s", from.millis_since(to) / 1000);
+        AuditEntry::new("cluster.reset-time", "").with_detail(detail)
+    };
+    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| match to < from {
+        true => Ok(vec![Event::TimeSetBack { from: from.max(state.now()), to }]),
+        false => Err(Rejection::Precondition("the cluster's time is not ahead".to_owned())),
+    })
+}

@@ -1,0 +1,294 @@
+//! Commands about volumes, and the effects of applying a stack on them. `volume_data` handles the data that
+//! nodes have of volumes.
+
+pub(super) mod backups;
+pub(super) mod csi;
+pub(super) mod project_directories;
+pub(super) mod standbys;
+pub(super) mod volume_data;
+pub(super) mod volume_holds;
+pub(super) mod volume_moves;
+
+use super::rules::{EventsResult, Handler, Rules, join_service_names};
+use crate::{
+    access::{Action, Subject, User, check_existing_ids, check_volume, find_owner},
+    command::Command,
+    event::Event,
+    ids::NodeId,
+    level::Level,
+    model::{AuditEntry, CsiRole, Service, StackSpec, Volume, VolumeSpec},
+    state::{Rejection, State, volumes::redact_volume},
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+impl State {
+    /// Returns whether a node's report of the volumes that it has data of would change the state. `held` is `None` if the
+    /// node's agent does not report them.
+    #[must_use]
+    pub fn is_volume_report_new(&self, node: NodeId, held: Option<&[String]>) -> bool {
+        !volume_data::derive_report(self, node, held).is_empty()
+    }
+}
+
+/// Creates a volume that no stack declares. Without `node`, its first use determines its node.
+pub(crate) fn create<'a>(name: &'a str, spec: &'a VolumeSpec, node: Option<NodeId>) -> Handler<'a> {
+    let check = move |user: User| {
+        let stack = find_owner(name, None, &spec.labels);
+        // The rejection of an existing name tells Docker's clients that they can use the volume.
+        if user.state.volume(name).is_some() {
+            return user.rights.check(Action::Deploy, stack);
+        }
+        check_volume(user.state, user.rights, stack, name, &VolumeSpec { external: false, ..spec.clone() })
+    };
+    let audit = move |state: &State| {
+        AuditEntry::for_volume(state, "volume.create", name).or_labelled(name, &spec.labels)
+    };
+    let guard = move |user: User| check_existing_ids(user.state, [(name, spec)].into_iter());
+    let redact = |command: &mut Command| {
+        if let Command::CreateVolume { spec, .. } = command {
+            redact_volume(spec);
+        }
+    };
+    let rules =
+        Rules::for_users(spec.level().max(Level::THIRD), check, audit).with_guard(guard).with_secrets(redact);
+    rules.with_effects(move |state| {
+        if state.volume(name).is_some() {
+            return Err(Rejection::Conflict(format!("there is already a volume {name}")));
+        }
+        check_plugin_exists(state, spec, node)?;
+        check_no_pending_removal(state, name, spec)?;
+        let mut events = vec![Event::VolumeRecorded { name: name.into(), stack: None, spec: spec.clone() }];
+        if let Some(id) = node {
+            let node = state.node(id).ok_or_else(|| Rejection::missing("node", id))?;
+            events.push(Event::VolumePlaced { name: name.into(), node: node.id });
+        }
+        Ok(events)
+    })
+}
+
+/// Rejects a volume whose plugin is on no node, or not on `node`. Stacks are not checked, because one of their services may
+/// be the plugin.
+fn check_plugin_exists(state: &State, spec: &VolumeSpec, node: Option<NodeId>) -> Result<(), Rejection> {
+    let driver = &spec.driver;
+    let mut nodes = state.nodes().filter(|known| node.is_none_or(|id| id == known.id));
+    // A CSI volume belongs to no node.
+    let is_csi = || node.is_none() && state.services_of_csi_driver(driver, CsiRole::Node).next().is_some();
+    if driver.is_empty() || is_csi() || nodes.any(|node| node.find_plugin_scope(driver).is_some()) {
+        return Ok(());
+    }
+    // Tools search for this text of Docker.
+    Err(Rejection::not_found(format!(
+        "error looking up volume plugin {driver}: plugin \"{driver}\" not found"
+    )))
+}
+
+/// Rejects a new volume of a plugin while a node has to remove an earlier one of this name. The plugin may have the same data
+/// on all nodes, so that this node would remove the new volume.
+fn check_no_pending_removal(state: &State, name: &str, spec: &VolumeSpec) -> Result<(), Rejection> {
+    if spec.driver.is_empty() {
+        return Ok(());
+    }
+    let node = state.nodes().find(|node| node.volumes.to_delete.contains_key(name));
+    node.map_or(Ok(()), |node| Err(volume_data::still_deleting_error(name, node)))
+}
+
+/// Returns the volume with this name.
+pub(super) fn find_volume<'a>(state: &'a State, name: &str) -> Result<&'a Arc<Volume>, Rejection> {
+    state.volume(name).ok_or_else(|| Rejection::missing("volume", name))
+}
+
+/// Removes a volume that is unused or lost, and its data. `force` deletes its record at once, even if nodes
+/// cannot delete the data now.
+pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
+    let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
+    let audit = move |state: &State| AuditEntry::for_volume(state, "volume.remove", name);
+    Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
+        let volume = find_volume(state, name)?;
+        let services = state.services_using_volume(name);
+        // Below feature level 4, the state does not contain the data that nodes have of volumes.
+        let removes_all_data = state.level() >= Level::FOURTH;
+        if removes_all_data {
+            volume_data::check_not_copied(state, volume)?;
+        }
+        // Services that use a lost volume wait for it until a user gives it up.
+        let can_remove_used = removes_all_data && state.is_volume_lost(volume);
+        if !services.is_empty() && !can_remove_used {
+            let services = join_service_names(&services);
+            return Err(Rejection::Precondition(format!("volume {name} is in use by {services}")));
+        }
+        if removes_all_data {
+            let record = match (services.is_empty(), force) {
+                (false, _) => VolumeRecord::Keep,
+                (true, true) => VolumeRecord::DeleteNow,
+                (true, false) => VolumeRecord::DeleteWithData,
+            };
+            let mut events = remove_everywhere(state, volume, record);
+            events.extend(standbys::delete_on_former_nodes(state, volume));
+            return Ok(events);
+        }
+        let name = volume.name.clone();
+        // A node that has left will never report the deletion.
+        if force || volume.nodes.keys().all(|node| state.node(*node).is_none()) {
+            return Ok(vec![Event::VolumeRemoved { name }]);
+        }
+        Ok(if volume.removing { Vec::new() } else { vec![Event::VolumeRemoving { name }] })
+    })
+}
+
+/// Treatment of the record of a volume whose data is deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum VolumeRecord {
+    /// It is kept, because services use the volume. The volume starts empty.
+    Keep,
+    /// It is deleted at once. Nodes delete the data when they can.
+    DeleteNow,
+    /// It is deleted when all nodes have deleted the data.
+    DeleteWithData,
+}
+
+/// Returns the events for the deletion of a volume's data on every node, including nodes that can delete the data only later.
+fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Vec<Event> {
+    if volume.csi.is_some() {
+        return csi::remove(state, volume, record == VolumeRecord::DeleteNow);
+    }
+    let name = || volume.name.clone();
+    let current_nodes = volume.nodes.keys().copied().filter(|node| state.node(*node).is_some());
+    let nodes_with_data: BTreeSet<NodeId> =
+        current_nodes.chain(state.nodes_with_volume_data(&volume.name).map(|node| node.id)).collect();
+    // These nodes may have data of the volume that the state does not contain.
+    let unreported =
+        state.nodes().filter(|node| node.volumes.awaits_report && !nodes_with_data.contains(&node.id));
+    let unreported: Vec<NodeId> = unreported.map(|node| node.id).collect();
+    let request_deletion =
+        |node: NodeId| Event::VolumeDeletionRequested { name: name(), node, copied_by_move: None };
+    let mut events = Vec::new();
+    if record == VolumeRecord::Keep {
+        events.extend(backups::pause(state, volume));
+        events.extend(volume.nodes.keys().map(|node| Event::VolumeUnplaced { name: name(), node: *node }));
+        events.extend(nodes_with_data.into_iter().chain(unreported).map(request_deletion));
+    } else if record == VolumeRecord::DeleteNow || nodes_with_data.is_empty() {
+        events.push(Event::VolumeRemoved { name: name() });
+        events.extend(nodes_with_data.into_iter().chain(unreported).map(request_deletion));
+    } else if !volume.removing {
+        // These nodes now belong to the volume, so that its removal also waits for them.
+        let copies = nodes_with_data.into_iter().filter(|node| !volume.nodes.contains_key(node));
+        events.extend(copies.map(|node| Event::VolumePlaced { name: name(), node }));
+        events.extend(unreported.into_iter().map(request_deletion));
+        events.push(Event::VolumeRemoving { name: name() });
+    }
+    events
+}
+
+/// Returns the events that remove the anonymous volumes of a service that is deleted now, except those that other
+/// services use.
+pub(super) fn derive_anonymous_volume_removal(state: &State, service: &Service) -> Vec<Event> {
+    let templates = service.templates.values();
+    let names: BTreeSet<&str> =
+        templates.flat_map(|template| template.spec.container.volume_names()).collect();
+    let volumes = names.into_iter().filter_map(|name| state.volume(name));
+    let unused = volumes.filter(|volume| {
+        let is_removable = volume.spec.is_anonymous() && volume.moving.is_none() && volume.hold.is_none();
+        is_removable && state.services_using_volume(&volume.name).is_empty()
+    });
+    unused.flat_map(|volume| remove_everywhere(state, volume, VolumeRecord::DeleteWithData)).collect()
+}
+
+/// Returns the effects of a node's report that it has deleted volumes.
+pub(crate) fn confirm_deletion(node: NodeId, names: &[String]) -> Handler<'_> {
+    Rules::for_controllers(Level::THIRD).with_events(move |state| {
+        let mut events = Vec::new();
+        let to_delete = state.node(node).map(|node| &node.volumes.to_delete);
+        for name in names {
+            if to_delete.is_some_and(|names| names.contains_key(name.as_str())) {
+                events.push(Event::VolumeDeletionConfirmed { name: name.as_str().into(), node });
+            }
+            let Some(volume) = state.volume(name) else { continue };
+            if !volume.removing || !volume.nodes.contains_key(&node) {
+                continue;
+            }
+            events.push(Event::VolumeDeletedOnNode { name: volume.name.clone(), node });
+            let mut others = volume.nodes.keys().filter(|other| **other != node);
+            if !others.any(|other| state.node(*other).is_some()) {
+                events.push(Event::VolumeRemoved { name: volume.name.clone() });
+            }
+        }
+        events
+    })
+}
+
+/// Returns the events that create and change the volumes of the stack `spec`. Volumes that it no longer declares stay.
+pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
+    let mut events = Vec::new();
+    // Below feature level 3, only the agents manage volumes.
+    if state.level() < Level::THIRD {
+        return Ok(events);
+    }
+    let stack: Arc<str> = spec.name.as_str().into();
+    // A volume is `found` if it is known only from a node's report of its data. The first stack that declares it determines
+    // its settings.
+    for (name, wanted) in &spec.volumes {
+        if let Some(policy) = &wanted.backup {
+            backups::check_policy(state, spec, name, policy)?;
+        }
+        csi::check_declaration(state, spec, name, wanted)?;
+        if state.volume(name).is_none_or(|existing| existing.spec.driver != wanted.driver) {
+            check_no_pending_removal(state, name, wanted)?;
+        }
+        match state.volume(name) {
+            None if wanted.external => return Err(Rejection::missing_external_volume(name)),
+            Some(_) if wanted.external => {}
+            Some(existing)
+                if existing.spec.driver != wanted.driver && !is_changeable(state, existing, &stack) =>
+            {
+                return Err(Rejection::Precondition(format!(
+                    "volume {name} exists with another driver: choose another name, or delete it with its data \
+                     (wharf volume rm {name})"
+                )));
+            }
+            Some(existing)
+                if !existing.spec.can_get_options_of(wanted)
+                    && is_created(state, existing)
+                    && !existing.found =>
+            {
+                return Err(Rejection::Precondition(format!(
+                    "volume {name} exists with other driver_opts: choose another name, or delete it with its data \
+                     (wharf volume rm {name})"
+                )));
+            }
+            Some(existing) if keeps_settings(existing, wanted, &stack) => {}
+            _ => events.push(Event::VolumeRecorded {
+                name: name.as_str().into(),
+                stack: Some(stack.clone()),
+                spec: wanted.clone(),
+            }),
+        }
+    }
+    Ok(events)
+}
+
+/// Returns whether a node has created a volume with its present settings. A plugin keeps its volume even if no task has started
+/// with it.
+fn is_created(state: &State, volume: &Volume) -> bool {
+    let is_in_plugin =
+        !volume.spec.driver.is_empty() && state.nodes_with_volume_data(&volume.name).next().is_some();
+    let is_in_csi = volume.csi.as_ref().is_some_and(|csi| csi.storage.handle.is_some());
+    is_in_plugin || is_in_csi || !volume.nodes.is_empty()
+}
+
+/// Returns whether a stack may give a volume another driver, because the volume has no data of its present one.
+fn is_changeable(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
+    volume.found || !is_created(state, volume) && volume.csi.is_none() && volume.stack.as_ref() == Some(stack)
+}
+
+/// Returns whether a volume stays as it is when a stack declares it. The first stack that declares a volume determines its
+/// settings. A stack with backups takes over a volume that no other one declares, such as one that a user has restored. So does a
+/// stack whose directory was uploaded before it was applied.
+fn keeps_settings(volume: &Volume, wanted: &VolumeSpec, stack: &Arc<str>) -> bool {
+    let is_own = volume.stack.as_ref() == Some(stack);
+    !volume.found
+        && if is_own {
+            volume.spec == *wanted
+        } else {
+            wanted.backup.is_none() && (wanted.directory.is_none() || volume.stack.is_some())
+        }
+}

@@ -1,0 +1,89 @@
+//! Records the results of backups, pauses them, and checks the backups that a stack declares.
+
+use super::find_volume;
+use crate::{
+    backup::SET_REPOSITORY_COMMAND,
+    event::Event,
+    handlers::rules::{Handler, Rules},
+    ids::Timestamp,
+    level::Level,
+    model::{BackupPolicy, BackupResult, FileKind, RepositoryCheck, StackSpec, Volume},
+    state::{Rejection, State},
+};
+
+pub(crate) fn record<'a>(
+    name: &'a str,
+    due: Option<Timestamp>,
+    result: &'a BackupResult,
+    repository: &'a str,
+) -> Handler<'a> {
+    let level = if repository.is_empty() { Level::FIFTH } else { Level::SIXTH };
+    Rules::for_controllers(level).with_effects(move |state| {
+        let name = find_volume(state, name)?.name.clone();
+        let used = (!repository.is_empty())
+            .then(|| Event::RepositoryUsed { name: name.clone(), location: repository.to_owned() });
+        Ok(used.into_iter().chain([Event::BackupRecorded { name, due, result: result.clone() }]).collect())
+    })
+}
+
+pub(crate) fn record_check<'a>(names: &'a [String], check: &'a RepositoryCheck) -> Handler<'a> {
+    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+        let volumes = names.iter().filter_map(|name| state.volume(name));
+        volumes
+            .map(|volume| Event::RepositoryChecked { name: volume.name.clone(), check: check.clone() })
+            .collect()
+    })
+}
+
+/// Returns the event that protects the backups of a volume which gets other data, or none.
+pub(crate) fn pause(state: &State, volume: &Volume) -> Option<Event> {
+    let is_needed = volume.backups.last_good.is_some() && !volume.backups.paused && !volume.removing;
+    (is_needed && state.level() >= Level::SIXTH)
+        .then(|| Event::BackupsPaused { name: volume.name.clone(), paused: true })
+}
+
+/// Rejects settings with which the volume `name` of a stack would get no backups.
+pub(super) fn check_policy(
+    state: &State,
+    spec: &StackSpec,
+    name: &str,
+    policy: &BackupPolicy,
+) -> Result<(), Rejection> {
+    let owner = state.volume(name).and_then(|volume| state.find_declaring_stack(volume));
+    if let Some(owner) = owner.filter(|owner| owner.name != spec.name) {
+        return Err(Rejection::Conflict(format!(
+            "volume {name} belongs to stack {}: declare its backups there",
+            owner.name
+        )));
+    }
+    if policy.uses_cluster_repository() && state.cluster_repository().is_none() {
+        return Err(Rejection::Precondition(format!(
+            "the backups of volume {name} have no repository: add one to x-wharf-backup, or give the cluster one \
+             ({SET_REPOSITORY_COMMAND})"
+        )));
+    }
+    let exists = |secret: &String| {
+        spec.secrets
+            .get(secret)
+            .is_some_and(|file| !file.external || state.file(FileKind::Secret, secret).is_some())
+    };
+    match policy.secrets.values().find(|secret| !exists(secret)) {
+        None => Ok(()),
+        Some(secret) => Err(Rejection::Precondition(format!(
+            "the backups of volume {name} need secret {secret}, which does not exist; to create it: wharf secret \
+             create {secret} FILE"
+        ))),
+    }
+}
+
+/// Rejects the removal of a secret that backups need.
+pub(crate) fn check_secret_unused(state: &State, secret: &str) -> Result<(), Rejection> {
+    let uses_secret = |policy: &BackupPolicy| policy.secrets.values().any(|used| used == secret);
+    match state.volumes().find(|volume| state.active_backup_policy(volume).is_some_and(uses_secret)) {
+        None => Ok(()),
+        Some(volume) => Err(Rejection::Precondition(format!(
+            "secret {secret} is in use by the backups of volume {}",
+            volume.name
+        ))),
+    }
+}

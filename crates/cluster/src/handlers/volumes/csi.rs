@@ -1,0 +1,115 @@
+//! Commands about the volumes of CSI drivers. The leader decides on their records ([`crate::csi`]), and a change counts only
+//! if the record is still the one that the leader has read.
+
+use super::find_volume;
+use crate::{
+    event::Event,
+    handlers::rules::{Handler, Rules},
+    level::Level,
+    model::{CsiSpec, CsiVolume, FileKind, StackSpec, Volume, VolumeSpec},
+    state::{Rejection, State},
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+pub(crate) fn update<'a>(name: &'a str, changed: &'a CsiVolume) -> Handler<'a> {
+    let objects = changed.copies.values().map(|copy| &copy.object).chain([&changed.storage]);
+    let mut handles = objects.filter_map(|object| object.handle.as_ref());
+    let level = if handles.all(|handle| handle.fs_type.is_empty()) { Level::FIFTH } else { Level::SIXTH };
+    Rules::for_controllers(level).with_effects(move |state| {
+        let volume = find_volume(state, name)?;
+        let is_current =
+            |csi: &Arc<CsiVolume>| (&csi.identity, csi.revision) == (&changed.identity, changed.revision);
+        if !volume.csi.as_ref().is_some_and(is_current) {
+            return Err(Rejection::Conflict(format!("volume {name} has changed in the meantime; try again")));
+        }
+        let csi = Arc::new(CsiVolume { revision: changed.revision + 1, ..changed.clone() });
+        Ok(vec![Event::CsiVolumeChanged { name: volume.name.clone(), csi }])
+    })
+}
+
+/// Deletes the record of a volume that its driver has deleted.
+pub(crate) fn forget<'a>(name: &'a str, identity: &'a str) -> Handler<'a> {
+    Rules::for_controllers(Level::FIFTH).with_events(move |state| {
+        let volume = state.volume(name).filter(|volume| volume.removing);
+        let volume = volume.filter(|volume| volume.csi.as_ref().is_some_and(|csi| csi.identity == identity));
+        volume.map(|volume| derive_deletion(state, volume)).unwrap_or_default()
+    })
+}
+
+/// Starts the removal of a volume. `force` deletes the record of a volume whose removal has begun before. The first request
+/// never does, because Docker's clients always use force, and the data would stay in the driver.
+pub(super) fn remove(state: &State, volume: &Volume, force: bool) -> Vec<Event> {
+    match (volume.removing, force) {
+        (false, _) => vec![Event::VolumeRemoving { name: volume.name.clone() }],
+        (true, false) => Vec::new(),
+        (true, true) => derive_deletion(state, volume),
+    }
+}
+
+/// Returns the events that delete a volume's record, and the secrets that have outlived their stack only for this volume.
+fn derive_deletion(state: &State, volume: &Volume) -> Vec<Event> {
+    let kind = FileKind::Secret;
+    let is_own =
+        |name: &str| volume.spec.csi.iter().any(|spec| spec.secrets.values().any(|used| used == name));
+    let unused = state.files().filter(|file| {
+        file.kind == kind
+            && is_own(&file.name)
+            && file.stack.as_ref().is_some_and(|stack| state.stack(stack).is_none())
+            && state.csi_volumes_with_secret(&file.name).all(|other| other.name == volume.name)
+            && state.services_using_file(kind, &file.name).is_empty()
+    });
+    let secrets = unused.map(|file| Event::FileRemoved { kind, name: file.name.clone() });
+    [Event::VolumeRemoved { name: volume.name.clone() }].into_iter().chain(secrets).collect()
+}
+
+/// Rejects the settings `wanted` of the volume `name` in a stack, if its driver could not follow them.
+pub(super) fn check_declaration(
+    state: &State,
+    stack: &StackSpec,
+    name: &str,
+    wanted: &VolumeSpec,
+) -> Result<(), Rejection> {
+    let reject = |reason: String| Err(Rejection::Precondition(format!("volume {name} {reason}")));
+    let exists = |secret: &String| {
+        let file = stack.secrets.get(secret);
+        file.is_some_and(|file| !file.external) || state.file(FileKind::Secret, secret).is_some()
+    };
+    if let Some(secret) = wanted.csi.iter().flat_map(|spec| spec.secrets.values()).find(|name| !exists(name))
+    {
+        return reject(format!("needs secret {secret}; to create it: wharf secret create {secret} FILE"));
+    }
+    let Some(volume) = state.volume(name) else { return Ok(()) };
+    let is_in_use = match &volume.csi {
+        // Tasks would wait for the end of the removal, and then get an empty directory.
+        Some(_) if volume.removing => {
+            return reject(format!("is still being removed; for the reason: wharf volume inspect {name}"));
+        }
+        Some(csi) => csi.storage.handle.is_some(),
+        None => !volume.nodes.is_empty(),
+    };
+    let select_fixed = |spec: &VolumeSpec| CsiSpec {
+        secrets: BTreeMap::new(),
+        snapshot_options: BTreeMap::new(),
+        ..spec.csi.as_deref().cloned().unwrap_or_default()
+    };
+    let (old, new) = (select_fixed(&volume.spec), select_fixed(wanted));
+    // The record is made for one of the two kinds of volumes, before the driver has answered.
+    let changes_id = volume.csi.is_some() && old.existing_id != new.existing_id;
+    let leaves_plugin = volume.csi.is_none() && volume.spec.csi.is_none() && wanted.csi.is_some();
+    if !wanted.external && (changes_id || is_in_use && (old != new || leaves_plugin)) {
+        return reject(format!(
+            "exists with another x-cluster-spec: choose another name, or delete it with its data (wharf volume rm {name})"
+        ));
+    }
+    Ok(())
+}
+
+/// Rejects the removal of a secret that a driver needs.
+pub(crate) fn check_secret_unused(state: &State, secret: &str) -> Result<(), Rejection> {
+    match state.csi_volumes_with_secret(secret).next() {
+        None => Ok(()),
+        Some(volume) => {
+            Err(Rejection::Precondition(format!("secret {secret} is in use by volume {}", volume.name)))
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Commands about the standbys of volumes. [`crate::standby::Planner`] decides on them.
+
+use super::{find_volume, volume_data::check_not_busy, volume_holds::find_tasks_to_stop};
+use crate::{
+    error::Obstacle,
+    event::Event,
+    handlers::{
+        nodes::find_node,
+        rules::{EventsResult, Handler, Rules},
+    },
+    ids::{NodeId, TaskId, Timestamp},
+    level::Level,
+    model::{
+        DesiredState, Failover, NodeState, Standby, StandbyChange, StandbyOrder, StandbyPhase, StandbyStep,
+        Volume, name_kept_snapshot,
+    },
+    state::{Rejection, State, volumes::standby_units::Unit},
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+pub(crate) fn change(change: &StandbyChange) -> Handler<'_> {
+    Rules::for_controllers(Level::SEVENTH).with_effects(move |state| match change {
+        StandbyChange::Group { volumes } => group(state, volumes),
+        StandbyChange::Leave { volume } => {
+            let volume = find_volume(state, volume)?;
+            check_steady(state, volume)?;
+            Ok(vec![Event::StandbyChanged { name: volume.name.clone(), standby: None }])
+        }
+        StandbyChange::Step { unit, version, step } => {
+            let unit = state.find_standby_unit(unit).filter(|unit| unit.record.order.version == *version);
+            take_step(state, &unit.ok_or_else(create_conflict)?, step)
+        }
+    })
+}
+
+fn create_conflict() -> Rejection {
+    Rejection::Conflict("the standby has changed meanwhile".to_owned())
+}
+
+/// Rejects a volume that cannot join or leave a unit now.
+fn check_steady(state: &State, volume: &Volume) -> Result<(), Rejection> {
+    if volume.standby.as_ref().is_some_and(|record| record.order.phase != StandbyPhase::Steady) {
+        return Err(create_conflict());
+    }
+    check_not_busy(state, volume)
+}
+
+fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
+    let volumes = names.iter().map(|name| find_volume(state, name).map(|volume| &**volume));
+    let mut volumes: Vec<&Volume> = volumes.collect::<Result<_, _>>()?;
+    let writer =
+        volumes.first().and_then(|volume| state.find_standby_writer(volume)).ok_or_else(create_conflict)?;
+    for volume in &volumes {
+        check_steady(state, volume)?;
+        if state.find_standby_writer(volume) != Some(writer) || state.check_writer_known(volume).is_err() {
+            return Err(create_conflict());
+        }
+    }
+    // A writer creates the volumes that it lacks, and after a recovery only its report shows that it has them.
+    let node = find_node(state, writer)?;
+    if node.status.state != NodeState::Ready || node.volumes.awaits_report {
+        return Err(create_conflict());
+    }
+    let continued =
+        volumes.iter().find_map(|volume| state.find_standby_unit(&volume.standby.as_ref()?.order.unit));
+    // The time keeps the id apart from those that a node has from another cluster.
+    let new_unit = || (format!("{}-{}", state.next_id(), state.now().0).into(), None);
+    let (unit, standby) = continued
+        .as_ref()
+        .map_or_else(new_unit, |unit| (unit.record.order.unit.clone(), unit.record.order.standby));
+    // Volumes that are about to leave the unit need the same record until then.
+    volumes.extend(
+        continued.into_iter().flat_map(|unit| unit.volumes).filter(|volume| !names.contains(&volume.name)),
+    );
+    let order = StandbyOrder { unit, writer, standby, ..StandbyOrder::default() };
+    Ok(record_all(&volumes, begin_epoch(state, order, &Standby::default())))
+}
+
+/// Returns the record of a new epoch with the nodes of `order`.
+fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standby {
+    Standby {
+        order: StandbyOrder {
+            version: state.next_id(),
+            epoch: state.next_id(),
+            phase: StandbyPhase::Steady,
+            ..order
+        },
+        since: state.now(),
+        was_copied: previous.was_copied,
+        ..Standby::default()
+    }
+}
+
+fn begin_phase(state: &State, record: &Standby, phase: StandbyPhase) -> Standby {
+    let order = StandbyOrder { version: state.next_id(), phase, ..record.order.clone() };
+    Standby { order, since: state.now(), is_forced: false, ..record.clone() }
+}
+
+fn record_all(volumes: &[&Volume], record: Standby) -> Vec<Event> {
+    let standby = Some(Arc::new(record));
+    volumes
+        .iter()
+        .map(|volume| Event::StandbyChanged { name: volume.name.clone(), standby: standby.clone() })
+        .collect()
+}
+
+fn refuse(unit: &Unit<'_>, obstacle: &Obstacle) -> Rejection {
+    let name = unit.volumes.first().map_or("", |volume| &*volume.name);
+    Rejection::Precondition(format!("volume {name} cannot change to its standby: {}", obstacle.0))
+}
+
+fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult {
+    let (record, order) = (unit.record, &unit.record.order);
+    let next = match (step, order.phase) {
+        (StandbyStep::Choose(node), StandbyPhase::Steady) if *node != order.writer => {
+            let standby = Some(find_node(state, *node)?.id);
+            begin_epoch(state, StandbyOrder { standby, ..order.clone() }, record)
+        }
+        (StandbyStep::ConfirmCopy, StandbyPhase::Steady) => {
+            Standby { has_copy: true, was_copied: true, ..record.clone() }
+        }
+        (StandbyStep::RecordDelay(delay), _) => Standby { delay: delay.clone(), ..record.clone() },
+        (StandbyStep::HandOver, StandbyPhase::Steady) => {
+            unit.check_handover(state).map_err(|obstacle| refuse(unit, &obstacle))?;
+            begin_phase(state, record, StandbyPhase::Handover)
+        }
+        (StandbyStep::TakeOver, StandbyPhase::Steady) => {
+            unit.check_switch(state).map_err(|obstacle| refuse(unit, &obstacle))?;
+            begin_phase(state, record, StandbyPhase::Takeover)
+        }
+        (StandbyStep::Resume, StandbyPhase::Handover | StandbyPhase::Takeover) => {
+            begin_phase(state, record, StandbyPhase::Steady)
+        }
+        (StandbyStep::Promote { copied, loss }, StandbyPhase::Handover | StandbyPhase::Takeover) => {
+            return promote(state, unit, *copied, *loss);
+        }
+        _ => return Err(create_conflict()),
+    };
+    Ok(record_all(&unit.volumes, next))
+}
+
+fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: u64) -> EventsResult {
+    let (order, from) = (&unit.record.order, unit.record.order.writer);
+    let to = unit.check_switch(state).map_err(|obstacle| refuse(unit, &obstacle))?;
+    let is_handover = order.phase == StandbyPhase::Handover;
+    let (mut events, mut tasks) = (Vec::new(), BTreeSet::<TaskId>::new());
+    for volume in &unit.volumes {
+        let name = || volume.name.clone();
+        let failover = (!is_handover).then(|| Failover {
+            at: state.now(),
+            from: volume.nodes.get(&from).map(ToString::to_string).unwrap_or_default(),
+            to: to.name.clone(),
+            copied,
+            loss,
+            snapshot: name_kept_snapshot(order.epoch),
+        });
+        events.extend([
+            // Otherwise the next event would abandon the copies of the unit.
+            Event::StandbyChanged { name: name(), standby: None },
+            Event::VolumeUnplaced { name: name(), node: from },
+            Event::VolumePlaced { name: name(), node: to.id },
+            Event::StandbyPromoted { name: name(), from, failover: failover.map(Arc::new) },
+        ]);
+        tasks.extend(find_tasks_to_stop(state, &volume.name));
+    }
+    // After a handover, the previous writer has the same data, so the next round is small.
+    let next = StandbyOrder { writer: to.id, standby: is_handover.then_some(from), ..order.clone() };
+    events.extend(record_all(&unit.volumes, begin_epoch(state, next, unit.record)));
+    events.extend(tasks.into_iter().map(|id| Event::TaskDesired { id, desired: DesiredState::Shutdown }));
+    Ok(events)
+}
+
+fn find_unit<'a>(state: &'a State, volume: &Volume) -> Option<Unit<'a>> {
+    state.find_standby_unit(&volume.standby.as_ref()?.order.unit)
+}
+
+/// Returns the effects of a user's request to move a volume, if it is in a unit. All its volumes move, and only to their standby.
+pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<EventsResult> {
+    let unit = find_unit(state, volume)?;
+    let order = &unit.record.order;
+    // A drain asks for each volume of the unit.
+    if order.writer == to || order.standby == Some(to) && order.phase == StandbyPhase::Handover {
+        return Some(Ok(Vec::new()));
+    }
+    if order.standby != Some(to) {
+        let standby = order.standby.map_or_else(|| "none at present".to_owned(), |id| state.node_name(id));
+        return Some(Err(Rejection::Precondition(format!(
+            "volume {} can only move to its standby ({standby}); for another node, remove x-wharf-standby during the move",
+            volume.name
+        ))));
+    }
+    Some(take_step(state, &unit, &StandbyStep::HandOver))
+}
+
+/// Returns the effects of a user's choice of a node for a volume, if that is its standby and has a copy: a takeover with any loss.
+pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
+    let unit = find_unit(state, volume)
+        .filter(|unit| unit.record.order.standby == Some(node) && unit.record.has_copy)?;
+    if let Err(obstacle) = unit.check_switch(state) {
+        return Some(Err(refuse(&unit, &obstacle)));
+    }
+    let record = match unit.record.order.phase {
+        StandbyPhase::Takeover => unit.record.clone(),
+        StandbyPhase::Steady | StandbyPhase::Handover => {
+            begin_phase(state, unit.record, StandbyPhase::Takeover)
+        }
+    };
+    Some(Ok(record_all(&unit.volumes, Standby { is_forced: true, ..record })))
+}
+
+/// Rejects the choice of a third node for a volume while its standby has a copy that could take over.
+pub(super) fn check_no_waiting_copy(state: &State, volume: &Volume) -> Result<(), Rejection> {
+    let record = volume.standby.as_ref().filter(|record| record.has_copy);
+    let Some(standby) = record.and_then(|record| state.node(record.order.standby?)) else { return Ok(()) };
+    let (name, standby) = (&volume.name, &standby.name);
+    Err(Rejection::Precondition(format!(
+        "the standby {standby} has a copy of volume {name}; use that copy first: wharf volume use {name} \
+         --node {standby}; if that node is lost: wharf node rm {standby}"
+    )))
+}
+
+/// Returns the events that delete the snapshots of a volume on its former writers.
+pub(super) fn delete_on_former_nodes<'a>(
+    state: &'a State,
+    volume: &'a Volume,
+) -> impl Iterator<Item = Event> + 'a {
+    let nodes = volume.standby_history.former_nodes.iter().filter_map(|id| state.node(*id));
+    // The deletion of the volume reaches the other nodes anyway.
+    let nodes =
+        nodes.filter(|node| !volume.nodes.contains_key(&node.id) && !node.volumes.holds(&volume.name));
+    nodes.map(|node| Event::VolumeDeletionRequested {
+        name: volume.name.clone(),
+        node: node.id,
+        copied_by_move: None,
+    })
+}

@@ -1,0 +1,375 @@
+//! Feature levels of specs, descriptions and reports, which a controller must support to read them. All fields
+//! are listed, so that the compiler reports each new one. A new field requires the newest level, unless it has its
+//! default value.
+
+use super::{
+    ContainerSpec, HealthCheck, HealthTest, LogConfig, Mount, MountKind, NetworkSpec, NodeDescription, Run,
+    ServiceSpec, StackSpec, TaskTemplate, UpdateConfig, VolumeSpec, expand::has_placeholder, is_default,
+};
+use crate::level::Level;
+
+impl StackSpec {
+    /// Returns the level that a controller must support to read this spec.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let StackSpec { name: _, services, volumes, networks, secrets, configs, project } = self;
+        let services = services.values().map(ServiceSpec::level);
+        if !project.is_empty() {
+            return services.chain(volumes.values().map(VolumeSpec::level)).fold(Level::SIXTH, Level::max);
+        }
+        let network_levels = networks.values().map(NetworkSpec::level);
+        let stack_level = choose_level(is_default(networks) && is_default(secrets) && is_default(configs));
+        find_highest_level(
+            [stack_level]
+                .into_iter()
+                .chain(network_levels)
+                .chain(services)
+                .chain(volumes.values().map(VolumeSpec::level)),
+        )
+    }
+}
+
+impl NetworkSpec {
+    /// Returns the level that a controller must support to read this spec.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let NetworkSpec {
+            driver: _,
+            internal: _,
+            attachable: _,
+            ipv6: _,
+            encrypted: _,
+            subnet: _,
+            external: _,
+            labels: _,
+            conf_list: _,
+            mtu,
+        } = self;
+        if mtu.is_some() { Level::SIXTH } else { Level::THIRD }
+    }
+}
+
+impl VolumeSpec {
+    /// Returns the level that a controller must support to read this spec.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let VolumeSpec { labels: _, external: _, options, driver, backup, csi, directory, standby } = self;
+        let uses_cluster_repository = backup.as_ref().is_some_and(|policy| policy.uses_cluster_repository());
+        if directory.is_some() || standby.is_some() || uses_cluster_repository {
+            return Level::SEVENTH;
+        }
+        if csi.as_ref().is_some_and(|csi| !csi.snapshot_options.is_empty()) {
+            return Level::SIXTH;
+        }
+        if !driver.is_empty() || backup.is_some() || csi.is_some() || self.size_limit().is_some() {
+            return Level::FIFTH;
+        }
+        choose_level(is_default(options))
+    }
+}
+
+impl NodeDescription {
+    /// Returns the level that a controller must support to read this description.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let NodeDescription {
+            hostname: _,
+            address: _,
+            platform: _,
+            kernel: _,
+            nano_cpus: _,
+            memory: _,
+            cgroups: _,
+            runtimes: _,
+            labels: _,
+            version: _,
+            wireguard_key,
+            conf_lists,
+            trouble,
+            trouble_cause,
+            addresses,
+            devices,
+            host_network_only,
+            shutting_down,
+            volume_plugins,
+            csi_plugins,
+            taken_ports,
+            address_lost,
+            translated_address,
+            unreached_nodes,
+            has_project_files,
+            limits_sources,
+            has_directories,
+            keeps_standbys,
+            boot_id,
+            routed_subnets,
+            limitations,
+        } = self;
+        if trouble_cause.is_some()
+            || *limits_sources
+            || *has_directories
+            || *keeps_standbys
+            || !boot_id.is_empty()
+            || !routed_subnets.is_empty()
+            || !limitations.is_empty()
+        {
+            return Level::SEVENTH;
+        }
+        if !taken_ports.is_empty()
+            || *address_lost
+            || !translated_address.is_empty()
+            || !unreached_nodes.is_empty()
+            || *has_project_files
+        {
+            return Level::SIXTH;
+        }
+        if *host_network_only || *shutting_down || !volume_plugins.is_empty() || !csi_plugins.is_empty() {
+            return Level::FIFTH;
+        }
+        if !trouble.is_empty() || !addresses.is_empty() || !devices.is_empty() {
+            return Level::FOURTH;
+        }
+        choose_level(wireguard_key.is_empty() && conf_lists.is_empty())
+    }
+
+    /// Returns the description without fields that controllers of `level` do not support.
+    #[must_use]
+    pub fn lowered_to(&self, level: Level) -> NodeDescription {
+        let mut lowered = self.clone();
+        if level < Level::SEVENTH {
+            lowered.limits_sources = false;
+            lowered.trouble_cause = None;
+            lowered.has_directories = false;
+            lowered.keeps_standbys = false;
+            lowered.boot_id.clear();
+            lowered.routed_subnets.clear();
+            lowered.limitations.clear();
+        }
+        if level < Level::SIXTH {
+            (lowered.taken_ports, lowered.address_lost) = (Vec::new(), false);
+            lowered.translated_address.clear();
+            lowered.unreached_nodes.clear();
+            lowered.has_project_files = false;
+        }
+        if level < Level::FIFTH {
+            lowered.host_network_only = false;
+            lowered.shutting_down = false;
+            lowered.volume_plugins.clear();
+            lowered.csi_plugins.clear();
+        }
+        if level < Level::FOURTH {
+            (lowered.trouble, lowered.addresses) = (String::new(), Vec::new());
+            lowered.devices = Vec::new();
+        }
+        if level < Level::THIRD {
+            (lowered.wireguard_key, lowered.conf_lists) = (String::new(), Vec::new());
+        }
+        lowered
+    }
+}
+
+impl ServiceSpec {
+    /// Returns the level that a controller must support to read this spec.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let ServiceSpec {
+            mode: _,
+            labels: _,
+            template,
+            update,
+            rollback,
+            canary,
+            endpoint_mode: _,
+            scale,
+            local_traffic,
+            allowed_sources,
+            run,
+            depends_on,
+            docker_settings,
+            schedule,
+            declared_by,
+            parameters,
+            image_policy,
+            author,
+        } = self;
+        if !allowed_sources.is_empty() || template.container.level() == Level::SEVENTH {
+            return Level::SEVENTH;
+        }
+        if canary.is_some() {
+            return Level::SIXTH;
+        }
+        if author.is_some() || schedule.as_ref().is_some_and(|schedule| schedule.suspended) {
+            return Level::SIXTH;
+        }
+        if template.placement.priority != 0 || !template.placement.affinities.is_empty() {
+            return Level::SIXTH;
+        }
+        if image_policy.is_some() {
+            return Level::SIXTH;
+        }
+        if scale.is_some() || !parameters.is_empty() {
+            return Level::SIXTH;
+        }
+        if schedule.is_some() || declared_by.is_some() {
+            return Level::FIFTH.max(template.container.level());
+        }
+        let TaskTemplate { container, resources: _, restart: _, placement: _, restarted: _ } = template;
+        let run_level = match run {
+            Some(Run { remove: _, created_by_node_user: true }) => Level::FOURTH,
+            Some(Run { remove: _, created_by_node_user: false }) => Level::THIRD,
+            None => Level::FIRST,
+        };
+        let docker_level = if docker_settings.is_empty() { Level::FIRST } else { Level::FOURTH };
+        let other_level = choose_level(!local_traffic && is_default(depends_on));
+        let update_level = find_update_level(update).max(find_update_level(rollback));
+        container.level().max(run_level).max(docker_level).max(other_level).max(update_level)
+    }
+
+    /// Removes settings that controllers of `level` do not support, if the service works without them.
+    pub fn lower_to(&mut self, level: Level) {
+        if level < Level::SEVENTH {
+            // Agents are upgraded after the controllers, and earlier ones confine no container.
+            self.template.container.isolation.apparmor.take_if(|name| name == super::APPARMOR_UNCONFINED);
+        }
+        if level < Level::FIFTH {
+            self.update.chose_default_monitor = false;
+            self.rollback.chose_default_monitor = false;
+        }
+    }
+}
+
+impl ContainerSpec {
+    /// Returns the level that a controller must support to read this spec.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let ContainerSpec {
+            image: _,
+            entrypoint: _,
+            command: _,
+            environment: _,
+            labels: _,
+            user: _,
+            working_dir: _,
+            hostname: _,
+            stop_signal: _,
+            stop_grace_period: _,
+            init: _,
+            read_only: _,
+            cap_add: _,
+            cap_drop: _,
+            ulimits: _,
+            sysctls: _,
+            extra_hosts: _,
+            mounts,
+            ports,
+            network_mode: _,
+            networks,
+            healthcheck,
+            logging,
+            runtime: _,
+            isolation,
+            devices,
+            kernel_settings,
+            block_io,
+            dns,
+            terminal,
+            group_add,
+            annotations,
+            domainname,
+            mac_address,
+            pull_policy,
+            files,
+            hooks,
+            shared_namespaces,
+            exec_in,
+            lifecycle,
+            csi_driver,
+            socket_account,
+            joins_ingress,
+            initial_files: _,
+        } = self;
+        if isolation.apparmor.is_some() || self.directory_mounts().next().is_some() {
+            return Level::SEVENTH;
+        }
+        if self.uses_project_files() || files.iter().any(super::FileUse::is_environment) {
+            return Level::SIXTH;
+        }
+        if devices.requests.iter().any(|request| matches!(request, super::DeviceRequest::Shared { .. })) {
+            return Level::SIXTH;
+        }
+        if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() || *joins_ingress {
+            return Level::FIFTH;
+        }
+        let parts_level =
+            find_highest_level(mounts.iter().map(find_mount_level)).max(kernel_settings.level());
+        if !shared_namespaces.is_empty() || !devices.requests.is_empty() || lifecycle.is_some() {
+            return parts_level.max(Level::FOURTH);
+        }
+        let LogConfig { max_size: _, max_file: _, driver, options } = logging;
+        let is_plain = is_default(driver)
+            && is_default(networks)
+            && ports.iter().all(|port| is_default(&port.mode) && port.published_range.is_none())
+            && is_default(options)
+            && is_default(isolation)
+            && is_default(devices)
+            && is_default(block_io)
+            && is_default(dns)
+            && is_default(terminal)
+            && is_default(group_add)
+            && is_default(annotations)
+            && is_default(domainname)
+            && is_default(mac_address)
+            && is_default(pull_policy)
+            && is_default(files)
+            && is_default(hooks);
+        find_highest_level(
+            [choose_level(is_plain), parts_level]
+                .into_iter()
+                .chain(healthcheck.iter().map(find_health_check_level)),
+        )
+    }
+}
+
+fn find_mount_level(mount: &Mount) -> Level {
+    let Mount { kind, target: _, read_only: _ } = mount;
+    match kind {
+        MountKind::Tmpfs { size: _, mode: _, options } => choose_level(is_default(options)),
+        MountKind::Project { source: _, version: _ } => Level::SIXTH,
+        MountKind::Directory(_) => Level::SEVENTH,
+        // Controllers below feature level 4 would use the name without expanding it.
+        MountKind::Volume { name: Some(name), .. } if has_placeholder(name) => Level::FOURTH,
+        MountKind::Volume { name: _, nocopy: _, subpath } => choose_level(is_default(subpath)),
+        MountKind::Bind { source: _, create_host_path: _, propagation: _, submounts } => {
+            if is_default(submounts) { Level::FIRST } else { Level::FIFTH }
+        }
+    }
+}
+
+fn find_update_level(config: &UpdateConfig) -> Level {
+    let UpdateConfig {
+        parallelism: _,
+        delay: _,
+        failure_action: _,
+        monitor: _,
+        max_failure_ppm: _,
+        order: _,
+        chose_default_monitor,
+    } = config;
+    if *chose_default_monitor { Level::FIFTH } else { Level::FIRST }
+}
+
+fn find_health_check_level(check: &HealthCheck) -> Level {
+    match check.test {
+        HealthTest::Disabled | HealthTest::Exec(_) | HealthTest::Shell(_) => Level::FIRST,
+        HealthTest::Image => Level::THIRD,
+    }
+}
+
+/// Returns feature level 1 for specs without newer fields, else feature level 3, which introduced them.
+fn choose_level(is_plain: bool) -> Level {
+    if is_plain { Level::FIRST } else { Level::THIRD }
+}
+
+fn find_highest_level(levels: impl Iterator<Item = Level>) -> Level {
+    levels.max().unwrap_or_default()
+}

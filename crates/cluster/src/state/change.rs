@@ -1,0 +1,196 @@
+//! Decides which services return together when an update is rolled back. These rules are the same for every origin of a
+//! change: `apply`, the console, a commit and a new image.
+
+use super::{
+    State,
+    dependency::{has_finished, is_one_shot},
+    find_eligible_slots,
+};
+use crate::{
+    ids::ServiceId,
+    model::{Baseline, Mode, Service, Slot, Task},
+};
+use std::collections::BTreeSet;
+
+/// Effects of a rollback on the other services of the stack.
+#[derive(Default)]
+pub(crate) struct JointRollback<'a> {
+    /// Services with the template versions to which they return.
+    pub(crate) restored: Vec<(&'a Service, u64)>,
+    /// New services that have been waiting for a version that now never comes.
+    pub(crate) removed: Vec<&'a Service>,
+}
+
+/// Returns the present state of a service as the baseline of its next change; `None` while its last change is unfinished.
+pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline> {
+    let version = service.template_version;
+    if service.skips_run() || has_finished(state, service) {
+        Some(Baseline::Completed(version))
+    } else if service.spec.has_runs() {
+        Some(Baseline::Running(version))
+    } else if service.has_open_update() || is_one_shot(state, service) {
+        None
+    } else {
+        // A service that wakes has no records of its earlier tasks.
+        let has_never_started = service.change.baseline == Baseline::Absent
+            && !service.scaling.has_slept
+            && is_waiting(state, service);
+        (!has_never_started).then_some(Baseline::Running(version))
+    }
+}
+
+/// Returns whether a job has done its part of a change that other services have not finished. If they return, the job returns as
+/// far as they do.
+pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
+    // Without an earlier run, a rollback would have to run the job.
+    let has_baseline = match job.change.baseline {
+        Baseline::Completed(_) => true,
+        Baseline::Running(_) => job.spec.has_runs(),
+        Baseline::Unknown | Baseline::Absent => false,
+    };
+    has_baseline
+        && state
+            .services_of(&job.name.stack)
+            .any(|other| other.has_open_update() && other.change.overlaps(&job.change))
+}
+
+/// Returns the version to which `failed` returns instead of `previous`. It is an earlier version if `previous`
+/// came with a change that another service now gives up.
+pub(crate) fn choose_rollback_version(state: &State, failed: &Service, previous: u64) -> u64 {
+    // A canary runs beside the tasks of an unfinished update, and would return only to their version.
+    let find_shared_baseline = || {
+        let (_, earlier) = failed.change.numbers.split_last()?;
+        let has_earlier_change =
+            |other: &Service| other.change.numbers.iter().any(|number| earlier.contains(number));
+        let companions = plan_joint_rollback(state, failed).restored;
+        failed.change.baseline.version().filter(|_| {
+            companions
+                .iter()
+                .any(|(other, to)| has_earlier_change(other) || Some(*to) != other.change.baseline.version())
+        })
+    };
+    let earlier =
+        find_version_before(failed, &list_abandoned_updates(state, failed)).or_else(find_shared_baseline);
+    earlier.filter(|version| *version != failed.template_version).unwrap_or(previous)
+}
+
+/// Returns the services whose unfinished updates end with a rollback of `failed`. Each of them gives up all
+/// changes since its baseline, which can reach further services. Empty if `failed` has finished its change.
+fn list_abandoned_updates<'a>(state: &'a State, failed: &'a Service) -> Vec<&'a Service> {
+    if !failed.has_open_update() && find_baseline(state, failed).is_some() {
+        return Vec::new();
+    }
+    let mut open =
+        Vec::from_iter(state.services_of(&failed.name.stack).map(|other| &**other).filter(|other| {
+            other.id != failed.id && other.has_open_update() && !may_have_converted_data(state, other, failed)
+        }));
+    let mut abandoned = vec![failed];
+    let mut position = 0;
+    while let Some(&service) = abandoned.get(position) {
+        abandoned.extend(open.extract_if(.., |other| other.change.overlaps(&service.change)));
+        position += 1;
+    }
+    abandoned
+}
+
+/// Returns the version that a service had before the changes which it has finished, but which the `abandoned`
+/// updates give up. The search ends at the first change that stays, because later versions build on it.
+fn find_version_before(service: &Service, abandoned: &[&Service]) -> Option<u64> {
+    let writes_data = service.writes_data(service.change.baseline.version()?);
+    // The rule of `may_have_converted_data` applies, because the baseline has run.
+    let leads_back = |other: &Service| !writes_data || has_same_image(service, other);
+    let undone = service.change.finished.iter().rev().take_while(|finished| {
+        service.templates.contains_key(&finished.previous_version)
+            && abandoned
+                .iter()
+                .any(|other| other.change.numbers.contains(&finished.number) && leads_back(other))
+    });
+    undone.last().map(|finished| finished.previous_version)
+}
+
+fn has_same_image(service: &Service, other: &Service) -> bool {
+    service.spec.template.container.image == other.spec.template.container.image
+}
+
+/// Returns what has to follow if `failed` gives up its unfinished change.
+pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> JointRollback<'a> {
+    let abandoned = list_abandoned_updates(state, failed);
+    let Some(first) = abandoned.iter().filter_map(|service| service.change.numbers.first()).min() else {
+        return JointRollback::default();
+    };
+    let is_recent = |other: &&Service| other.id != failed.id && other.change.numbers.last() >= Some(first);
+    let recent = state.services_of(&failed.name.stack).map(|other| &**other).filter(is_recent);
+    let (mut returning, mut others): (Vec<&Service>, Vec<&Service>) = recent.partition(|other| {
+        other.rollout.is_some()
+            && abandoned.iter().any(|service| other.change.overlaps(&service.change))
+            && !may_have_converted_data(state, other, failed)
+    });
+    // A service that keeps its new version must not lose the versions that it was started with.
+    let staying = others.iter().filter(|other| !other.spec.mode.is_job() && !is_waiting(state, other));
+    let needed: BTreeSet<ServiceId> = staying.flat_map(|other| state.list_needed_services(other)).collect();
+    returning.retain(|other| !needed.contains(&other.id) || is_waiting(state, other));
+    // Later changes that still wait were declared for the versions that go away.
+    others.retain(|other| is_waiting(state, other));
+    loop {
+        let depends_on =
+            |other: &Service, leaving: &Service| other.spec.depends_on.contains_key(&*leaving.name.service);
+        let position = others.iter().position(|other| {
+            depends_on(other, failed) || returning.iter().any(|leaving| depends_on(other, leaving))
+        });
+        let Some(position) = position else { break };
+        returning.push(others.remove(position));
+    }
+    let mut plan = JointRollback::default();
+    for service in returning {
+        match &service.rollout {
+            Some(rollout) => {
+                let baseline = service.change.baseline.version().unwrap_or(rollout.from);
+                let to = find_version_before(service, &abandoned).unwrap_or(baseline);
+                plan.restored.extend((to != service.template_version).then_some((service, to)));
+            }
+            // A service that has slept has run before.
+            None if service.scaling.changes.is_empty() && service.executions.len() <= 1 => {
+                plan.removed.push(service);
+            }
+            None => {}
+        }
+    }
+    plan
+}
+
+/// Returns whether the new version of a server has had access to its data, which the old version may no longer read. That risk
+/// is taken only for a server with the image that has failed.
+fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -> bool {
+    service.writes_data(service.template_version)
+        && !has_same_image(service, failed)
+        && !service.spec.has_runs()
+        && !is_one_shot(state, service)
+        && !is_waiting(state, service)
+}
+
+/// Returns whether a service is about to start its current version, but no task of this version has got a node yet.
+fn is_waiting(state: &State, service: &Service) -> bool {
+    let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
+    let is_current = |task: &Task| {
+        service.has_equivalent_templates(task.template_version, service.template_version)
+            && (task.is_wanted() || task.created >= started)
+    };
+    let tasks = || state.tasks_of(service.id).filter(|task| is_current(task));
+    (service.has_open_update() || tasks().any(|task| task.is_wanted()))
+        && tasks().all(|task| task.node.is_none())
+}
+
+/// Returns the slots of a job that count as completed, because a rollback has skipped their run.
+#[must_use]
+pub fn list_skipped_slots(state: &State, service: &Service) -> Vec<Slot> {
+    match service.spec.mode {
+        _ if !service.skips_run() => Vec::new(),
+        Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, .. } => {
+            (1..=count).map(Slot::Replica).collect()
+        }
+        Mode::Global | Mode::GlobalJob => {
+            let is_skipped = |slot: &Slot| matches!(slot, Slot::Node(id) if state.node(*id).is_some_and(|node| service.skips_run_on(node)));
+            find_eligible_slots(state, service).filter(is_skipped).collect()
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Conditions of `depends_on` that a service still waits for.
+
+use super::State;
+use crate::{
+    level::Level,
+    model::{
+        Baseline, Condition, Dependency, DesiredState, Mode, RestartCondition, RolloutState, Service,
+        ServiceName, Slot, Task, TaskState,
+    },
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Versions of a dependency that can meet its condition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Versions {
+    /// The dependent was declared for the newest version, so it waits for the whole update.
+    Newest,
+    /// The dependent has worked with an earlier version.
+    Any,
+}
+
+/// Returns why `service` cannot start or be updated yet ("waiting for db to be healthy"), or `None` if
+/// nothing blocks it.
+#[must_use]
+pub fn find_unmet(state: &State, service: &Service) -> Option<String> {
+    find_unmet_for_version(state, service, service.template_version)
+}
+
+/// Returns why tasks of a template version cannot start yet. Only a new version waits for the updates of its dependencies.
+#[must_use]
+pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) -> Option<String> {
+    if service.skips_run() && !service.spec.mode.is_global() {
+        return None;
+    }
+    // The rollback is about to replace this task, and its migration may have failed.
+    if !service.spec.depends_on.is_empty()
+        && is_restored(state, service)
+        && is_untried(state, service, version)
+    {
+        return Some("waiting for the rollback".to_owned());
+    }
+    service.spec.depends_on.iter().find_map(|(short, dependency)| {
+        let name = ServiceName::new(&service.name.stack, short);
+        let Some(other) = state.service_named(&name) else {
+            return dependency.required.then(|| format!("waiting for {short}: there is no such service"));
+        };
+        // The runs of a job that a rollback has restored may have been waiting for the very first migration.
+        let awaits_first_run =
+            service.spec.has_runs() && other.change.baseline == Baseline::Absent && other.rollout.is_some();
+        if is_restored(state, service) && is_one_shot(state, other) && !awaits_first_run {
+            return None;
+        }
+        // A rollback has the order of an update.
+        if service.is_rolling_back() && other.is_rolling_back() {
+            return Some(format!("waiting for {short} to be rolled back"));
+        }
+        let versions = select_versions(state, service, version, other);
+        Some(format!("waiting for {short} {}", find_unmet_condition(state, other, *dependency, versions)?))
+    })
+}
+
+/// Returns whether a rollback has led a service to a version that has run before.
+fn is_restored(state: &State, service: &Service) -> bool {
+    let rollout = service.rollout.as_ref().map(|rollout| rollout.state);
+    state.level() >= Level::SEVENTH
+        && matches!(rollout, Some(RolloutState::RollingBack | RolloutState::RolledBack))
+        && service.change.baseline != Baseline::Absent
+}
+
+/// Returns whether a template version was replaced before any of its tasks has started.
+pub(crate) fn is_untried(state: &State, service: &Service, version: u64) -> bool {
+    let is_other = |other: u64| !service.has_equivalent_templates(version, other);
+    version != service.template_version
+        && is_other(service.template_version)
+        && service.change.baseline.version().is_some_and(|baseline| baseline != version && is_other(baseline))
+        && !state
+            .tasks_of(service.id)
+            .any(|task| task.template_version == version && task.status.has_started())
+}
+
+/// Returns the versions of `other` with which this template version of `service` may start.
+fn select_versions(state: &State, service: &Service, version: u64, other: &Service) -> Versions {
+    let has_worked = version != service.template_version
+        && service.change.baseline != Baseline::Absent
+        && !is_untried(state, service, version);
+    let is_declared_later =
+        other.change.numbers.first().is_some_and(|first| service.change.numbers.last() >= Some(first));
+    let is_new = !has_worked && (service.has_open_update() || is_declared_later);
+    // Below this level, the state does not tell the order of changes.
+    if is_new || state.level() < Level::SEVENTH { Versions::Newest } else { Versions::Any }
+}
+
+/// Returns whether another service of the stack waits for `service` to complete.
+#[must_use]
+pub fn is_completion_awaited(state: &State, service: &Service) -> bool {
+    list_completion_conditions(state, service)
+        .any(|dependency| find_unmet_condition(state, service, dependency, Versions::Newest).is_some())
+}
+
+/// Returns whether a service runs once for each of its versions: it is a job without a schedule or parameters, or others depend
+/// on its completion, as Compose files declare a migration.
+#[must_use]
+pub fn is_one_shot(state: &State, service: &Service) -> bool {
+    may_complete(service)
+        && (service.spec.mode.is_job() || list_completion_conditions(state, service).next().is_some())
+}
+
+/// Returns whether the tasks of a service's current version have all completed, and are not started again.
+pub(crate) fn has_finished(state: &State, service: &Service) -> bool {
+    may_complete(service) && {
+        let tasks = list_tasks(state, service, Versions::Newest);
+        tasks.iter().any(|task| task.status.state == TaskState::Complete) && has_completed(service, &tasks)
+    }
+}
+
+fn may_complete(service: &Service) -> bool {
+    let spec = &service.spec;
+    !spec.has_runs() && (spec.mode.is_job() || spec.template.restart.condition != RestartCondition::Any)
+}
+
+fn list_completion_conditions<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = Dependency> + 'a {
+    let dependents = state.dependents_of(&service.name);
+    let conditions =
+        dependents.filter_map(move |other| other.spec.depends_on.get(&*service.name.service).copied());
+    conditions.filter(|dependency| dependency.condition == Condition::Completed)
+}
+
+/// Returns the tasks of a service that can meet a condition. Those of a job's earlier runs are being removed.
+fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Vec<&'a Arc<Task>> {
+    let all = service.templates.keys().copied();
+    let accepted: BTreeSet<u64> = all
+        .filter(|version| {
+            versions == Versions::Any || service.has_equivalent_templates(*version, service.template_version)
+        })
+        .collect();
+    let tasks = state.tasks_of(service.id);
+    tasks
+        .filter(|task| task.desired != DesiredState::Remove && accepted.contains(&task.template_version))
+        .collect()
+}
+
+/// Returns the condition of `dependency` that `service`, on which another service depends, does not meet yet. An
+/// optional dependency blocks nothing once `service` has failed permanently or its update is paused.
+fn find_unmet_condition(
+    state: &State,
+    service: &Service,
+    dependency: Dependency,
+    versions: Versions,
+) -> Option<String> {
+    let has_completed_before = versions == Versions::Any
+        && matches!(service.change.baseline, Baseline::Completed(_))
+        && is_one_shot(state, service);
+    // The next execution of a job with a schedule may be months away.
+    if service.spec.has_runs() || service.skips_run() || has_completed_before {
+        return None;
+    }
+    let tasks = list_tasks(state, service, versions);
+    let (met, wanted) = match dependency.condition {
+        Condition::Started => (has_started(service, &tasks), "to start"),
+        Condition::Healthy => (is_healthy(service, &tasks), "to be healthy"),
+        Condition::Completed => (has_completed(service, &tasks), "to complete"),
+    };
+    match &service.rollout {
+        _ if met && versions == Versions::Any => return None,
+        _ if service.is_paused() => {
+            return dependency.required.then(|| format!("{wanted}: its update has failed and is paused"));
+        }
+        Some(rollout) if rollout.state.is_active() => return Some(format!("{wanted}: it is being updated")),
+        _ if met => return None,
+        _ => {}
+    }
+    let failed = tasks.iter().rev().find(|task| {
+        matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Orphaned)
+            || task.is_final() && state.is_interrupted(task)
+    });
+    let is_continuing = tasks.iter().any(|task| task.is_wanted());
+    match failed {
+        Some(_) if !is_continuing && !dependency.required => None,
+        Some(task) if !is_continuing => {
+            let reason =
+                if task.status.message.is_empty() { task.status.state.name() } else { &*task.status.message };
+            Some(format!("{wanted}: it has failed ({reason})"))
+        }
+        _ => Some(wanted.to_owned()),
+    }
+}
+
+/// Returns whether the service is declared with no tasks. One that sleeps is worth waiting for, because its dependents wake it.
+fn is_scaled_to_zero(service: &Service) -> bool {
+    matches!(service.spec.mode, Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. })
+        && !service.spec.is_asleep()
+}
+
+fn has_started(service: &Service, tasks: &[&Arc<Task>]) -> bool {
+    is_scaled_to_zero(service) || tasks.iter().any(|task| task.status.has_started())
+}
+
+/// Returns whether a task is healthy, or none is wanted. A task with a health check is `starting`, not `running`, until the
+/// check succeeds.
+fn is_healthy(service: &Service, tasks: &[&Arc<Task>]) -> bool {
+    is_scaled_to_zero(service) || tasks.iter().any(|task| task.status.state == TaskState::Running)
+}
+
+fn has_completed(service: &Service, tasks: &[&Arc<Task>]) -> bool {
+    let complete = |task: &&&Arc<Task>| task.status.state == TaskState::Complete;
+    let mut slots: BTreeSet<Slot> = tasks.iter().filter(complete).map(|task| task.slot).collect();
+    // A service that has returned to an earlier version runs it again, and still has the records of the first time.
+    for task in tasks.iter().filter(|task| task.is_wanted() && may_complete(service)) {
+        slots.remove(&task.slot);
+    }
+    match service.spec.mode {
+        Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { completions: wanted, .. } => {
+            slots.len() >= wanted as usize
+        }
+        // Each node that has a task needs a completed one.
+        Mode::Global | Mode::GlobalJob => {
+            !slots.is_empty() && tasks.iter().all(|task| slots.contains(&task.slot))
+        }
+    }
+}

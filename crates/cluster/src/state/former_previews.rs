@@ -1,0 +1,49 @@
+//! Finds the data of former branch previews, and the next step of its deletion.
+
+use super::State;
+use crate::{
+    ids::Timestamp,
+    model::{FormerPreview, Source, find_preview_label},
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Time in milliseconds for which registries learn that a preview has expired. They ask at each garbage collection.
+const ANNOUNCEMENT_TIME: u64 = 30 * 24 * 3_600_000;
+
+/// Next step for a former preview.
+pub(crate) enum Cleanup {
+    /// Its record goes, and no data.
+    Forget,
+    /// It expires, and these volumes are deleted.
+    Expire(Vec<Arc<str>>),
+}
+
+/// Returns the step that is due for a former preview.
+pub(crate) fn find_cleanup(state: &State, source: &Source, stack: &str, now: Timestamp) -> Option<Cleanup> {
+    match *source.former_previews.get(stack)? {
+        // Somebody has created a stack of this name, which has the data now.
+        _ if state.stack(stack).is_some() || state.source(stack).is_some() => Some(Cleanup::Forget),
+        FormerPreview::Expired(time) => (time.plus(ANNOUNCEMENT_TIME) <= now).then_some(Cleanup::Forget),
+        FormerPreview::Kept(time) => (time.plus(source.keep_preview_data?) <= now).then(|| {
+            let volumes = list_volumes(state, source).filter(|(owner, _)| ***owner == *stack);
+            Cleanup::Expire(volumes.map(|(_, name)| name.clone()).collect())
+        }),
+    }
+}
+
+/// Returns the stack and the name of the volumes that previews of a source can have created. Older volumes may be somebody else's.
+fn list_volumes<'a>(
+    state: &'a State,
+    source: &'a Source,
+) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<str>)> {
+    let recent = state.volumes().filter(|volume| volume.created >= source.created);
+    let owned = recent.filter_map(|volume| Some((volume.stack.as_ref()?, &volume.name)));
+    owned.filter(|(stack, _)| find_preview_label(&source.name, stack).is_some())
+}
+
+/// Returns the former previews that are only known by their volumes, because they were removed below feature level 7.
+pub(crate) fn list_unrecorded_previews(state: &State, source: &Source) -> BTreeSet<Arc<str>> {
+    let stacks = list_volumes(state, source).map(|(stack, _)| stack);
+    let gone = stacks.filter(|stack| state.stack(stack).is_none() && state.find_source_of(stack).is_none());
+    gone.filter(|stack| !source.former_previews.contains_key(*stack)).cloned().collect()
+}

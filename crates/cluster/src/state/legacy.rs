@@ -1,0 +1,5 @@
+//! Formats and rules of older feature levels. A cluster uses them until its level is raised, and when it
+//! replays an old log, so they must not change.
+
+mod level1_snapshot;
+mod slot_claims;

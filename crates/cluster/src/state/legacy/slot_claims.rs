@@ -1,0 +1,33 @@
+//! The rule for the tasks of one slot below feature level 4.
+
+use crate::{
+    ids::{ServiceId, TaskId},
+    model::{Order, Service, Slot, Task},
+    planted_bugs::{self, Bug},
+    state::State,
+};
+
+impl State {
+    /// Returns whether a slot has a task that prevents another one from running, by the rule that applies below feature
+    /// level 4. `except` is the task that is to run, if it exists already.
+    pub(crate) fn is_occupied(&self, service: ServiceId, slot: Slot, except: Option<TaskId>) -> bool {
+        let Some(service) = self.service(service) else { return false };
+        let mut tasks = self.slot_tasks(service.id, slot);
+        !planted_bugs::is_active(Bug::SlotShared)
+            && tasks.any(|task| self.blocks_below_level_4(service, task, except))
+    }
+
+    /// Returns whether `task` prevents another task of its slot from running, by the rule that applies below feature
+    /// level 4. Tasks that have ended or whose node is down do not. With start-first updates, only tasks that are to
+    /// stop do.
+    pub(crate) fn blocks_below_level_4(
+        &self,
+        service: &Service,
+        task: &Task,
+        except: Option<TaskId>,
+    ) -> bool {
+        let starts_first = service.active_update_config().order == Order::StartFirst;
+        let is_live = !task.is_final() && task.node.is_none_or(|node| !self.is_down(node));
+        is_live && except != Some(task.id) && !(starts_first && task.is_wanted())
+    }
+}

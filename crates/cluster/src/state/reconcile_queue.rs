@@ -1,0 +1,162 @@
+//! Queue of the services that a leader has to reconcile, because of events or because their time has come.
+//! This way, a leader with a million tasks does not check all of them after each event.
+//!
+//! Services can depend on each other (`depends_on`). A service starts after its dependencies and stops before them. So
+//! when it starts, its dependents may continue, and when it stops, its dependencies may.
+
+use super::{NodeLoad, State};
+use crate::{
+    event::Event,
+    ids::{NodeId, ServiceId, TaskId, Timestamp},
+    model::{Service, ServiceName},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Services to reconcile.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// All services.
+    All,
+    /// These services.
+    Services(BTreeSet<ServiceId>),
+}
+
+/// Services to reconcile now or later.
+#[derive(Clone, Debug, Default)]
+pub struct ReconcileQueue {
+    /// True if all services have to be reconciled now.
+    pub(crate) all: bool,
+    /// True if all global services have to be reconciled now, because a node has changed.
+    all_global: bool,
+    /// True if the scheduler has to run. This is never reset: the leader's scheduler has a `ReconcileQueue` of its own,
+    /// uses only this field of it, and replaces the queue after each run.
+    pub(crate) needs_scheduling: bool,
+    /// Services to reconcile now.
+    pub(crate) services: BTreeSet<ServiceId>,
+    /// Services to reconcile at a later time.
+    pub(crate) later: BTreeMap<ServiceId, Timestamp>,
+}
+
+impl ReconcileQueue {
+    /// Creates a queue with all services, for a new leader or after restoring a snapshot.
+    #[must_use]
+    pub fn with_all_services() -> Self {
+        ReconcileQueue { all: true, needs_scheduling: true, ..ReconcileQueue::default() }
+    }
+
+    /// Adds the services that `event` affects. The event has just been applied to `state`.
+    ///
+    /// After a task's record was deleted, the state does not tell which service it belonged to. That service needs no
+    /// reconciliation: the one that deletes the last tasks of a removed service also deletes the service.
+    pub fn add_event(&mut self, state: &State, event: &Event) {
+        event.find_domain().wake(self, state, event);
+    }
+
+    /// Returns whether [`ReconcileQueue::take_scope`] would return any service.
+    #[must_use]
+    pub fn is_due(&self, now: Timestamp) -> bool {
+        self.all
+            || self.all_global
+            || !self.services.is_empty()
+            || self.next_wake().is_some_and(|earliest| earliest <= now)
+    }
+
+    /// Returns the earliest time for which a reconciliation was requested.
+    #[must_use]
+    pub fn next_wake(&self) -> Option<Timestamp> {
+        self.later.values().min().copied()
+    }
+
+    /// Removes the services to reconcile now from the queue and returns them.
+    pub fn take_scope(&mut self, state: &State, now: Timestamp) -> Scope {
+        if self.all {
+            // The reconciliation for all services also contains their later reconciliations.
+            *self = ReconcileQueue { needs_scheduling: self.needs_scheduling, ..ReconcileQueue::default() };
+            return Scope::All;
+        }
+        let mut services = std::mem::take(&mut self.services);
+        if std::mem::take(&mut self.all_global) {
+            let all_global = state.services().filter(|service| service.spec.mode.is_global());
+            services.extend(all_global.map(|service| service.id));
+        }
+        let due = self.later.iter().filter(|(_, at)| **at <= now).map(|(service, _)| *service);
+        services.extend(due);
+        self.later.retain(|service, _| !services.contains(service));
+        Scope::Services(services)
+    }
+
+    /// Returns whether the scheduler has to run.
+    #[must_use]
+    pub fn needs_scheduling(&self) -> bool {
+        self.needs_scheduling
+    }
+
+    pub(crate) fn add_service_of(&mut self, state: &State, id: TaskId) {
+        if let Some(task) = state.task(id) {
+            self.services.insert(task.service);
+        }
+    }
+
+    /// Adds the dependencies of a task's service that may stop next. Called when the task is stopping or has ended.
+    pub(crate) fn add_stoppable_dependencies(&mut self, state: &State, id: TaskId) {
+        let Some(task) = state.task(id) else { return };
+        let Some(service) = state.service(task.service).filter(|service| !service.spec.depends_on.is_empty())
+        else {
+            return;
+        };
+        self.add_dependencies_being_removed(state, service);
+        // On a node that is drained or shuts down, the dependencies also wait for the end of this task.
+        let node = task.node.and_then(|node| state.node(node));
+        if node.is_some_and(|node| node.must_release_tasks()) {
+            let names =
+                service.spec.depends_on.keys().map(|name| ServiceName::new(&service.name.stack, name));
+            self.services.extend(names.filter_map(|name| Some(state.service_named(&name)?.id)));
+        }
+    }
+
+    /// Adds the dependencies of `service` that are being removed together with it. They wait for the end of its tasks.
+    fn add_dependencies_being_removed(&mut self, state: &State, service: &Service) {
+        if service.removing {
+            let names =
+                service.spec.depends_on.keys().map(|name| ServiceName::new(&service.name.stack, name));
+            self.services.extend(names.flat_map(|name| {
+                state.removing_services_named(&name).map(|other| other.id).collect::<Vec<_>>()
+            }));
+        }
+    }
+
+    /// Adds the services that depend on a service, or have an affinity about it. They may wait for its start, or have to
+    /// move.
+    pub(crate) fn add_dependents(&mut self, state: &State, id: ServiceId) {
+        let Some(service) = state.service(id) else { return };
+        for dependent in state.dependents_of(&service.name) {
+            self.services.insert(dependent.id);
+            self.needs_scheduling = true;
+        }
+        for owner in state.list_affinity_owners(service) {
+            self.services.insert(owner);
+            self.needs_scheduling = true;
+        }
+    }
+
+    /// Adds the services whose tasks use the namespaces of a task. These services also depend on the service
+    /// of that task.
+    pub(crate) fn add_namespace_users(&mut self, state: &State, id: TaskId) {
+        if let Some(task) = state.task(id) {
+            self.add_dependents(state, task.service);
+        }
+    }
+
+    /// Adds the services with tasks on a node, and all global services, because the node may need or lose their
+    /// tasks.
+    pub(crate) fn add_services_on(&mut self, state: &State, id: NodeId) {
+        self.all_global = true;
+        self.needs_scheduling = true;
+        for id in state.find_load(id).into_iter().flat_map(NodeLoad::services) {
+            self.services.insert(id);
+            if let Some(service) = state.service(id) {
+                self.add_dependencies_being_removed(state, service);
+            }
+        }
+    }
+}

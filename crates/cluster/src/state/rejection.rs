@@ -1,0 +1,64 @@
+//! Reasons why a command is rejected. They are stored with the response to its request.
+
+use serde::{Deserialize, Serialize};
+use std::fmt::Display;
+use thiserror::Error;
+
+/// Reason why a command was rejected. The text is for the user who sent it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Error)]
+pub enum Rejection {
+    /// The object of the command does not exist.
+    #[error("{0}")]
+    NotFound(Absence),
+    /// The command was created for an older version of an object, or the object already exists.
+    #[error("{0}")]
+    Conflict(String),
+    /// The command is never valid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The command is not possible in the current state.
+    #[error("{0}")]
+    Precondition(String),
+}
+
+impl Rejection {
+    /// Returns the rejection of a name that no object of a kind has.
+    pub(crate) fn missing(kind: impl Display, name: impl Display) -> Self {
+        Rejection::NotFound(Absence::new(format!("there is no {kind} {name}"), kind, name))
+    }
+
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+        Rejection::NotFound(Absence { message: message.into(), object: None })
+    }
+
+    /// Returns the rejection of a stack whose external volume does not exist.
+    #[must_use]
+    pub fn missing_external_volume(name: &str) -> Self {
+        Rejection::Precondition(format!(
+            "external volume {name} does not exist; to create it: wharf volume create {name}"
+        ))
+    }
+}
+
+/// Description of something that does not exist. Snapshots have only the message, so only the message is compared.
+#[derive(Clone, Debug, Eq, Serialize, Deserialize, Error)]
+#[error("{message}")]
+#[serde(transparent)]
+pub struct Absence {
+    message: String,
+    /// Kind and name of the object, for clients that suggest a similar name.
+    #[serde(skip)]
+    pub object: Option<Box<(String, String)>>,
+}
+
+impl Absence {
+    pub(crate) fn new(message: String, kind: impl Display, name: impl Display) -> Self {
+        Absence { message, object: Some(Box::new((kind.to_string(), name.to_string()))) }
+    }
+}
+
+impl PartialEq for Absence {
+    fn eq(&self, other: &Self) -> bool {
+        self.message == other.message
+    }
+}

@@ -1,0 +1,51 @@
+//! Finds the services whose labels declare routes, and reads these labels.
+
+use super::State;
+use crate::{
+    level::Level,
+    model::{Service, ServiceSpec},
+};
+use std::sync::Arc;
+use wharf_routes::labels::{Declarations, Router, has_route_labels, read_labels};
+
+/// Returns what the labels of a spec declare, if it has such labels. `name` is the service's name within its stack.
+#[must_use]
+pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
+    let labels = [&spec.template.container.labels, &spec.labels];
+    // The containers of one service of Docker Compose need equal routers.
+    let name = spec.run.and(labels[0].get("com.docker.compose.service")).map_or(name, String::as_str);
+    may_have_routes(spec).then(|| read_labels(name, labels, reads_traefik))
+}
+
+/// Returns the services whose labels may declare something, oldest first.
+pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
+    // When the level rises, the cluster decides whether the labels of existing containers are meant for Traefik.
+    let serves_containers = state.level() >= Level::SIXTH;
+    state.services().filter(move |service| {
+        !service.removing && (serves_containers || !service.is_run()) && may_have_routes(&service.spec)
+    })
+}
+
+/// Returns whether a spec has route labels that count.
+fn may_have_routes(spec: &ServiceSpec) -> bool {
+    may_get_requests(spec) && has_route_labels([&spec.template.container.labels, &spec.labels])
+}
+
+/// Returns whether proxies may send requests to the tasks of a spec. Jobs and single commands only have the labels and names of their
+/// service as a copy. Users of a node's socket have no rights in the cluster.
+pub(crate) fn may_get_requests(spec: &ServiceSpec) -> bool {
+    let container = &spec.template.container;
+    let is_single_command =
+        container.labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True");
+    match spec.run {
+        // A standalone container is stored as a job.
+        Some(run) => container.is_standalone() && !run.created_by_node_user && !is_single_command,
+        None => !spec.mode.is_job(),
+    }
+}
+
+pub(crate) fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {
+    let mut found = read_labels(name, [&service.template.container.labels, &service.labels], true);
+    found.routers.append(&mut found.barriers);
+    found.routers
+}

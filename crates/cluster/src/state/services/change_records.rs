@@ -1,0 +1,94 @@
+//! Records which change has given a service its template.
+
+use crate::{
+    event::NewRollout,
+    level::Level,
+    model::{
+        Baseline, ChangeRecord, FinishedChange, RollbackCause, Service, ServiceName, ServiceSpec, TaskState,
+    },
+    state::{
+        State,
+        change::{find_baseline, is_ahead_of_its_change},
+    },
+};
+
+/// Largest number of unfinished changes, and of finished changes, that a service remembers.
+const MAX_NUMBERS: usize = 16;
+
+/// Returns the number of the change whose events are being applied. The event of its stack comes first.
+fn find_number(state: &State, name: &ServiceName) -> u64 {
+    state.stack(&name.stack).map_or(0, |stack| stack.version)
+}
+
+/// Returns the record of a new service.
+pub(super) fn record_creation(state: &State, name: &ServiceName, spec: &ServiceSpec) -> ChangeRecord {
+    if state.level() < Level::SEVENTH || spec.run.is_some() {
+        return ChangeRecord::default();
+    }
+    ChangeRecord {
+        numbers: vec![find_number(state, name)],
+        baseline: Baseline::Absent,
+        ..ChangeRecord::default()
+    }
+}
+
+/// Returns the record that `service` has after it gets `spec`, whose template has this version.
+pub(super) fn record_update(
+    state: &State,
+    service: &Service,
+    spec: &ServiceSpec,
+    version: u64,
+    rollout: Option<NewRollout>,
+) -> ChangeRecord {
+    let mut record = service.change.clone();
+    let has_same_work =
+        spec.mode == service.spec.mode && !spec.has_runs() && spec.template.runs_like(&service.spec.template);
+    record.skipped_since.take_if(|_| !has_same_work);
+    match rollout.filter(|_| state.level() >= Level::SEVENTH) {
+        None => {}
+        Some(NewRollout::Update) => {
+            if let Some(baseline) =
+                find_baseline(state, service).filter(|_| !is_ahead_of_its_change(state, service))
+            {
+                advance_baseline(&mut record, baseline);
+            }
+            if record.numbers.len() == MAX_NUMBERS {
+                // The first number stays, because it tells since when the service is being changed.
+                record.numbers.remove(1);
+            }
+            record.numbers.push(find_number(state, &service.name));
+        }
+        Some(NewRollout::Rollback) => {
+            if record.baseline.version() != Some(version) {
+                record.baseline = find_baseline(state, service).unwrap_or(record.baseline);
+            }
+            record.numbers.clear();
+            record.finished.clear();
+        }
+    }
+    record
+}
+
+/// Records that a service has finished its changes, and has reached `baseline` with them.
+fn advance_baseline(record: &mut ChangeRecord, baseline: Baseline) {
+    if let (Baseline::Running(previous_version), Some(&number)) = (record.baseline, record.numbers.last()) {
+        record.finished.push(FinishedChange { number, previous_version });
+        record.finished.drain(..record.finished.len().saturating_sub(MAX_NUMBERS));
+    } else {
+        record.finished.clear();
+    }
+    record.baseline = baseline;
+    record.numbers.clear();
+}
+
+/// Returns the last task that has failed in the last update of a service.
+pub(crate) fn find_failed_task(state: &State, service: &Service) -> Option<RollbackCause> {
+    let update = service.rollout.as_ref().filter(|_| state.level() >= Level::SEVENTH)?;
+    let failed = state.tasks_of(service.id).filter(|task| {
+        task.template_version == update.to
+            && task.created >= update.started
+            && task.status.state == TaskState::Failed
+    });
+    let last = failed.max_by_key(|task| task.status.since)?;
+    Some(RollbackCause::Task(last.id, last.node?))
+}

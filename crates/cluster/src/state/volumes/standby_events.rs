@@ -1,0 +1,117 @@
+//! Applies the events about the standbys of volumes.
+
+use crate::{
+    event::Event,
+    ids::NodeId,
+    model::{Failover, StandbyPhase, find_volume_owner},
+    state::{
+        ReconcileQueue, State,
+        domain::{self, Domain, advance_next_id},
+        history::Content,
+    },
+};
+use std::sync::Arc;
+
+/// Largest number of failovers that a volume records.
+const MAX_FAILOVERS: usize = 10;
+
+/// Takes a volume that leaves its writer `node` out of its unit. The remaining copies become snapshots.
+pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
+    let next_epoch = state.next_id;
+    domain::change(&mut state.volumes, name, |volume| {
+        let ended = volume.standby.take_if(|record| record.order.writer == node);
+        let history = &mut volume.standby_history;
+        if ended.is_some() || history.expects_data {
+            history.abandoned_before = next_epoch;
+            history.former_nodes.extend(ended.and_then(|record| record.order.standby));
+        }
+    });
+}
+
+/// Ends all units of a recovered state, whose roles may be out of date. The reports of the nodes show where the volumes are,
+/// and the leader then forms new units.
+pub(crate) fn forget_units(state: &mut State) {
+    let in_units = state
+        .volumes()
+        .filter_map(|volume| Some((volume.name.clone(), volume.standby.as_ref()?.order.clone())));
+    for (name, order) in in_units.collect::<Vec<_>>() {
+        domain::change(&mut state.volumes, &name, |volume| {
+            volume.standby = None;
+            volume.standby_history.expects_data = true;
+            volume.standby_history.former_nodes.extend(order.standby);
+        });
+        // These nodes may have swapped their roles since, so their reports are needed even if they were down.
+        for id in order.standby.into_iter().chain([order.writer]) {
+            if let Some(node) = state.nodes.get_mut(&id) {
+                Arc::make_mut(node).volumes.awaits_report = true;
+            }
+        }
+    }
+}
+
+/// Events about standbys.
+pub(crate) struct Standbys;
+
+impl Domain for Standbys {
+    fn apply(&self, state: &mut State, event: &Event) {
+        match event {
+            Event::StandbyChanged { name, standby } => {
+                if let Some(standby) = standby {
+                    advance_next_id(state, standby.order.version);
+                }
+                domain::change(&mut state.volumes, name, |volume| {
+                    volume.standby.clone_from(standby);
+                    volume.standby_history.expects_data = false;
+                });
+            }
+            Event::StandbyPromoted { name, from, failover } => {
+                domain::change(&mut state.volumes, name, |volume| {
+                    volume.standby_history.former_nodes.insert(*from);
+                    let failovers = &mut volume.standby_history.failovers;
+                    failovers.extend(failover.clone());
+                    if failovers.len() > MAX_FAILOVERS {
+                        failovers.remove(0);
+                    }
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn describe(&self, state: &State, event: &Event) -> Option<Content> {
+        match event {
+            Event::StandbyPromoted { name, from, failover: None } => {
+                Some(Content::new("volume", name, "handed over", &format!("from {}", state.node_name(*from))))
+            }
+            Event::StandbyPromoted { name, failover: Some(failover), .. } => {
+                let Failover { from, to, loss, snapshot, .. } = &**failover;
+                let seconds = loss.div_ceil(1000);
+                let message = format!(
+                    "from {from} to {to}; {seconds} s of writes may be lost; snapshot {snapshot} on {from}"
+                );
+                Some(Content::new("volume", name, "failed over", &message))
+            }
+            Event::StandbyChanged { name, standby: Some(next) } => {
+                let (known, standby) =
+                    (state.volume(name)?.standby.as_ref()?, state.node_name(next.order.standby?));
+                let action = match (known.order.phase, next.order.phase) {
+                    _ if next.has_copy && !known.has_copy => "copied to standby",
+                    (before, after) if before == after => return None,
+                    (_, StandbyPhase::Handover) => "handing over",
+                    (_, StandbyPhase::Takeover) => "failing over",
+                    (_, StandbyPhase::Steady) => "stays on its node",
+                };
+                Some(Content::new("volume", name, action, &standby))
+            }
+            _ => None,
+        }
+    }
+
+    fn find_owner<'a>(&self, state: &'a State, _: &Event, name: &str) -> Option<&'a str> {
+        state.volume(name).map(|volume| find_volume_owner(volume))
+    }
+
+    fn wake(&self, queue: &mut ReconcileQueue, _: &State, _: &Event) {
+        queue.needs_scheduling = true;
+    }
+}
