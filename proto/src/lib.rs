@@ -21,6 +21,7 @@ pub mod docker_names;
 pub mod history;
 pub mod interact;
 pub mod kinds;
+mod legacy;
 mod limits;
 pub mod neighbours;
 pub mod plans;

@@ -1,5 +1,6 @@
 //! Reads the plan of a stack for its users, and adds notes about what the author of its Compose file may not expect.
 
+use crate::legacy::is_wait_by_old_text;
 use crate::v1::{PlanStackResponse, PlannedFailure, PlannedNote, Service, ServiceSpec, StackSpec, mount};
 use std::path::Path;
 use wharf_cluster::{
@@ -30,11 +31,6 @@ impl PlannedFailure {
     pub fn is_wait(&self) -> bool {
         self.awaits_dependency || is_wait_by_old_text(&self.reason)
     }
-}
-
-/// Recognizes a wait that a cluster has stored below feature level 6, which has only its text.
-fn is_wait_by_old_text(reason: &str) -> bool {
-    reason.starts_with("waiting for ")
 }
 
 /// Adds notes about services that are created or updated. `completing_services` are the services that are done when their

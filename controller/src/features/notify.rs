@@ -100,7 +100,8 @@ impl Deliveries {
             }
             is_current
         });
-        for target in state.targets().filter(|target| target.spec.interval != 0 || !target.waiting.is_empty())
+        for target in
+            state.targets().filter(|target| target.spec.is_heartbeat() || !target.waiting.is_empty())
         {
             let (spec, known) = (target.spec.clone(), self.targets.get(&target.spec.name));
             if known.is_none_or(|known| known.task.is_finished()) {

@@ -127,8 +127,8 @@ pub use node::{
     TroubleCause,
 };
 pub use notify::{
-    MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, ReportedProblem,
-    SentMessage, Silence, Target, TargetSpec, TargetUpdate,
+    ChangeSubject, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange,
+    ReportedProblem, SentMessage, Silence, Target, TargetSpec, TargetUpdate,
 };
 pub use owners::{
     STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_owner,

@@ -35,6 +35,7 @@ pub(crate) mod eligibility;
 mod files;
 mod former_previews;
 mod history;
+mod invariants;
 mod legacy;
 mod load;
 pub(crate) mod networks;
@@ -74,6 +75,7 @@ pub use eligibility::{
 };
 pub(crate) use former_previews::{Cleanup, find_cleanup, list_unrecorded_previews};
 pub use history::Record;
+pub use invariants::BrokenInvariant;
 pub use load::NodeLoad;
 pub use projects::reject_missing_files;
 pub use reconcile_queue::{ReconcileQueue, Scope};

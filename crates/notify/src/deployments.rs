@@ -7,7 +7,7 @@ use wharf_cluster::{
     ids::Timestamp,
     image_updates::{Stage, assess},
     model::{
-        Deployment, DeploymentState, DesiredState, RUN_STACK, RolloutState, Service, ServiceName, Stack,
+        ChangeSubject, Deployment, DeploymentState, DesiredState, RUN_STACK, RolloutState, Service, Stack,
         Target, TargetUpdate, TaskState,
     },
     state::State,
@@ -23,6 +23,8 @@ const MAX_IMAGES: usize = 8;
 
 /// Result of a change of one service.
 enum Outcome {
+    /// The service has no new template.
+    Unchanged,
     InProgress,
     Done(&'static str),
     Failed(String),
@@ -35,18 +37,22 @@ pub(crate) fn decide(
     selects: &dyn Fn(&str) -> bool,
     now: Timestamp,
 ) -> Option<TargetUpdate> {
-    if let Some(name) = target.deployed.keys().find(|name| !name.contains('/') && state.stack(name).is_none())
-    {
+    let removed = target.deployed.keys().find_map(|subject| match subject {
+        ChangeSubject::Stack(name) => state.stack(name).is_none().then_some(name),
+        ChangeSubject::Images(_) => None,
+    });
+    if let Some(name) = removed {
         let message =
             selects(name).then(|| write_deployment(format!("Removed: stack {name}"), &[], now, now));
         return Some(TargetUpdate {
-            deployed: vec![(name.clone(), None)],
+            deployed: vec![(ChangeSubject::Stack(name.clone()), None)],
             message,
             ..TargetUpdate::default()
         });
     }
     state.stacks().find_map(|stack| {
-        let reported = target.deployed.get(&stack.name).copied().unwrap_or_default();
+        let reported =
+            target.deployed.get(&ChangeSubject::Stack(stack.name.clone())).copied().unwrap_or_default();
         let is_due = stack.updated > reported && stack.name != RUN_STACK && selects(&stack.name);
         is_due.then(|| describe_stack(state, stack, reported, now)).flatten()
     })
@@ -59,22 +65,22 @@ pub(crate) fn report_images(
     selects: &dyn Fn(&str) -> bool,
     now: Timestamp,
 ) -> Option<TargetUpdate> {
-    let is_gone = |name: &&String| {
-        name.split_once('/')
-            .is_some_and(|(stack, service)| state.service_named(&ServiceName::new(stack, service)).is_none())
+    let is_gone = |subject: &&ChangeSubject| match subject {
+        ChangeSubject::Images(name) => state.service_named(name).is_none(),
+        ChangeSubject::Stack(_) => false,
     };
     let mut deployed: Vec<_> =
-        target.deployed.keys().filter(is_gone).map(|name| (name.clone(), None)).collect();
+        target.deployed.keys().filter(is_gone).map(|subject| (subject.clone(), None)).collect();
     let mut images = Vec::new();
     for service in state.services().filter(|service| !service.image_history.candidates.is_empty()) {
         let Some(found) = assess(state, service, now).filter(|found| found.stage == Stage::Available) else {
             continue;
         };
-        let name = service.name.to_string();
-        let is_new = target.deployed.get(&name).is_none_or(|reported| found.since > *reported);
+        let subject = ChangeSubject::Images(service.name.clone());
+        let is_new = target.deployed.get(&subject).is_none_or(|reported| found.since > *reported);
         if is_new && images.len() < MAX_IMAGES && selects(find_service_owner(&service.name, &service.spec)) {
-            deployed.push((name.clone(), Some(found.since)));
-            images.push((name, found.remedy));
+            deployed.push((subject, Some(found.since)));
+            images.push((service.name.to_string(), found.remedy));
         }
     }
     (!deployed.is_empty()).then(|| TargetUpdate {
@@ -108,7 +114,7 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
     // Scaling is no deployment.
     let message = (!lines.is_empty()).then(|| write_deployment(title, &lines, stack.updated, now));
     Some(TargetUpdate {
-        deployed: vec![(stack.name.clone(), Some(stack.updated))],
+        deployed: vec![(ChangeSubject::Stack(stack.name.clone()), Some(stack.updated))],
         message,
         ..TargetUpdate::default()
     })
@@ -136,10 +142,10 @@ fn describe_services(
     for service in state.services_of(&stack.name) {
         let (name, image) = (&service.name.service, strip_digest(&service.spec.template.container.image));
         match find_outcome(state, service, reported, now) {
-            None => {}
-            Some(Outcome::InProgress) => return None,
-            Some(Outcome::Done(verb)) => lines.push(format!("Service {name} {verb}: {image}")),
-            Some(Outcome::Failed(text)) => {
+            Outcome::Unchanged => {}
+            Outcome::InProgress => return None,
+            Outcome::Done(verb) => lines.push(format!("Service {name} {verb}: {image}")),
+            Outcome::Failed(text) => {
                 lines.insert(0, format!("Service {name} {text}"));
                 has_failed = true;
             }
@@ -148,11 +154,11 @@ fn describe_services(
     Some((lines, has_failed))
 }
 
-/// Returns `None` if a service has got no new template after the time `reported`.
-fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Timestamp) -> Option<Outcome> {
+/// Returns what has happened to a service after the time `reported`.
+fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Timestamp) -> Outcome {
     if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.started > reported) {
         let fail = |text: &str| Outcome::Failed(format!("{text}: {}", rollout.message));
-        return Some(match rollout.state {
+        return match rollout.state {
             // A job with a schedule uses its new template when it is due.
             _ if service.spec.has_runs() => Outcome::Done("was updated"),
             RolloutState::Updating | RolloutState::RollingBack => Outcome::InProgress,
@@ -164,10 +170,10 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
             RolloutState::Paused | RolloutState::RollbackPaused => {
                 fail("has failed, and its rollout is paused")
             }
-        });
+        };
     }
     if service.created <= reported {
-        return None;
+        return Outcome::Unchanged;
     }
     let is_stable = |since| now.millis_since(since) >= STABLE_TIME;
     let (wanted, ended): (Vec<_>, Vec<_>) =
@@ -177,7 +183,7 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
     });
     let is_given_up = wanted.is_empty()
         && ended.iter().any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
-    Some(if !is_stable(service.created) {
+    if !is_stable(service.created) {
         Outcome::InProgress
     } else if service.spec.mode.is_job() || are_running && !is_given_up {
         Outcome::Done("was created")
@@ -185,5 +191,5 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
         Outcome::Failed("was created, but does not run: wharf status".to_owned())
     } else {
         Outcome::InProgress
-    })
+    }
 }

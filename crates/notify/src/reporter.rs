@@ -118,7 +118,7 @@ impl Reporter {
     /// Returns the next change of a target, if one is due. Call it again when that is applied, and at least once a second.
     pub fn decide(&mut self, target: &Target, situation: Situation<'_>) -> Option<TargetUpdate> {
         let Situation { state, rights, now, .. } = situation;
-        if target.spec.interval != 0 || rights.check_anywhere(Action::Deploy).is_err() {
+        if target.spec.is_heartbeat() || rights.check_anywhere(Action::Deploy).is_err() {
             return None;
         }
         let selects = |stack: &str| selects_stack(target, rights, stack);

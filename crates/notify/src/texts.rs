@@ -70,20 +70,37 @@ fn write_title(word: &str, first: &str, count: usize) -> String {
     }
 }
 
-/// Joins the parts that fit into a text, and counts the others. Each part has its forms, the longest first.
-fn join_parts(parts: impl Iterator<Item = Vec<String>>, separator: &str, advice: &str) -> String {
-    let (mut kept, mut bytes, mut omitted) = (Vec::new(), 0, 0);
-    for forms in parts {
-        // Long forms leave room for the short ones of later parts.
-        let last = forms.len().saturating_sub(1);
-        let fits = |(index, form): &(usize, String)| {
-            bytes + form.len()
-                <= if *index == last || kept.is_empty() { MAX_TEXT_BYTES } else { MAX_TEXT_BYTES * 2 / 3 }
+/// Paragraph or line of a message.
+struct Part {
+    text: String,
+    /// Replacement for `text` in a message that is nearly full.
+    summary: Option<String>,
+}
+
+impl Part {
+    fn without_summary(text: String) -> Self {
+        Part { text, summary: None }
+    }
+}
+
+/// Joins the parts that fit into a message, and counts the omitted parts in a last line that ends with `advice`.
+fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, advice: &str) -> String {
+    let mut kept = Vec::new();
+    let mut bytes = 0;
+    let mut omitted = 0;
+    for Part { text, summary } in parts {
+        // The last third is reserved for summaries, so that a message can name many problems.
+        let limit =
+            if summary.is_none() || kept.is_empty() { MAX_TEXT_BYTES } else { MAX_TEXT_BYTES * 2 / 3 };
+        let fitting = if bytes + text.len() <= limit {
+            Some(text)
+        } else {
+            summary.filter(|summary| bytes + summary.len() <= MAX_TEXT_BYTES)
         };
-        match forms.into_iter().enumerate().find(fits) {
-            Some((_, form)) => {
-                bytes += form.len() + separator.len();
-                kept.push(form);
+        match fitting {
+            Some(text) => {
+                bytes += text.len() + separator.len();
+                kept.push(text);
             }
             None => omitted += 1,
         }
@@ -107,7 +124,10 @@ pub(crate) fn write_beginnings(
     let parts = beginnings.iter().map(|beginning| {
         let (title, details) = (&beginning.record.title, describe_beginning(beginning));
         let long = if beginnings.len() == 1 { details } else { format!("{title}\n{details}") };
-        vec![long, format!("{title} ({})", clean(&beginning.problem.id, MAX_NAME_BYTES))]
+        Part {
+            text: long,
+            summary: Some(format!("{title} ({})", clean(&beginning.problem.id, MAX_NAME_BYTES))),
+        }
     });
     let mut text = join_parts(parts, "\n\n", ": wharf status");
     text.extend(console.map(|url| format!("\nConsole: {url}")));
@@ -157,7 +177,7 @@ pub(crate) fn write_ends(ends: &[(&String, &ReportedProblem, Timestamp)], now: T
         let (id, span) = (clean(id, MAX_NAME_BYTES), format_span(at.millis_since(record.since)));
         let details = format!("Problem {id} has ended at {}, after {span}.", format_time(*at));
         let long = if ends.len() == 1 { details } else { format!("{}\n{details}", record.title) };
-        vec![long, format!("Problem {id} has ended.")]
+        Part { text: long, summary: Some(format!("Problem {id} has ended.")) }
     });
     let text = join_parts(parts, "\n\n", ".");
     let problems = ends.iter().take(MAX_IDS).map(|(id, ..)| String::clone(id)).collect();
@@ -167,7 +187,8 @@ pub(crate) fn write_ends(ends: &[(&String, &ReportedProblem, Timestamp)], now: T
 /// Writes the message about a change of a stack at the time `at`. There is a line for each service.
 pub(crate) fn write_deployment(title: String, lines: &[String], at: Timestamp, now: Timestamp) -> Message {
     let time = format!("Changed at {}", format_time(at));
-    let parts = std::iter::once(&time).chain(lines).map(|line| vec![clean(line, MAX_LINE_BYTES)]);
+    let parts =
+        std::iter::once(&time).chain(lines).map(|line| Part::without_summary(clean(line, MAX_LINE_BYTES)));
     create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now)
 }
 
@@ -179,8 +200,8 @@ pub(crate) fn write_images(images: &[(String, String)], now: Timestamp) -> Optio
         _ => format!("New images for {} services", images.len()),
     };
     let parts = images.iter().map(|(name, command)| match command.len() <= MAX_LINE_BYTES {
-        true => vec![format!("To install it: {}", clean(command, MAX_LINE_BYTES))],
-        false => vec![format!("To see it: wharf describe {name}")],
+        true => Part::without_summary(format!("To install it: {}", clean(command, MAX_LINE_BYTES))),
+        false => Part::without_summary(format!("To see it: wharf describe {name}")),
     });
     Some(create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now))
 }

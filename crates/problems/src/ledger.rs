@@ -56,7 +56,8 @@ struct Memory {
     since: u64,
     /// Time from which it is listed.
     listed: u64,
-    cause: String,
+    /// Id of the root cause.
+    cause: Option<String>,
     /// Time at which the cause was first missing.
     cause_ended: Option<u64>,
 }
@@ -90,7 +91,7 @@ impl<Part: Ord> Ledger<Part> {
     #[must_use]
     pub fn is_listed_alone(&self, kind: Kind, name: &str, now: u64) -> bool {
         let memory = self.memories.get(&kind.create_id(name));
-        memory.is_some_and(|memory| memory.listed <= now && memory.cause.is_empty())
+        memory.is_some_and(|memory| memory.listed <= now && memory.cause.is_none())
     }
 
     /// Returns whether [`Ledger::compile`] may return another list than the last time.
@@ -119,7 +120,7 @@ impl<Part: Ord> Ledger<Part> {
             if let Some(root) = root {
                 explain_failed_pull(&mut problem, root);
             }
-            (problem.since, problem.cause) = (memory.since, memory.cause.clone());
+            (problem.since, problem.cause) = (memory.since, memory.cause.clone().unwrap_or_default());
             if memory.since + PLANNED_TIME <= now {
                 problem.planned.clear();
             }
@@ -154,16 +155,16 @@ impl Memory {
         Memory {
             since: if problem.since == 0 { now } else { problem.since.min(now) },
             listed: now + problem.kind().map_or(0, Kind::delay),
-            cause: String::new(),
+            cause: None,
             cause_ended: None,
         }
     }
 
     fn follow_cause(&mut self, root: Option<&Problem>, now: u64) {
         if let Some(root) = root {
-            (self.cause, self.cause_ended) = (root.id.clone(), None);
-        } else if !self.cause.is_empty() && *self.cause_ended.get_or_insert(now) + RECOVERY_TIME <= now {
-            (self.cause, self.cause_ended) = (String::new(), None);
+            (self.cause, self.cause_ended) = (Some(root.id.clone()), None);
+        } else if self.cause.is_some() && *self.cause_ended.get_or_insert(now) + RECOVERY_TIME <= now {
+            (self.cause, self.cause_ended) = (None, None);
         }
     }
 }

@@ -15,10 +15,10 @@ impl TryFrom<v1::Isolation> for Isolation {
 
     fn try_from(message: v1::Isolation) -> Result<Self, Invalid> {
         // Without a `Seccomp` message, Docker's filter applies. A message without a profile means no filter.
-        let seccomp = match message.seccomp.map(|seccomp| seccomp.profile) {
+        let seccomp = match message.seccomp {
             None => Seccomp::Default,
-            Some(None) => Seccomp::Unconfined,
-            Some(Some(profile)) => {
+            Some(v1::Seccomp { profile: None }) => Seccomp::Unconfined,
+            Some(v1::Seccomp { profile: Some(profile) }) => {
                 limits::check_text("security_opt.seccomp", &profile)?;
                 Seccomp::Profile(profile)
             }

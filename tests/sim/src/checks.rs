@@ -45,6 +45,8 @@ pub enum Check {
     AppliedTwice,
     /// Two replicas differ at the same index.
     ReplicasDiffer,
+    /// An invariant of the replicated state does not hold.
+    StateInconsistent,
     /// Two controllers were leaders in the same term.
     TwoLeaders,
     /// A task's state or desired state went back, its node or template changed, or an id was used again.
@@ -130,6 +132,7 @@ impl fmt::Display for Check {
             Check::AcknowledgedLost => "an acknowledged command was lost",
             Check::AppliedTwice => "a request was applied twice",
             Check::ReplicasDiffer => "replicas differ",
+            Check::StateInconsistent => "the state is inconsistent",
             Check::TwoLeaders => "two leaders in one term",
             Check::TaskRegressed => "a task regressed",
             Check::SlotHeldTwice => "two containers of a slot run",

@@ -7,8 +7,8 @@ use crate::{
     event::Event,
     level::Level,
     model::{
-        AuditEntry, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, NotifyChange, SentMessage, Silence,
-        Target, TargetSpec, TargetUpdate,
+        AuditEntry, ChangeSubject, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, NotifyChange,
+        SentMessage, Silence, Target, TargetSpec, TargetUpdate,
     },
     state::{Rejection, State, notify::redact_target},
 };
@@ -84,13 +84,16 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
             Some(_) => {}
         }
         // A call at intervals has no messages.
-        let kept = known.filter(|_| spec.interval == 0);
+        let kept = known.filter(|_| !spec.is_heartbeat());
         let mut target = kept.map(|known| Target::clone(known)).unwrap_or_default();
         if !spec.reports_deployments {
             target.deployed = OrdMap::new();
         } else if !target.spec.reports_deployments || target.spec.stacks != spec.stacks {
             // Earlier deployments are not reported.
-            target.deployed = state.stacks().map(|stack| (stack.name.clone(), stack.updated)).collect();
+            target.deployed = state
+                .stacks()
+                .map(|stack| (ChangeSubject::Stack(stack.name.clone()), stack.updated))
+                .collect();
         }
         let (spec, revision) = (spec.clone(), choose_revision(state));
         Ok(record(Target { spec, revision, failure: String::new(), failing_since: None, ..target }))
@@ -141,7 +144,7 @@ fn record_update(state: &State, name: &str, revision: u64, update: &TargetUpdate
     Ok(record(target))
 }
 
-fn change_entries<T: Clone>(entries: &mut OrdMap<String, T>, changes: &[(String, Option<T>)]) {
+fn change_entries<K: Ord + Clone, T: Clone>(entries: &mut OrdMap<K, T>, changes: &[(K, Option<T>)]) {
     for (key, value) in changes {
         match value {
             Some(value) => entries.insert(key.clone(), value.clone()),

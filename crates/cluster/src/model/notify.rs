@@ -1,10 +1,10 @@
 //! Targets of messages with what they were told, and silences. (Since feature level 6.)
 
-use super::{Blob, StackPattern, is_default};
+use super::{Blob, ServiceName, StackPattern, is_default};
 use crate::ids::Timestamp;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{cmp::Ordering, sync::Arc};
 
 /// Largest number of messages that wait for one target. The oldest are dropped.
 pub const MAX_WAITING_MESSAGES: usize = 200;
@@ -38,6 +38,14 @@ pub struct TargetSpec {
     pub interval: u64,
 }
 
+impl TargetSpec {
+    /// Returns whether the target is a dead man's switch: it gets a call at each `interval`, and no messages.
+    #[must_use]
+    pub fn is_heartbeat(&self) -> bool {
+        self.interval != 0
+    }
+}
+
 /// Receiver of messages, with all that a new leader needs to continue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -48,8 +56,8 @@ pub struct Target {
     pub revision: u64,
     /// Problems of which it was told, by their ids.
     pub reported: OrdMap<String, ReportedProblem>,
-    /// Time of each stack's last change that needs no further message. For `STACK/SERVICE`, the time of its last reported image.
-    pub deployed: OrdMap<String, Timestamp>,
+    /// Time of the last change of each subject that needs no further message.
+    pub deployed: OrdMap<ChangeSubject, Timestamp>,
     /// Messages that it has not accepted yet, the oldest first.
     pub waiting: Vector<Arc<Message>>,
     /// Number of messages that were dropped since it has last accepted one.
@@ -61,6 +69,55 @@ pub struct Target {
     /// Last messages that it has accepted, the oldest first. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub sent: Vector<Arc<SentMessage>>,
+}
+
+/// Subject of the messages about changes. It is stored as `STACK` or `STACK/SERVICE`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum ChangeSubject {
+    /// Deployments of the stack with this name.
+    Stack(String),
+    /// New images of a service that does not install them by itself.
+    Images(ServiceName),
+}
+
+impl ChangeSubject {
+    fn stored_parts(&self) -> [&str; 3] {
+        match self {
+            ChangeSubject::Stack(name) => [name.as_str(), "", ""],
+            ChangeSubject::Images(name) => [&*name.stack, "/", &*name.service],
+        }
+    }
+}
+
+impl From<String> for ChangeSubject {
+    fn from(stored: String) -> Self {
+        match stored.split_once('/') {
+            Some((stack, service)) => ChangeSubject::Images(ServiceName::new(stack, service)),
+            None => ChangeSubject::Stack(stored),
+        }
+    }
+}
+
+impl From<ChangeSubject> for String {
+    fn from(subject: ChangeSubject) -> Self {
+        subject.stored_parts().concat()
+    }
+}
+
+/// Sorts by the stored text, so that all versions write the same snapshot.
+impl Ord for ChangeSubject {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let [own, other] =
+            [self, other].map(|subject| subject.stored_parts().into_iter().flat_map(str::bytes));
+        own.cmp(other)
+    }
+}
+
+impl PartialOrd for ChangeSubject {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// Record of a message that a target has accepted. It has no text, because that can contain lines of logs.
@@ -134,7 +191,7 @@ pub struct TargetUpdate {
     /// Changes of [`Target::reported`]. `None` removes an entry.
     pub reported: Vec<(String, Option<ReportedProblem>)>,
     /// Changes of [`Target::deployed`]. `None` removes an entry.
-    pub deployed: Vec<(String, Option<Timestamp>)>,
+    pub deployed: Vec<(ChangeSubject, Option<Timestamp>)>,
     /// Message about these changes.
     pub message: Option<Message>,
 }

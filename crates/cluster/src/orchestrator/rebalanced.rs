@@ -9,14 +9,23 @@ use super::{
 };
 use crate::model::{DesiredState, MOVE_TIMEOUT, NodeState, Task};
 
-/// Continues the move of a slot. Returns false if the slot has none, or if an update has overtaken it.
+/// Whether the move decides which of a slot's tasks stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SlotMove {
+    /// The slot is not being moved, or an update has overtaken the move. The rules of rollouts apply.
+    Absent,
+    /// The slot is being moved, so neither of its two tasks is surplus.
+    InProgress,
+}
+
+/// Takes the next step in the move of a slot.
 pub(super) fn continue_move(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
     changes: &mut ReconciliationBuilder,
-) -> bool {
+) -> SlotMove {
     if !slot.tasks.iter().any(|task| task.rebalances) {
-        return false;
+        return SlotMove::Absent;
     }
     let wanted: Vec<&Task> = slot.wanted().map(|task| &**task).collect();
     // A failed successor needs no restart while the previous task continues.
@@ -24,13 +33,13 @@ pub(super) fn continue_move(
     for ended in slot.unreplaced().filter(|ended| is_spare(ended)) {
         changes.set_desired(ended, DesiredState::Shutdown);
     }
-    let [previous, successor] = wanted[..] else { return false };
+    let [previous, successor] = wanted[..] else { return SlotMove::Absent };
     if !successor.rebalances || !context.current.contains(previous) || !context.current.contains(successor) {
-        return false;
+        return SlotMove::Absent;
     }
-    // The same reconciliation takes the slot from that task. The other one has to stay.
+    // If either task must leave its node, stop neither here, or the slot could lose both.
     if wanted.iter().any(|task| context.cannot_stay(task) || node_trouble::is_stuck(context, task)) {
-        return true;
+        return SlotMove::InProgress;
     }
     let node = successor.node.and_then(|node| context.state.node(node));
     let deadline = successor.created.plus(MOVE_TIMEOUT);
@@ -43,5 +52,5 @@ pub(super) fn continue_move(
     } else {
         changes.reconcile_at(context.service.id, deadline);
     }
-    true
+    SlotMove::InProgress
 }

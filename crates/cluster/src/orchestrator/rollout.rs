@@ -10,6 +10,7 @@ use super::{
     backoff,
     context::{Context, SlotTasks},
     handover,
+    rebalanced::{SlotMove, continue_move},
     reconciliation::{ReconciliationBuilder, Start},
     restart::{self, SlotResult},
 };
@@ -127,7 +128,7 @@ pub(super) fn stop_replaced_tasks(
     slot: &SlotTasks<'_>,
     changes: &mut ReconciliationBuilder,
 ) {
-    if super::rebalanced::continue_move(context, slot, changes) {
+    if continue_move(context, slot, changes) == SlotMove::InProgress {
         return;
     }
     // A task that leaves a drained node later is not surplus: its successor does not run yet.

@@ -26,10 +26,11 @@ impl Routing {
                     .copied()
                     .find(|other| serves(other) && other.rule.includes(&route.rule, &mut steps))
             };
-            let over_http = route.serves_http.then(|| find_among(|other| other.serves_http));
-            let over_https = route.serves_https.then(|| find_among(|other| other.serves_https));
-            let is_reached = matches!(over_http, Some(None)) || matches!(over_https, Some(None));
-            shadows.push(over_https.or(over_http).flatten().filter(|_| !is_reached));
+            let over_http = if route.serves_http { find_among(|other| other.serves_http) } else { None };
+            let over_https = if route.serves_https { find_among(|other| other.serves_https) } else { None };
+            let is_reached =
+                route.serves_http && over_http.is_none() || route.serves_https && over_https.is_none();
+            shadows.push(over_https.or(over_http).filter(|_| !is_reached));
             hosts.into_iter().for_each(|host| earlier.entry(host).or_default().push(route));
         }
         shadows

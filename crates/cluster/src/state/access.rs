@@ -25,7 +25,7 @@ const REMOVED_RETENTION: u64 = 90 * 24 * 3600 * 1000;
 pub(super) struct AccessRecords {
     pub(super) records: OrdMap<(AccessKind, Arc<str>), Arc<AccessRecord>>,
     /// Accounts by their ids.
-    accounts: OrdMap<Arc<str>, Arc<AccessRecord>>,
+    pub(super) accounts: OrdMap<Arc<str>, Arc<AccessRecord>>,
     /// Removed accounts, oldest first.
     pub(super) removed: Vector<Arc<RemovedAccount>>,
 }

@@ -25,7 +25,7 @@ const ENTRY_OVERHEAD: usize = 48;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct AuditLog {
     pub(super) records: Vector<Arc<AuditRecord>>,
-    bytes: usize,
+    pub(super) bytes: usize,
     pub(super) server: Option<Arc<AuditServer>>,
 }
 

@@ -42,14 +42,17 @@ impl ProxyRecords {
         self.certificates.remove(&(issuer, name.clone()));
     }
 
+    #[deny(unused_variables)]
     pub(super) fn list(&self) -> impl Iterator<Item = ProxyRecord> {
-        let settings = self.settings.iter().cloned().map(ProxyRecord::Settings);
-        let certificates = self.certificates.values().cloned().map(ProxyRecord::Certificate);
-        let addresses = (self.addresses.iter()).map(|(host, records)| ProxyRecord::Addresses {
+        // Without `..`, because snapshots contain only what this function returns.
+        let ProxyRecords { settings, certificates, keys, addresses } = self;
+        let settings = settings.iter().cloned().map(ProxyRecord::Settings);
+        let certificates = certificates.values().cloned().map(ProxyRecord::Certificate);
+        let addresses = addresses.iter().map(|(host, records)| ProxyRecord::Addresses {
             host: host.clone(),
             records: Some(records.clone()),
         });
-        settings.chain(certificates).chain(self.keys.values().cloned().map(ProxyRecord::Key)).chain(addresses)
+        settings.chain(certificates).chain(keys.values().cloned().map(ProxyRecord::Key)).chain(addresses)
     }
 }
 

@@ -113,10 +113,6 @@ impl StoredResponses {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.order.len()
-    }
-
     /// Returns the responses, oldest first.
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (RequestId, Timestamp, &Outcome)> {
         self.order.iter().map(|request| {

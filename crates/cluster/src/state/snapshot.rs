@@ -2,7 +2,10 @@
 //! memory.
 
 use super::{
-    State, access, audit, cluster, cluster_repository,
+    State,
+    access::{self, AccessRecords},
+    audit::{self, AuditLog},
+    cluster, cluster_repository,
     history::Record,
     nodes, notify, projects, proxy,
     redaction::{self, redact_blob},
@@ -21,6 +24,7 @@ use crate::{
     },
     planted_bugs::{self, Bug},
 };
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -188,83 +192,101 @@ impl SnapshotItem {
 impl State {
     /// Returns the items of a snapshot, services before their tasks. Large items share their data with the
     /// state.
+    #[deny(unused_variables)]
     pub fn snapshot_items(&self) -> impl Iterator<Item = SnapshotItem> {
-        std::iter::once(SnapshotItem::Counters { next_id: self.next_id, now: self.now, level: self.level })
-            .chain(self.cluster.iter().cloned().map(SnapshotItem::Cluster))
-            .chain(self.tokens.iter().map(|(role, token)| SnapshotItem::Token(*role, token.clone())))
-            .chain(self.controllers.values().cloned().map(SnapshotItem::Controller))
-            .chain(self.nodes.values().cloned().map(SnapshotItem::Node))
-            .chain(self.removed_nodes.iter().cloned().map(SnapshotItem::RemovedNode))
-            .chain(self.stacks.values().cloned().map(SnapshotItem::Stack))
-            .chain(self.services.values().cloned().map(SnapshotItem::Service))
-            .chain(self.tasks.values().cloned().map(SnapshotItem::Task))
-            .chain(self.files.values().cloned().map(SnapshotItem::File))
-            .chain(self.file_versions.iter().map(|((kind, name, version), content)| {
+        // Without `..`, a new part of the state does not compile until it has items or is listed as an index.
+        let State {
+            level,
+            cluster,
+            tokens,
+            controllers,
+            nodes,
+            removed_nodes,
+            stacks,
+            services,
+            tasks,
+            files,
+            file_versions,
+            projects,
+            project_contents,
+            volumes,
+            directories,
+            networks,
+            registries,
+            sources,
+            cluster_repository,
+            access: AccessRecords { records: access_records, removed: removed_accounts, accounts: _ },
+            audit: AuditLog { records: audit_records, server: audit_server, bytes: _ },
+            targets,
+            silences,
+            proxy,
+            console_sessions,
+            holders,
+            history,
+            responses,
+            next_id,
+            now,
+            // Indexes, which `restore_item` rebuilds.
+            node_names: _,
+            socket_nodes: _,
+            trusted_nodes: _,
+            wireguard_keys: _,
+            service_names: _,
+            removing_services: _,
+            slots: _,
+            loads: _,
+            device_needs: _,
+            volume_holders: _,
+            node_directories: _,
+            published_ports: _,
+            dependents: _,
+            affinity_owners: _,
+            priorities: _,
+            lost_tasks: _,
+            unplaced_tasks: _,
+        } = self;
+        std::iter::once(SnapshotItem::Counters { next_id: *next_id, now: *now, level: *level })
+            .chain(cluster.iter().cloned().map(SnapshotItem::Cluster))
+            .chain(tokens.iter().map(|(role, token)| SnapshotItem::Token(*role, token.clone())))
+            .chain(controllers.values().cloned().map(SnapshotItem::Controller))
+            .chain(nodes.values().cloned().map(SnapshotItem::Node))
+            .chain(removed_nodes.iter().cloned().map(SnapshotItem::RemovedNode))
+            .chain(stacks.values().cloned().map(SnapshotItem::Stack))
+            .chain(services.values().cloned().map(SnapshotItem::Service))
+            .chain(tasks.values().cloned().map(SnapshotItem::Task))
+            .chain(files.values().cloned().map(SnapshotItem::File))
+            .chain(file_versions.iter().map(|((kind, name, version), content)| {
                 SnapshotItem::FileVersion(*kind, name.clone(), version.clone(), content.clone())
             }))
             .chain(
-                self.projects
-                    .iter()
-                    .map(|(stack, record)| SnapshotItem::Project(stack.clone(), record.clone())),
+                projects.iter().map(|(stack, record)| SnapshotItem::Project(stack.clone(), record.clone())),
             )
-            .chain(self.project_contents.iter().map(|((stack, id), content)| {
+            .chain(project_contents.iter().map(|((stack, id), content)| {
                 SnapshotItem::ProjectContent(stack.clone(), id.clone(), content.clone())
             }))
-            .chain(self.volumes.values().cloned().map(SnapshotItem::Volume))
-            .chain(self.directories.values().cloned().map(SnapshotItem::Directory))
-            .chain(self.networks.values().cloned().map(SnapshotItem::Network))
-            .chain(self.registries.values().cloned().map(SnapshotItem::Registry))
-            .chain(self.cluster_repository.clone().map(SnapshotItem::ClusterRepository))
-            .chain(self.sources.values().cloned().map(SnapshotItem::Source))
-            .chain(self.access.records.values().cloned().map(SnapshotItem::Access))
-            .chain(self.access.removed.iter().cloned().map(SnapshotItem::RemovedAccount))
-            .chain(self.audit.records.iter().cloned().map(SnapshotItem::Audit))
-            .chain(self.audit.server.clone().map(SnapshotItem::AuditServer))
-            .chain(self.targets.values().cloned().map(SnapshotItem::Target))
-            .chain(self.silences.iter().cloned().map(SnapshotItem::Silence))
-            .chain(self.console_sessions.values().cloned().map(SnapshotItem::ConsoleSession))
-            .chain(self.certificate_holders().cloned().map(SnapshotItem::Holder))
-            .chain(self.proxy.list().map(SnapshotItem::Proxy))
-            .chain(self.history.records().iter().cloned().map(SnapshotItem::Record))
-            .chain(
-                self.responses
-                    .iter()
-                    .map(|(id, at, outcome)| SnapshotItem::Response(id, at, outcome.clone())),
-            )
+            .chain(volumes.values().cloned().map(SnapshotItem::Volume))
+            .chain(directories.values().cloned().map(SnapshotItem::Directory))
+            .chain(networks.values().cloned().map(SnapshotItem::Network))
+            .chain(registries.values().cloned().map(SnapshotItem::Registry))
+            .chain(cluster_repository.clone().map(SnapshotItem::ClusterRepository))
+            .chain(sources.values().cloned().map(SnapshotItem::Source))
+            .chain(access_records.values().cloned().map(SnapshotItem::Access))
+            .chain(removed_accounts.iter().cloned().map(SnapshotItem::RemovedAccount))
+            .chain(audit_records.iter().cloned().map(SnapshotItem::Audit))
+            .chain(audit_server.clone().map(SnapshotItem::AuditServer))
+            .chain(targets.values().cloned().map(SnapshotItem::Target))
+            .chain(silences.iter().cloned().map(SnapshotItem::Silence))
+            .chain(console_sessions.values().cloned().map(SnapshotItem::ConsoleSession))
+            .chain(holders.values().flat_map(OrdMap::values).cloned().map(SnapshotItem::Holder))
+            .chain(proxy.list().map(SnapshotItem::Proxy))
+            .chain(history.records().iter().cloned().map(SnapshotItem::Record))
+            .chain(responses.iter().map(|(id, at, outcome)| SnapshotItem::Response(id, at, outcome.clone())))
     }
 
     /// Returns the number of items of [`State::snapshot_items`].
     #[must_use]
     pub fn snapshot_item_count(&self) -> usize {
-        1 + usize::from(self.cluster.is_some())
-            + self.tokens.len()
-            + self.controllers.len()
-            + self.nodes.len()
-            + self.removed_nodes.len()
-            + self.stacks.len()
-            + self.services.len()
-            + self.tasks.len()
-            + self.files.len()
-            + self.file_versions.len()
-            + self.projects.len()
-            + self.project_contents.len()
-            + self.volumes.len()
-            + self.directories.len()
-            + self.networks.len()
-            + self.registries.len()
-            + usize::from(self.cluster_repository.is_some())
-            + self.sources.len()
-            + self.access.records.len()
-            + self.access.removed.len()
-            + self.audit.records.len()
-            + usize::from(self.audit.server.is_some())
-            + self.targets.len()
-            + self.silences.len()
-            + self.console_sessions.len()
-            + self.certificate_holders().count()
-            + self.proxy.list().count()
-            + self.history.records().len()
-            + self.responses.len()
+        self.snapshot_items().count()
     }
 
     /// Adds an item of a snapshot to this state. To restore a snapshot, call this on an empty state for each

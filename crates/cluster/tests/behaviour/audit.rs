@@ -68,5 +68,5 @@ fn a_full_log_drops_its_oldest_entries_and_survives_a_snapshot() {
     assert_eq!(sequences, Vec::from_iter((FLOOD - sequences.len() + 1) as u64..=FLOOD as u64));
     let mut restored = State::default();
     state.snapshot_items().for_each(|item| restored.restore_item(item));
-    assert!(restored == state && state.snapshot_items().count() == state.snapshot_item_count());
+    assert!(restored == state);
 }

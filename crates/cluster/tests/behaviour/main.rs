@@ -77,6 +77,7 @@ mod single_writer;
 mod sleeping;
 mod sources;
 mod standbys;
+mod state_invariants;
 mod stop_order;
 mod stop_reasons;
 mod storage_and_jobs;

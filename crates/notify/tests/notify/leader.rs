@@ -97,7 +97,6 @@ impl Leader {
             restored.restore_item(serde_json::from_slice(&serde_json::to_vec(&item).unwrap()).unwrap());
         }
         assert_eq!(restored, self.state);
-        assert_eq!(restored.snapshot_items().count(), restored.snapshot_item_count());
         (self.state, self.reporters) = (restored, BTreeMap::new());
     }
 

@@ -148,6 +148,12 @@ impl ExpectedHistory {
         ensure(expected == *outcome, Check::ReplicasDiffer, || {
             format!("controller {by} gets {outcome:?} at index {index}, not {expected:?}")
         })?;
+        if index.is_multiple_of(FULL_COMPARISON_INTERVAL) {
+            state.check_invariants().map_err(|broken| super::Violation {
+                check: Check::StateInconsistent,
+                detail: format!("at index {index}, {broken}"),
+            })?;
+        }
         self.commands += 1;
         self.applied.insert(index, AppliedCommand { term, command_hash: hash, outcome: expected });
         self.states.push((index, state));

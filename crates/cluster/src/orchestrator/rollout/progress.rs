@@ -85,15 +85,17 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
     };
     if has_old {
         let last_failed = slot.unreplaced().filter(|task| is_rollout_task(context, task)).last();
-        return match last_failed.map(|failed| next_start_time(context, slot, failed)) {
+        return match last_failed {
             None if is_interrupted(&|task| is_rollout_task(context, task)) => SlotProgress::Exhausted,
             // No new task has ended here.
             None => {
                 let is_running = slot.wanted().any(|task| task.status.state == TaskState::Running);
                 SlotProgress::Outdated { is_running }
             }
-            Some(None) => SlotProgress::Exhausted,
-            Some(Some(at)) => SlotProgress::CanRetry { at },
+            Some(failed) => match next_start_time(context, slot, failed) {
+                Some(at) => SlotProgress::CanRetry { at },
+                None => SlotProgress::Exhausted,
+            },
         };
     }
     // The slot has no task and gets no other. The template of the ended task shows whether the slot has been

@@ -24,6 +24,9 @@ use wharf_cluster::{
     state::{Outcome, RecoveryController, Reply, State},
 };
 
+/// Number of commands between two checks of the state's own invariants, which rebuild all indexes.
+const STATE_CHECK_INTERVAL: usize = 4;
+
 /// State of a simulated cluster.
 pub struct World {
     pub state: State,
@@ -148,6 +151,9 @@ impl World {
             if let Event::NodeRemoved { node } = event {
                 self.agents.remove(node);
             }
+        }
+        if self.log.len().is_multiple_of(STATE_CHECK_INTERVAL) {
+            assert_eq!(self.state.check_invariants(), Ok(()));
         }
         self.invariants.check(&self.state, &events, &self.agents);
         outcome
