@@ -181,7 +181,7 @@ impl StateMachine for Replica {
             decode_command(command, self.max_feature_level).map_err(|error| ApplyError(error.to_string()))?;
         // Deliberate bug, which only tests activate.
         if planted_bugs::is_active(Bug::LocalTime) {
-            envelope.at = envelope.at.plus(self.events.len() as u64);
+            envelope.at = envelope.at.plus_millis(self.events.len() as u64);
         }
         let (outcome, events) = self.state.execute(&envelope);
         self.events.extend(events);

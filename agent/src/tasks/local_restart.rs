@@ -1,6 +1,9 @@
 //! Restarts of tasks by their node, while no controller answers. The program of a task then starts again by the restart policy
 //! of its service. For the controllers, the task runs all the time. The functions are pure.
 
+use std::time::Duration;
+
+use wharf_cluster::ids::to_millis;
 use wharf_cluster::model::{RestartCondition, RestartPolicy, TaskState};
 use wharf_cluster::orchestrator::calculate_restart_delay;
 
@@ -31,7 +34,12 @@ impl LocalRestarts {
         let is_counted = |time: &&u64| policy.window == 0 || ended.saturating_sub(**time) < policy.window;
         let restarts = self.times.iter().filter(is_counted).count();
         let is_allowed = is_restarted && policy.max_attempts.is_none_or(|max| restarts < max as usize);
-        is_allowed.then(|| ended + calculate_restart_delay(policy.delay, run_time, self.last_delay))
+        let delay = calculate_restart_delay(
+            Duration::from_millis(policy.delay),
+            Duration::from_millis(run_time),
+            self.last_delay.map(Duration::from_millis),
+        );
+        is_allowed.then(|| ended + to_millis(delay))
     }
 
     /// Records a restart `now`, after an end at `ended`.

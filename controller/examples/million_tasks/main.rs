@@ -144,7 +144,7 @@ async fn measure_restart(path: &Path) -> Result<(), Failure> {
     let state = member.published.state();
     let tasks = state.task_count() as u64;
     println!("{tasks} tasks: {} bytes each", memory_usage("VmRSS:") / tasks.max(1));
-    let (now, started_at, before) = (state.now().plus(1), Instant::now(), processor_time());
+    let (now, started_at, before) = (state.now().plus_millis(1), Instant::now(), processor_time());
     let changes = reconcile(&state, &Scope::All, now, &Limits::default());
     println!(
         "first decisions of a new leader: orchestrators {:.2?} ({:.2?} of processor time, {} commands), scheduler {:.2?}",

@@ -1,5 +1,7 @@
 //! Holders of certificates: refuses revoked ones, and records who uses the certificate of an admin or a registry.
 
+use std::time::Duration;
+
 use tonic::Status;
 
 use crate::{
@@ -13,9 +15,9 @@ use crate::{
 use wharf_cluster::{command::Command, model::HolderRole, state::State};
 use wharf_identity::{Identity, Role};
 
-/// Milliseconds after which another use is recorded: from the same address, and from another one.
-const USE_INTERVAL: u64 = 3600 * 1000;
-const NEW_ADDRESS_INTERVAL: u64 = 60 * 1000;
+/// Time after which another use is recorded: from the same address, and from another one.
+const USE_INTERVAL: Duration = Duration::from_secs(3600);
+const NEW_ADDRESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Admin id of the clients of the Docker socket in the controller's data directory.
 pub(crate) const SOCKET_ADMIN_ID: &str = "docker";
@@ -56,7 +58,7 @@ pub(crate) fn note_use(core: &Core, caller: &Caller) {
     let address = || caller.remote_address().ip().to_canonical().to_string();
     let used = state.certificate_holder(role, &identity.id).and_then(|holder| holder.used.as_ref());
     let is_recent = used.is_some_and(|(at, from)| {
-        let age = clock::now().millis_since(*at);
+        let age = clock::now().duration_since(*at);
         age < NEW_ADDRESS_INTERVAL || (age < USE_INTERVAL && *from == address())
     });
     if !is_recent && audit::is_enabled(&state) {

@@ -8,9 +8,9 @@ use crate::base::clock::millis;
 
 /// While the cluster's time is ahead of the controllers' clocks, it passes more slowly: by a tenth, if this is 10.
 const SLOWDOWN_DIVISOR: u32 = 10;
-/// A jump of the clocks by more than this many milliseconds is followed only after it has lasted for [`JUMP_DELAY`], because
+/// A jump of the clocks by more than this is followed only after it has lasted for [`JUMP_DELAY`], because
 /// only an admin can take back time that has run ahead.
-const MAX_JUMP: u64 = 24 * 3_600_000;
+const MAX_JUMP: Duration = Duration::from_secs(24 * 3600);
 const JUMP_DELAY: Duration = Duration::from_secs(600);
 
 /// Clock of the leader, which never goes back.
@@ -58,7 +58,7 @@ impl LeaderClock {
     #[must_use]
     pub fn now(&mut self, median: Timestamp, elapsed: Duration) -> Timestamp {
         let passed = elapsed.saturating_sub(self.base_elapsed);
-        let has_jumped = median > self.base.plus(millis(passed)).plus(MAX_JUMP);
+        let has_jumped = median > self.base.plus(passed).plus(MAX_JUMP);
         self.clocks = match self.clocks {
             ClockTrust::Followed if has_jumped => ClockTrust::Jumped(elapsed),
             ClockTrust::Jumped(since) if has_jumped && elapsed < since + JUMP_DELAY => {
@@ -69,7 +69,7 @@ impl LeaderClock {
         if let ClockTrust::Jumped(_) = self.clocks {
             return self.now_without_clocks(elapsed);
         }
-        let slowed_time = self.base.plus(millis(passed - passed / SLOWDOWN_DIVISOR));
+        let slowed_time = self.base.plus(passed - passed / SLOWDOWN_DIVISOR);
         if median <= slowed_time {
             return slowed_time;
         }
@@ -83,7 +83,7 @@ impl LeaderClock {
     pub fn now_without_clocks(&mut self, elapsed: Duration) -> Timestamp {
         let passed = millis(elapsed.saturating_sub(self.base_elapsed));
         // Keeps the remaining fraction of a millisecond for the next call.
-        self.base = self.base.plus(passed);
+        self.base = self.base.plus_millis(passed);
         self.base_elapsed += Duration::from_millis(passed);
         self.base
     }
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_large_jump_of_the_clocks_is_followed_only_if_it_lasts() {
-        let days = 70 * MAX_JUMP;
+        let days = 70 * millis(MAX_JUMP);
         let mut clock = LeaderClock::new(Timestamp(0), second(0));
         let mut read = |seconds: u64, offset| {
             clock.now(Timestamp(seconds * 1000 + offset), second(seconds)).0 - seconds * 1000

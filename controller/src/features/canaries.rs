@@ -60,7 +60,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
             // A canary may wait for days, and each command is written to the disks of all controllers.
             if let Command::JudgeCanary { verdict: CanaryVerdict::Open, message, .. } = &command {
                 let interval = now.millis_since(rollout.started) / RENEWAL_DIVISOR;
-                let is_due = renewed.get(&service.id).is_none_or(|last| last.plus(interval) <= now);
+                let is_due = renewed.get(&service.id).is_none_or(|last| last.plus_millis(interval) <= now);
                 if !is_due || *message == rollout.message {
                     continue;
                 }

@@ -80,7 +80,7 @@ async fn wait_until_due(
             return Ok(now);
         }
         let wake = orchestrator.next_wake();
-        let sleep = wake.map_or(MAX_SLEEP, |wake| Duration::from_millis(wake.millis_since(now)));
+        let sleep = wake.map_or(MAX_SLEEP, |wake| wake.duration_since(now));
         tokio::select! {
             change = changes.next() => observe(core, orchestrator, &change.ok_or(ProposeError::Stopped)?),
             () = tokio::time::sleep(sleep.min(MAX_SLEEP)) => {}

@@ -18,7 +18,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::PeerMonitor;
 use crate::{
-    base::clock::{self, find_median_clock, millis},
+    base::clock::{self, find_median_clock},
     peers::transport::describe_error,
     raft::RaftStatus,
 };
@@ -61,8 +61,7 @@ impl ReceivedStatus {
     #[must_use]
     pub fn clock(&self, now: Instant) -> Option<Timestamp> {
         let passed = now.duration_since(self.received_at);
-        (self.status.clock != 0 && passed < MAX_CLOCK_AGE)
-            .then(|| Timestamp(self.status.clock).plus(millis(passed)))
+        (self.status.clock != 0 && passed < MAX_CLOCK_AGE).then(|| Timestamp(self.status.clock).plus(passed))
     }
 }
 

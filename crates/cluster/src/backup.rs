@@ -29,12 +29,12 @@ use crate::{
     state::State,
     timetable::Timetable,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Largest number of attempts for one time of a schedule.
 const MAX_ATTEMPTS: u32 = 3;
-/// Delay between these attempts in milliseconds.
-const RETRY_DELAY: u64 = 5 * 60 * 1_000;
+/// Delay between these attempts.
+const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Largest number of repositories that a volume remembers.
 const MAX_REPOSITORIES: usize = 16;
 
@@ -120,7 +120,7 @@ impl Volume {
 impl BackupHistory {
     /// Returns the time of the schedule whose backup has to start now.
     fn find_due_time(&self, schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
-        let failed_recently = |failure: &BackupResult| now.millis_since(failure.at) < RETRY_DELAY;
+        let failed_recently = |failure: &BackupResult| now.duration_since(failure.at) < RETRY_DELAY;
         let waits_for_retry = self.attempts > 0 && self.failure.as_ref().is_some_and(failed_recently);
         if waits_for_retry || self.paused {
             return None;

@@ -119,7 +119,7 @@ fn decide(
         times.old.bad
     );
     let start = find_start(state, service);
-    let has_lasted = start.is_some_and(|start| start.plus(settings.duration) <= now);
+    let has_lasted = start.is_some_and(|start| start.plus_millis(settings.duration) <= now);
     let has_enough_requests = new.requests >= u64::from(settings.min_requests);
     let are_times_comparable = errors.old.value() < OUTAGE_ERRORS;
     if errors.is_surely_worse() {

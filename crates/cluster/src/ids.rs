@@ -2,7 +2,7 @@
 //! see them in base 36.
 
 use serde::{Deserialize, Serialize};
-use std::{fmt, str::FromStr};
+use std::{fmt, str::FromStr, time::Duration};
 use thiserror::Error;
 
 /// Error for a string that is not an identifier.
@@ -87,9 +87,27 @@ pub struct RequestId(pub u128);
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// Returns the time `millis` later.
+    /// Returns the time `duration` later.
     #[must_use]
-    pub fn plus(self, millis: u64) -> Self {
+    pub fn plus(self, duration: Duration) -> Self {
+        self.plus_millis(to_millis(duration))
+    }
+
+    /// Returns the time `duration` earlier, or the epoch if that is later.
+    #[must_use]
+    pub fn minus(self, duration: Duration) -> Self {
+        Timestamp(self.0.saturating_sub(to_millis(duration)))
+    }
+
+    /// Returns the time that has passed since `earlier`, or zero if `earlier` is later than this time.
+    #[must_use]
+    pub fn duration_since(self, earlier: Timestamp) -> Duration {
+        Duration::from_millis(self.millis_since(earlier))
+    }
+
+    /// Returns the time `millis` later, for the durations in specs and messages.
+    #[must_use]
+    pub fn plus_millis(self, millis: u64) -> Self {
         Timestamp(self.0.saturating_add(millis))
     }
 
@@ -98,4 +116,10 @@ impl Timestamp {
     pub fn millis_since(self, earlier: Timestamp) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
+}
+
+/// Converts a duration to the unit of stored data and messages.
+#[must_use]
+pub fn to_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

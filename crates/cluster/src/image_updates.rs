@@ -30,10 +30,10 @@ use crate::{
     state::{State, dependency::is_one_shot},
 };
 use companions::list_companions;
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-/// Time between the first failed checks, in milliseconds.
-const RETRY_DELAY: u64 = 5 * 60_000;
+/// Time between the first failed checks.
+const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Largest number of higher versions whose age the cluster tracks.
 const MAX_VERSIONS: usize = 8;
 
@@ -110,7 +110,7 @@ pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assess
 pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let policy = find_policy(state, &service.spec).filter(|_| !service.removing)?;
     let postponed = service.image_history.postponed.as_ref();
-    if postponed.is_some_and(|failure| now < failure.at.plus(policy.interval)) {
+    if postponed.is_some_and(|failure| now < failure.at.plus_millis(policy.interval)) {
         return None;
     }
     let found = assess_images(state, service, &policy, now);
@@ -125,8 +125,9 @@ pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
     let history = &service.image_history;
     // The delay doubles, because a registry may refuse a client for its many requests.
     let retry =
-        history.unanswered.as_ref().map(|failure| failure.at.millis_since(failure.since).max(RETRY_DELAY));
-    let delay = retry.map_or(policy.interval, |retry| retry.min(policy.interval));
+        history.unanswered.as_ref().map(|failure| failure.at.duration_since(failure.since).max(RETRY_DELAY));
+    let interval = Duration::from_millis(policy.interval);
+    let delay = retry.map_or(interval, |retry| retry.min(interval));
     history.checked == Timestamp(0)
         || history.checked.plus(delay) <= now
         || !history.candidates.is_empty() && find_due_image(state, service, now).is_some()
@@ -233,7 +234,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         return Assessment::new(Stage::Available, &best.image, best.seen, message)
             .with_remedy(write_update_command(state, service, &best.image));
     }
-    let find_start = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
+    let find_start = |candidate: &ImageCandidate| candidate.seen.plus_millis(policy.min_age);
     let Some(next) = usable.iter().find(|candidate| find_start(candidate) <= now) else {
         let first = usable.iter().min_by_key(|candidate| candidate.seen).unwrap_or(best);
         let message = format!("it is old enough at {}", policy.format_time(find_start(first)));

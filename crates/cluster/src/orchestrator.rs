@@ -57,6 +57,7 @@ use crate::{
 };
 use context::Context;
 use reconciliation::ReconciliationBuilder;
+use std::time::Duration;
 
 /// Limits for the orchestrators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,10 +67,10 @@ pub struct Limits {
     /// Largest number of tasks that one call of [`reconcile`] moves away from nodes that are down or drained,
     /// for every 25,000 tasks of the cluster. The next calls move the rest.
     pub max_moves: usize,
-    /// Time until the next call after `max_moves` was reached, in milliseconds.
-    pub move_interval: u64,
-    /// Time after which tasks of a node that is down become orphaned, in milliseconds.
-    pub orphan_after: u64,
+    /// Time until the next call after `max_moves` was reached.
+    pub move_interval: Duration,
+    /// Time after which tasks of a node that is down become orphaned.
+    pub orphan_after: Duration,
     /// Largest number of tasks of one service that one call of [`reconcile`] creates. The next calls create
     /// the rest.
     pub max_creations: usize,
@@ -80,8 +81,8 @@ impl Default for Limits {
         Limits {
             max_ended_tasks: 5,
             max_moves: 500,
-            move_interval: 200,
-            orphan_after: 24 * 60 * 60 * 1000,
+            move_interval: Duration::from_millis(200),
+            orphan_after: Duration::from_secs(24 * 3600),
             max_creations: 10_000,
         }
     }

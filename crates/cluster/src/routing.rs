@@ -40,6 +40,7 @@ use crate::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 use wharf_routes::{
     labels::{Declarations, Router, has_route_labels},
@@ -47,9 +48,9 @@ use wharf_routes::{
 };
 
 /// Time for which a task that has to stop may finish the requests of proxies, unless its labels say otherwise.
-const DEFAULT_DRAIN: u64 = 30_000;
+const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 /// The same for the only task of a service, because new requests wait for its successor meanwhile.
-const LAST_TASK_DRAIN: u64 = 5_000;
+const LAST_TASK_DRAIN: Duration = Duration::from_secs(5);
 
 /// Routes of a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -178,16 +179,17 @@ impl Routing {
     }
 }
 
-/// Returns the milliseconds for which a task that has to stop may finish the requests of proxies; 0 if it has no routes.
+/// Returns the time for which a task that has to stop may finish the requests of proxies; zero if it has no routes.
 #[must_use]
-pub fn find_drain_time(state: &State, task: &Task) -> u64 {
+pub fn find_drain_time(state: &State, task: &Task) -> Duration {
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let service = state.service(task.service);
     let found =
         service.and_then(|service| read_declarations(&service.name.service, &service.spec, reads_traefik));
-    let Some(found) = found.filter(Declarations::gets_requests) else { return 0 };
+    let Some(found) = found.filter(Declarations::gets_requests) else { return Duration::ZERO };
     let has_other_task = state
         .tasks_of(task.service)
         .any(|other| other.is_wanted() && other.status.state == TaskState::Running);
-    found.drain.unwrap_or(if has_other_task { DEFAULT_DRAIN } else { LAST_TASK_DRAIN })
+    let default = if has_other_task { DEFAULT_DRAIN } else { LAST_TASK_DRAIN };
+    found.drain.map_or(default, Duration::from_millis)
 }

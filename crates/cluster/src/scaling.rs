@@ -29,8 +29,8 @@ use std::{
 };
 use wharf_units::format_duration;
 
-/// Milliseconds for which an obstacle must exist, or be gone, before that is recorded.
-const OBSTACLE_DELAY: u64 = 10_000;
+/// Time for which an obstacle must exist, or be gone, before that is recorded.
+const OBSTACLE_DELAY: Duration = Duration::from_secs(10);
 
 /// Latest measurements of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl Scaler {
             if observation.obstacle.0 != obstacle || observation.obstacle.1 == Timestamp::default() {
                 observation.obstacle = (obstacle, now);
             }
-            let is_lasting = now.millis_since(observation.obstacle.1) >= OBSTACLE_DELAY;
+            let is_lasting = now.duration_since(observation.obstacle.1) >= OBSTACLE_DELAY;
             let obstacle = if is_lasting { obstacle } else { service.scaling.obstacle };
             if loads.traffic.get(&service.id).is_some_and(|traffic| *traffic != Traffic::default()) {
                 observation.last_request = Some(now);

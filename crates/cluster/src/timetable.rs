@@ -100,7 +100,7 @@ impl Timetable {
         // Millions of times may have been missed, so this is a binary search. No due time lies between `end` and `until`.
         let mut end = until;
         while find_in_period(last).is_some() && last < end {
-            let middle = last.plus(end.millis_since(last) / 2);
+            let middle = last.plus_millis(end.millis_since(last) / 2);
             match find_in_period(middle) {
                 Some(later) => last = later,
                 None => end = middle,

@@ -1,6 +1,8 @@
 //! Decides when a change of a stack has ended, and describes it. A stack gets one message, however many services have changed.
 //! Also reports the new images of services that do not install them.
 
+use std::time::Duration;
+
 use crate::texts::{write_deployment, write_images};
 use wharf_cluster::{
     access::find_service_owner,
@@ -14,10 +16,10 @@ use wharf_cluster::{
 };
 use wharf_proto::display::strip_digest;
 
-/// Time in milliseconds for which the tasks of a new service have to run.
-const STABLE_TIME: u64 = 3000;
-/// Time in milliseconds after which a new service that does not run is reported as such.
-const START_TIMEOUT: u64 = 10 * 60 * 1000;
+/// Time for which the tasks of a new service have to run.
+const STABLE_TIME: Duration = Duration::from_secs(3);
+/// Time after which a new service that does not run is reported as such.
+const START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Largest number of new images in a message. The others follow in later ones.
 const MAX_IMAGES: usize = 8;
 
@@ -175,7 +177,7 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
     if service.created <= reported {
         return Outcome::Unchanged;
     }
-    let is_stable = |since| now.millis_since(since) >= STABLE_TIME;
+    let is_stable = |since| now.duration_since(since) >= STABLE_TIME;
     let (wanted, ended): (Vec<_>, Vec<_>) =
         state.tasks_of(service.id).partition(|task| task.desired <= DesiredState::Running && !task.lost);
     let are_running = wanted.iter().all(|task| {
@@ -187,7 +189,7 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
         Outcome::InProgress
     } else if service.spec.mode.is_job() || are_running && !is_given_up {
         Outcome::Done("was created")
-    } else if is_given_up || now.millis_since(service.created) >= START_TIMEOUT {
+    } else if is_given_up || now.duration_since(service.created) >= START_TIMEOUT {
         Outcome::Failed("was created, but does not run: wharf status".to_owned())
     } else {
         Outcome::InProgress

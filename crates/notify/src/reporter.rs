@@ -2,6 +2,7 @@
 //! long it has waited, so a new leader sends the same messages a little later.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::{
     deployments,
@@ -16,19 +17,23 @@ use wharf_cluster::{
 use wharf_problems::{ProblemId, Severity, Subject, TypedProblem, find_subject, may_read, may_read_details};
 use wharf_proto::v1::Problem;
 
-const MINUTE: u64 = 60_000;
-/// Time in milliseconds for which a message waits for further problems, and its longest wait while they keep coming.
-const GATHER_TIME: u64 = 2000;
-const MAX_GATHER_TIME: u64 = 6000;
+/// Time for which a message waits for further problems, and its longest wait while they keep coming.
+const GATHER_TIME: Duration = Duration::from_secs(2);
+const MAX_GATHER_TIME: Duration = Duration::from_secs(6);
 /// Time in milliseconds for which a problem has to stay away before its end is reported, by the number of its returns.
-const HOLD_TIMES: [u64; 4] = [5000, MINUTE, 15 * MINUTE, 60 * MINUTE];
-/// Time in milliseconds after the message about its end in which a problem counts as returning.
-const RETURN_TIME: u64 = 60 * MINUTE;
+const HOLD_TIMES: [Duration; 4] = [
+    Duration::from_secs(5),
+    Duration::from_secs(60),
+    Duration::from_secs(15 * 60),
+    Duration::from_secs(3600),
+];
+/// Time after the message about its end in which a problem counts as returning.
+const RETURN_TIME: Duration = Duration::from_secs(3600);
 /// Number of messages that a target can get at once. After them, it gets one for each [`MESSAGE_INTERVAL`].
-const BURST: u64 = 30;
-const MESSAGE_INTERVAL: u64 = MINUTE;
+const BURST: u32 = 30;
+const MESSAGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval of the searches for new images, each of which reads all services.
-const IMAGE_INTERVAL: u64 = 30_000;
+const IMAGE_INTERVAL: Duration = Duration::from_secs(30);
 /// Largest number of problems of stacks that are remembered for a target, and of problems in one decision.
 const MAX_REPORTED: usize = 2000;
 const MAX_CHANGES: usize = 500;
@@ -91,7 +96,7 @@ fn is_critical(problem: &Problem) -> bool {
     problem.severity() == Severity::Critical
 }
 
-fn find_hold_time(record: &ReportedProblem) -> u64 {
+fn find_hold_time(record: &ReportedProblem) -> Duration {
     HOLD_TIMES[(record.returns as usize).min(HOLD_TIMES.len() - 1)]
 }
 
@@ -125,7 +130,7 @@ impl Reporter {
         // Both also follow the waits, so they run while no message may be sent.
         let (beginnings, ends) =
             (self.report_beginnings(target, situation), self.report_ends(target, situation));
-        let may_send = self.busy_until.millis_since(now) <= (BURST - 1) * MESSAGE_INTERVAL;
+        let may_send = self.busy_until.duration_since(now) <= (BURST - 1) * MESSAGE_INTERVAL;
         let report_deployment = || {
             let update = deployments::decide(state, target, &selects, now);
             if update.is_some() || now < self.next_image_search {
@@ -154,7 +159,7 @@ impl Reporter {
             |problem: &&Problem| (problem.id.clone(), self.begun.get(&problem.id).copied().unwrap_or(now));
         self.begun = due.iter().map(since).collect();
         let (first, last) = (*self.begun.values().min()?, *self.begun.values().max()?);
-        if now.millis_since(last) < GATHER_TIME && now.millis_since(first) < MAX_GATHER_TIME {
+        if now.duration_since(last) < GATHER_TIME && now.duration_since(first) < MAX_GATHER_TIME {
             return None;
         }
         due.sort_by_key(|problem| (!is_critical(problem), !problem.stack.is_empty()));
@@ -199,8 +204,8 @@ impl Reporter {
             over.map(|(id, record)| (id, record, self.ended.get(id).copied().unwrap_or(now))).collect();
         self.ended = ends.iter().map(|(id, _, at)| (String::clone(id), *at)).collect();
         let find_wait =
-            |record: &ReportedProblem, at: Timestamp| at.plus(find_hold_time(record)).millis_since(now);
-        if ends.iter().all(|(_, record, at)| find_wait(record, *at) > 0) {
+            |record: &ReportedProblem, at: Timestamp| at.plus(find_hold_time(record)).duration_since(now);
+        if ends.iter().all(|(_, record, at)| find_wait(record, *at) > Duration::ZERO) {
             return None;
         }
         ends.retain(|(_, record, at)| find_wait(record, *at) <= GATHER_TIME);
@@ -250,7 +255,7 @@ fn list_unreported<'a>(target: &Target, situation: Situation<'a>) -> Vec<&'a Pro
 /// Removes problems that have ended long ago, and those of stacks that the target no longer gets.
 fn forget_problems(target: &Target, Situation { rights, now, .. }: Situation<'_>) -> Option<TargetUpdate> {
     let old = target.reported.iter().filter(|(_, record)| {
-        record.ended.is_some_and(|at| now.millis_since(at) >= RETURN_TIME)
+        record.ended.is_some_and(|at| now.duration_since(at) >= RETURN_TIME)
             || !selects_stack(target, rights, &record.stack)
     });
     let reported: Vec<_> = old.take(MAX_CHANGES).map(|(id, _)| (id.clone(), None)).collect();

@@ -30,7 +30,7 @@ pub(crate) struct Beginning<'a> {
     /// Details of the problem, as far as the target's owner may read them.
     pub(crate) details: &'a [String],
     /// Time in milliseconds for which it has to stay away, if it has returned.
-    pub(crate) hold: Option<u64>,
+    pub(crate) hold: Option<Duration>,
 }
 
 /// Returns a text as one line of at most about `limit` bytes, without characters that control its display.
@@ -53,8 +53,8 @@ pub(crate) fn format_time(at: Timestamp) -> String {
     jiff::Timestamp::from_millisecond(millis).map(|time| time.to_string()).unwrap_or_default()
 }
 
-fn format_span(millis: u64) -> String {
-    humantime::format_duration(Duration::from_secs(millis / 1000)).to_string()
+fn format_span(span: Duration) -> String {
+    humantime::format_duration(Duration::from_secs(span.as_secs())).to_string()
 }
 
 fn create_message(kind: MessageKind, title: String, text: String, now: Timestamp) -> Message {
@@ -174,7 +174,7 @@ fn describe_beginning(Beginning { problem, record, consequences, details, hold }
 pub(crate) fn write_ends(ends: &[(&String, &ReportedProblem, Timestamp)], now: Timestamp) -> Option<Message> {
     let title = write_title("Resolved", &ends.first()?.1.title, ends.len());
     let parts = ends.iter().map(|(id, record, at)| {
-        let (id, span) = (clean(id, MAX_NAME_BYTES), format_span(at.millis_since(record.since)));
+        let (id, span) = (clean(id, MAX_NAME_BYTES), format_span(at.duration_since(record.since)));
         let details = format!("Problem {id} has ended at {}, after {span}.", format_time(*at));
         let long = if ends.len() == 1 { details } else { format!("{}\n{details}", record.title) };
         Part { text: long, summary: Some(format!("Problem {id} has ended.")) }

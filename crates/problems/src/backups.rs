@@ -1,5 +1,7 @@
 //! Problems of the backups of volumes, and remedies for a volume whose node is missing.
 
+use std::time::Duration;
+
 use wharf_cluster::{ids::Timestamp, model, timetable::Timetable};
 use wharf_proto::v1::{Problem, Volume};
 
@@ -9,7 +11,7 @@ use crate::{
 };
 
 /// Longest time from that in the schedule to the result of a backup.
-const MAX_BACKUP_TIME: u64 = 6 * 3_600_000;
+const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 
 /// Returns the time from which the next backup of a volume is overdue: when the one after it is due, too, or earlier.
 #[must_use]

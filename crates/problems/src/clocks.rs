@@ -1,5 +1,8 @@
 //! Problems of clocks, and of the time in which the cluster had no leader.
 
+use std::time::Duration;
+
+use wharf_cluster::ids::to_millis;
 use wharf_proto::v1::Problem;
 
 use crate::{
@@ -9,12 +12,12 @@ use crate::{
 };
 
 /// Largest difference between a node's clock and those of the controllers.
-const MAX_NODE_OFFSET: u64 = 60_000;
+const MAX_NODE_OFFSET: Duration = Duration::from_secs(60);
 /// Largest difference between the cluster's time and these clocks. It loses that much in an hour.
-const MAX_CLUSTER_OFFSET: u64 = 6 * 60_000;
+const MAX_CLUSTER_OFFSET: Duration = Duration::from_secs(6 * 60);
 /// Shortest time without a leader that is reported, and the time for which it is listed afterwards.
-const MIN_OUTAGE: u64 = 20_000;
-const OUTAGE_MEMORY: u64 = 5 * 60_000;
+const MIN_OUTAGE: Duration = Duration::from_secs(20);
+const OUTAGE_MEMORY: Duration = Duration::from_secs(5 * 60);
 
 /// Facts about time that the leader has besides the cluster's own time. The default means that all is well.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,14 +33,14 @@ pub struct Timing {
 /// Returns the problems that follow from the timing. `now` is the cluster's time.
 #[must_use]
 pub fn find_timing_problems(timing: Timing, now: u64) -> Vec<Problem> {
-    let of_outage = (timing.outage >= MIN_OUTAGE && timing.term_age < OUTAGE_MEMORY).then(|| {
+    let of_outage = (timing.outage >= to_millis(MIN_OUTAGE) && timing.term_age < to_millis(OUTAGE_MEMORY)).then(|| {
         let title = format!("The cluster had no leader for {}", format_span(timing.outage));
         let reason = "Most controllers were down or could not reach each other. Meanwhile, nothing was changed or \
                       reported. The cluster works again.";
         let remedies = vec![advise("On each controller, read:", "journalctl -u wharf-controller -n 50")];
         create_problem(Kind::QuorumLost, CLUSTER, Severity::Warning, title, reason, remedies)
     });
-    let wrong_clocks = timing.clocks.filter(|clocks| clocks.abs_diff(now) > MAX_CLUSTER_OFFSET);
+    let wrong_clocks = timing.clocks.filter(|clocks| clocks.abs_diff(now) > to_millis(MAX_CLUSTER_OFFSET));
     of_outage.into_iter().chain(wrong_clocks.map(|clocks| describe_cluster_time(clocks, now))).collect()
 }
 
@@ -63,7 +66,7 @@ fn describe_cluster_time(clocks: u64, now: u64) -> Problem {
 /// Returns a problem if a node's clock is far from those of the controllers. `offset` is positive if it is ahead.
 #[must_use]
 pub fn find_clock_problem(node: &str, offset: i64) -> Option<Problem> {
-    (offset.unsigned_abs() > MAX_NODE_OFFSET).then(|| {
+    (offset.unsigned_abs() > to_millis(MAX_NODE_OFFSET)).then(|| {
         let relation = if offset > 0 { "ahead of" } else { "behind" };
         let reason = format!(
             "It is {} {relation} the controllers'. Its containers, logs and checks of certificates have the wrong time.",

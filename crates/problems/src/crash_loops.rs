@@ -1,7 +1,9 @@
 //! Decides whether the tasks of a slot keep failing, and when a task has run long enough to show that they no longer do.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use wharf_cluster::ids::to_millis;
 use wharf_cluster::model::{self, ExecutionState, TaskState};
 use wharf_proto::v1::{Service, Task};
 
@@ -9,18 +11,18 @@ use crate::services::SETTLING_TIME;
 
 /// Number of restarts in a row from which a task keeps failing, and the time within which as many tasks have ended.
 pub(crate) const REPEATED_RESTARTS: u32 = 2;
-pub(crate) const FAILURE_MEMORY: u64 = 10 * 60_000;
+pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(10 * 60);
 /// A task has to run this many times as long as its failed predecessor. Otherwise each slow crash would end the problem.
 const LIFETIME_FACTOR: u64 = 2;
 /// Longest time after the last failure for which a slot keeps failing.
-const MAX_SETTLING_TIME: u64 = LIFETIME_FACTOR * FAILURE_MEMORY;
+const MAX_SETTLING_TIME: Duration = Duration::from_secs(LIFETIME_FACTOR * FAILURE_MEMORY.as_secs());
 
 /// Returns whether a task explains no problem: it runs, or its end is not a recent one of several.
 #[must_use]
 pub fn is_settled(task: &model::Task, now: u64) -> bool {
     match task.status.state {
         TaskState::Failed | TaskState::Rejected | TaskState::Complete => {
-            task.restarts == 0 || task.status.since.0 + MAX_SETTLING_TIME < now
+            task.restarts == 0 || task.status.since.plus(MAX_SETTLING_TIME).0 < now
         }
         TaskState::Running => task.status.container.is_none(),
         state => state.is_final(),
@@ -51,17 +53,17 @@ pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<u64
         // The successor of a task that was lost or moved counts from 0 again, but its program is the same.
         let restarts = if service.has_runs() { task.restarts } else { task.restarts.max(last.restarts) };
         // The number of restarts is not reset while a task runs, so two ends can be months apart.
-        if restarts < REPEATED_RESTARTS || last.since - earlier.since >= FAILURE_MEMORY {
+        if restarts < REPEATED_RESTARTS || last.since - earlier.since >= to_millis(FAILURE_MEMORY) {
             return None;
         }
         let lifetime = last.started.map_or(0, |started| last.since.saturating_sub(started));
         let settled = match task.state() {
-            Some(TaskState::Running) => {
-                task.since.saturating_add(lifetime.saturating_mul(LIFETIME_FACTOR).max(SETTLING_TIME))
-            }
+            Some(TaskState::Running) => task
+                .since
+                .saturating_add(lifetime.saturating_mul(LIFETIME_FACTOR).max(to_millis(SETTLING_TIME))),
             _ => u64::MAX,
         };
-        Some(settled.min(last.since.saturating_add(MAX_SETTLING_TIME)))
+        Some(settled.min(last.since.saturating_add(to_millis(MAX_SETTLING_TIME))))
     };
     // A task that has failed on a lost node is never told to stop, although it has a successor.
     let mut newest = BTreeMap::<&str, u64>::new();

@@ -1,5 +1,7 @@
 //! Problems of what the cluster does by itself: deployments from Git, image updates and messages.
 
+use std::time::Duration;
+
 use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
@@ -17,7 +19,7 @@ use crate::{
 };
 
 /// Time for which a registry may give no answer about new images.
-const REGISTRY_PATIENCE: u64 = 3_600_000;
+const REGISTRY_PATIENCE: Duration = Duration::from_secs(3600);
 
 /// Returns the problems of a source: that of its repository, and that of the wanted commit of each of its stacks.
 #[must_use]
@@ -90,7 +92,7 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
     let title = match update.stage {
         Stage::Failed => format!("The new image of {name} has failed"),
         Stage::Blocked => format!("{name} cannot get its new image"),
-        Stage::Unchecked if now.millis_since(update.since) >= REGISTRY_PATIENCE => {
+        Stage::Unchecked if now.duration_since(update.since) >= REGISTRY_PATIENCE => {
             format!("The registry gives no answer about new images of {name}")
         }
         _ => return None,

@@ -1,7 +1,9 @@
 //! Problems of the runs of jobs with a schedule or with parameters.
 
+use std::time::Duration;
+
 use wharf_cluster::{
-    ids::Timestamp,
+    ids::{Timestamp, to_millis},
     keywords::Keyword,
     model::{self, ExecutionState, Overlap, TaskState},
     timetable::Timetable,
@@ -16,11 +18,11 @@ use crate::{
 
 /// Number of due times that a run may block, and the longest time for which it may block the first of them.
 const MAX_BLOCKED_RUNS: usize = 3;
-const MAX_BLOCKING_TIME: u64 = 6 * 3_600_000;
+const MAX_BLOCKING_TIME: Duration = Duration::from_secs(6 * 3600);
 /// A run may take this many times as long as the longest one that has completed.
 const DURATION_FACTOR: u64 = 2;
 /// Time for which a run that its node has interrupted is shown.
-const INTERRUPTION_MEMORY: u64 = 24 * 3_600_000;
+const INTERRUPTION_MEMORY: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns whether a user has stopped the schedule of a job. Like a stopped service, it then has no problem.
 fn is_suspended(job: &Service) -> bool {
@@ -64,7 +66,7 @@ pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&Job
         .runs
         .iter()
         .filter(move |run| run.interrupted && !job.parameters().is_empty() && !is_repeated(run));
-    runs.map(|run| (run, run.since.saturating_add(INTERRUPTION_MEMORY)))
+    runs.map(|run| (run, run.since.saturating_add(to_millis(INTERRUPTION_MEMORY))))
 }
 
 pub(crate) fn find_interrupted_run(job: &Service, now: u64) -> Option<Problem> {
@@ -120,7 +122,11 @@ pub(crate) fn find_run_deadline(job: &Service, tasks: &[Task]) -> Option<u64> {
     let blocking = last.unwrap_or(Timestamp(u64::MAX)).min(first.plus(MAX_BLOCKING_TIME));
     let completed = job.runs.iter().filter(|run| run.state() == Some(ExecutionState::Complete));
     let longest = completed.map(|run| run.since.saturating_sub(run.started)).max().unwrap_or(0);
-    Some(blocking.0.max(started.saturating_add(longest.saturating_mul(DURATION_FACTOR).max(SETTLING_TIME))))
+    Some(
+        blocking.0.max(
+            started.saturating_add(longest.saturating_mul(DURATION_FACTOR).max(to_millis(SETTLING_TIME))),
+        ),
+    )
 }
 
 pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: u64) -> Option<Problem> {

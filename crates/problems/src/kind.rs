@@ -1,5 +1,7 @@
 //! Kinds, severities and ids of problems. The API carries them as text, so that older clients can show newer kinds.
 
+use std::time::Duration;
+
 use wharf_proto::v1::Problem;
 
 /// Defines the kinds, each with its name and the variant of [`Subject`] for its objects.
@@ -120,32 +122,32 @@ impl Kind {
     }
 
     /// Returns for how long the condition must hold until it is listed. Ordinary work causes it for a shorter time.
-    pub(crate) fn delay(self) -> u64 {
+    pub(crate) fn delay(self) -> Duration {
         match self {
-            Kind::NoNode => 3_000,
+            Kind::NoNode => Duration::from_secs(3),
             Kind::ControllerUnreachable | Kind::NodesUnreached | Kind::ProxyFailing | Kind::CommitDelayed => {
-                10_000
+                Duration::from_secs(10)
             }
             // The leader repeats a failed request after a few seconds.
-            Kind::DnsFailing => 10_000,
+            Kind::DnsFailing => Duration::from_secs(10),
             // The nodes of a new cluster join one after the other.
-            Kind::StandbyBehind => 10_000,
+            Kind::StandbyBehind => Duration::from_secs(10),
             // An update needs more room for a while.
-            Kind::NodeNeeded => 10_000,
+            Kind::NodeNeeded => Duration::from_secs(10),
             // Longer than the leader remembers one attempt: an agent that is stopped right after its removal is no problem.
-            Kind::NodeRemoved => 30_000,
+            Kind::NodeRemoved => Duration::from_secs(30),
             // A single report can have waited in a queue.
-            Kind::NodeClockWrong => 20_000,
+            Kind::NodeClockWrong => Duration::from_secs(20),
             // The errors of the moment in which a node is lost count for 15 seconds.
-            Kind::RouteErrors => 25_000,
-            Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => 30_000,
+            Kind::RouteErrors => Duration::from_secs(25),
+            Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => Duration::from_secs(30),
             // A restart or an upgrade of the registry takes seconds.
-            Kind::RegistryUnreachable | Kind::RegistryUnreplicated => 30_000,
+            Kind::RegistryUnreachable | Kind::RegistryUnreplicated => Duration::from_secs(30),
             // A new leader first makes the backup that was missed.
-            Kind::StateBackupFailing => 30_000,
+            Kind::StateBackupFailing => Duration::from_secs(30),
             // A slow start is listed before, and explains it.
-            Kind::RouteDown => 75_000,
-            _ => 0,
+            Kind::RouteDown => Duration::from_secs(75),
+            _ => Duration::ZERO,
         }
     }
 

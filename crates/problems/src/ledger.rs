@@ -3,8 +3,10 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
+use wharf_cluster::ids::Timestamp;
 use wharf_proto::v1::Problem;
 
 use crate::{
@@ -14,9 +16,9 @@ use crate::{
 };
 
 /// Time for which a consequence keeps a cause that has ended. Tasks need a while after their node has returned.
-const RECOVERY_TIME: u64 = 60_000;
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// Longest time for which planned work explains a problem.
-const PLANNED_TIME: u64 = 15 * 60_000;
+const PLANNED_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// Problems of a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -47,24 +49,24 @@ pub struct Ledger<Part> {
     /// By the id of the problem.
     memories: BTreeMap<String, Memory>,
     /// Time from which the list may differ from the last one.
-    next_change: Option<u64>,
+    next_change: Option<Timestamp>,
 }
 
 /// Past of one problem.
 #[derive(Debug)]
 struct Memory {
-    since: u64,
+    since: Timestamp,
     /// Time from which it is listed.
-    listed: u64,
+    listed: Timestamp,
     /// Id of the root cause.
     cause: Option<String>,
     /// Time at which the cause was first missing.
-    cause_ended: Option<u64>,
+    cause_ended: Option<Timestamp>,
 }
 
 impl<Part> Default for Ledger<Part> {
     fn default() -> Self {
-        Ledger { found: BTreeMap::new(), memories: BTreeMap::new(), next_change: Some(0) }
+        Ledger { found: BTreeMap::new(), memories: BTreeMap::new(), next_change: Some(Timestamp(0)) }
     }
 }
 
@@ -74,7 +76,7 @@ impl<Part: Ord> Ledger<Part> {
         if self.found.get(&part).map(Vec::as_slice).unwrap_or_default() == problems {
             return;
         }
-        self.next_change = Some(0);
+        self.next_change = Some(Timestamp(0));
         if problems.is_empty() {
             self.found.remove(&part);
         } else {
@@ -89,19 +91,19 @@ impl<Part: Ord> Ledger<Part> {
 
     /// Returns whether the last list had the problem of this kind and object, and not only as a consequence.
     #[must_use]
-    pub fn is_listed_alone(&self, kind: Kind, name: &str, now: u64) -> bool {
+    pub fn is_listed_alone(&self, kind: Kind, name: &str, now: Timestamp) -> bool {
         let memory = self.memories.get(&kind.create_id(name));
         memory.is_some_and(|memory| memory.listed <= now && memory.cause.is_none())
     }
 
     /// Returns whether [`Ledger::compile`] may return another list than the last time.
     #[must_use]
-    pub fn has_changed(&self, now: u64) -> bool {
+    pub fn has_changed(&self, now: Timestamp) -> bool {
         self.next_change.is_some_and(|time| time <= now)
     }
 
     /// Returns the list. The caller says how complete it is.
-    pub fn compile(&mut self, now: u64) -> ProblemList {
+    pub fn compile(&mut self, now: Timestamp) -> ProblemList {
         let mut by_id = ProblemsById::new();
         for problem in self.found.values().flatten() {
             // A host name can have a certificate of each issuer.
@@ -120,12 +122,12 @@ impl<Part: Ord> Ledger<Part> {
             if let Some(root) = root {
                 explain_failed_pull(&mut problem, root);
             }
-            (problem.since, problem.cause) = (memory.since, memory.cause.clone().unwrap_or_default());
-            if memory.since + PLANNED_TIME <= now {
+            (problem.since, problem.cause) = (memory.since.0, memory.cause.clone().unwrap_or_default());
+            if memory.since.plus(PLANNED_TIME) <= now {
                 problem.planned.clear();
             }
-            deadlines.extend([memory.listed, memory.since + PLANNED_TIME]);
-            deadlines.extend(memory.cause_ended.map(|end| end + RECOVERY_TIME));
+            deadlines.extend([memory.listed, memory.since.plus(PLANNED_TIME)]);
+            deadlines.extend(memory.cause_ended.map(|end| end.plus(RECOVERY_TIME)));
             problems.push(problem);
         }
         self.next_change = deadlines.into_iter().filter(|time| *time > now).min();
@@ -135,7 +137,7 @@ impl<Part: Ord> Ledger<Part> {
     }
 
     /// Removes the problems that have not lasted long enough. A consequence is listed as soon as its cause is, and not before.
-    fn keep_listed(&mut self, mut problems: Vec<Problem>, now: u64) -> Vec<Problem> {
+    fn keep_listed(&mut self, mut problems: Vec<Problem>, now: Timestamp) -> Vec<Problem> {
         problems.retain(|problem| {
             let cause_listed = self.memories.get(&problem.cause).map(|cause| cause.listed);
             let Some(memory) = self.memories.get_mut(&problem.id) else { return false };
@@ -151,19 +153,19 @@ impl<Part: Ord> Ledger<Part> {
 }
 
 impl Memory {
-    fn begin(problem: &Problem, now: u64) -> Self {
+    fn begin(problem: &Problem, now: Timestamp) -> Self {
         Memory {
-            since: if problem.since == 0 { now } else { problem.since.min(now) },
-            listed: now + problem.kind().map_or(0, Kind::delay),
+            since: if problem.since == 0 { now } else { Timestamp(problem.since).min(now) },
+            listed: now.plus(problem.kind().map_or(Duration::ZERO, Kind::delay)),
             cause: None,
             cause_ended: None,
         }
     }
 
-    fn follow_cause(&mut self, root: Option<&Problem>, now: u64) {
+    fn follow_cause(&mut self, root: Option<&Problem>, now: Timestamp) {
         if let Some(root) = root {
             (self.cause, self.cause_ended) = (Some(root.id.clone()), None);
-        } else if self.cause.is_some() && *self.cause_ended.get_or_insert(now) + RECOVERY_TIME <= now {
+        } else if self.cause.is_some() && self.cause_ended.get_or_insert(now).plus(RECOVERY_TIME) <= now {
             (self.cause, self.cause_ended) = (None, None);
         }
     }

@@ -1,5 +1,8 @@
 //! Problems of routes. They follow from the answers that visitors get.
 
+use std::time::Duration;
+
+use wharf_cluster::ids::to_millis;
 use wharf_proto::{
     history::FAILURE_STREAK,
     v1::{Problem, Remedy, Route, RouteOutcomes, RouteRequests},
@@ -17,7 +20,7 @@ const MIN_FAILURE_PERCENT: u64 = 10;
 /// that poll or load slowly.
 const MAJORITY_PERCENT: u64 = 50;
 /// Time after its last failure for which a route with occasional errors stays a problem.
-const RECOVERY_TIME: u64 = 60_000;
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// Requests of a route at all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +88,7 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
         (Severity::Critical, reason)
     } else {
         let has_recovered = counts.latest_requests >= MIN_FAILURES
-            || outcomes.last_failure.saturating_add(RECOVERY_TIME) <= now;
+            || outcomes.last_failure.saturating_add(to_millis(RECOVERY_TIME)) <= now;
         let is_current = counts.latest_errors > 0
             || counts.latest_unanswered > 0
             || !outcomes.streak.is_empty()

@@ -1,7 +1,9 @@
 //! Problems of services.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use wharf_cluster::ids::to_millis;
 use wharf_cluster::model::{DesiredState, RUN_STACK, RolloutState, TaskState};
 use wharf_proto::{
     display::{format_bytes, format_ports},
@@ -22,19 +24,19 @@ use crate::{
 };
 
 /// Shortest time for which a task has to run until its earlier failures no longer count, and which a start may take.
-pub(crate) const SETTLING_TIME: u64 = 60_000;
+pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Command that deploys a changed Compose file.
 pub(crate) const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
-const ROLLBACK_MEMORY: u64 = 24 * 3_600_000;
+const ROLLBACK_MEMORY: Duration = Duration::from_secs(24 * 3600);
 /// Time after its duration at which a canary needs a person.
-const CANARY_PATIENCE: u64 = 10 * 60_000;
+const CANARY_PATIENCE: Duration = Duration::from_secs(10 * 60);
 
 /// Returns the services whose tasks a client has to read. A task that keeps failing runs now and then, so events count, too.
 #[must_use]
 pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) -> Vec<&'a Service> {
     let is_recent_end = |event: &&Event| {
-        event.at + 2 * SETTLING_TIME > now
+        event.at + 2 * to_millis(SETTLING_TIME) > now
             && [TaskState::Failed, TaskState::Rejected, TaskState::Complete]
                 .iter()
                 .any(|end| event.action == end.name())
@@ -71,7 +73,9 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     let is_complete = |task: &&Task| task.state() == Some(TaskState::Complete);
     let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
     // Restarts would only turn a program that ends at once into a crash loop.
-    let change = match task.started.is_some_and(|started| started.saturating_add(SETTLING_TIME) < task.since)
+    let change = match task
+        .started
+        .is_some_and(|started| started.saturating_add(to_millis(SETTLING_TIME)) < task.since)
     {
         true => "To restart it by itself, set restart: always in the Compose file, and run:",
         false => "A server has to stay in the foreground. Correct its command, and run:",
@@ -118,7 +122,10 @@ fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Pr
 pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option<u64> {
     let of_tasks = tasks.iter().flat_map(|task| {
         let finished = task.container.as_ref().and_then(|container| container.finished).unwrap_or_default();
-        [task.since.saturating_add(find_start_time(service)), finished.saturating_add(SETTLING_TIME)]
+        [
+            task.since.saturating_add(find_start_time(service)),
+            finished.saturating_add(to_millis(SETTLING_TIME)),
+        ]
     });
     let all = of_tasks
         .chain(find_open_rollback(service).map(|(_, until)| until))
@@ -126,7 +133,7 @@ pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option
         .chain(find_run_deadline(service, tasks))
         .chain(list_interrupted_runs(service).map(|(_, until)| until))
         .chain(find_canary_deadline(service))
-        .chain([find_wait_start(service, tasks) + SETTLING_TIME]);
+        .chain([find_wait_start(service, tasks) + to_millis(SETTLING_TIME)]);
     all.filter(|time| *time >= now).min().map(|time| time.saturating_add(1))
 }
 
@@ -199,7 +206,7 @@ fn find_canary_deadline(service: &Service) -> Option<u64> {
         rollout
             .started
             .saturating_add(service.spec.as_ref()?.canary?.duration)
-            .saturating_add(CANARY_PATIENCE),
+            .saturating_add(to_millis(CANARY_PATIENCE)),
     )
 }
 
@@ -236,7 +243,8 @@ fn find_wait_start(service: &Service, tasks: &[Task]) -> u64 {
 /// Finds a service that waits for a dependency, or a global one that waits for its first node.
 fn find_long_wait(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
     let name = &service.name;
-    (!service.waiting.is_empty() && find_wait_start(service, tasks) + SETTLING_TIME < now).then(|| {
+    let is_overdue = || find_wait_start(service, tasks) + to_millis(SETTLING_TIME) < now;
+    (!service.waiting.is_empty() && is_overdue()).then(|| {
         let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
         let title = format!("{name} is still waiting");
         let dependencies = service.spec.iter().flat_map(|spec| spec.depends_on.keys());
@@ -291,7 +299,7 @@ fn find_start_time(service: &Service) -> u64 {
         .spec
         .as_ref()
         .and_then(|spec| spec.template.as_ref()?.container.as_ref()?.healthcheck.as_ref());
-    SETTLING_TIME.saturating_add(check.map_or(0, |check| check.start_period))
+    to_millis(SETTLING_TIME).saturating_add(check.map_or(0, |check| check.start_period))
 }
 
 fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
@@ -321,7 +329,7 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
 /// all services that have returned together.
 fn find_open_rollback(service: &Service) -> Option<(&Rollout, u64)> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic && !rollout.accepted)?;
-    Some((rollout, rollout.started.saturating_add(ROLLBACK_MEMORY)))
+    Some((rollout, rollout.started.saturating_add(to_millis(ROLLBACK_MEMORY))))
 }
 
 fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
@@ -368,7 +376,7 @@ mod tests {
     use crate::crash_loops::FAILURE_MEMORY;
     use wharf_proto::v1::ContainerState;
 
-    const NOW: u64 = 100 * SETTLING_TIME;
+    const NOW: u64 = 100 * 60_000;
 
     fn create_service(running: u32) -> Service {
         Service {
@@ -412,7 +420,10 @@ mod tests {
         };
         let judge = |running, state, restarts, age| judge_after(2, running, state, restarts, age);
         assert!(judge(0, "starting", 1, 0).is_none(), "one restart is no problem");
-        assert!(judge_after(2 * FAILURE_MEMORY, 0, "starting", 2, 0).is_none(), "the first end was long ago");
+        assert!(
+            judge_after(2 * to_millis(FAILURE_MEMORY), 0, "starting", 2, 0).is_none(),
+            "the first end was long ago"
+        );
         let other_slot = Task { name: "shop/web.2".to_owned(), ..create_task("failed", 0, 1) };
         assert!(
             find(
@@ -428,7 +439,7 @@ mod tests {
             );
             assert_eq!(problem.remedies[0], offer_log("1"));
         }
-        assert!(judge(1, "running", 2, SETTLING_TIME + 1).is_none());
+        assert!(judge(1, "running", 2, to_millis(SETTLING_TIME) + 1).is_none());
     }
 
     #[test]
@@ -443,7 +454,7 @@ mod tests {
             }]
         };
         assert_eq!(select_suspects(&services, &failed(1000), NOW).len(), 1);
-        assert!(select_suspects(&services, &failed(5 * SETTLING_TIME), NOW).is_empty());
+        assert!(select_suspects(&services, &failed(5 * to_millis(SETTLING_TIME)), NOW).is_empty());
     }
 
     #[test]
@@ -474,7 +485,8 @@ mod tests {
     #[test]
     fn a_start_is_a_problem_only_if_it_takes_long() {
         assert!(find(&create_service(0), &[create_task("preparing", 0, 1000)]).is_none());
-        let problem = find(&create_service(0), &[create_task("preparing", 0, SETTLING_TIME + 1)]).unwrap();
+        let problem =
+            find(&create_service(0), &[create_task("preparing", 0, to_millis(SETTLING_TIME) + 1)]).unwrap();
         assert!(problem.reason.starts_with("shop/web.1 is preparing on a1"), "{problem:?}");
     }
 
@@ -484,7 +496,7 @@ mod tests {
         for (running, planned) in [(1, "rollout"), (0, "")] {
             let service = Service { rollout: rollout.clone(), ..create_service(running) };
             assert_eq!(
-                find(&service, &[create_task("starting", 0, SETTLING_TIME + 1)]).unwrap().planned,
+                find(&service, &[create_task("starting", 0, to_millis(SETTLING_TIME) + 1)]).unwrap().planned,
                 planned
             );
         }
@@ -497,7 +509,7 @@ mod tests {
         assert!(find_service_problem(&service, &tasks, deadline - 1).is_none());
         assert!(find_service_problem(&service, &tasks, deadline).is_some());
         assert_eq!(
-            find_next_deadline(&service, &tasks, NOW + FAILURE_MEMORY),
+            find_next_deadline(&service, &tasks, NOW + to_millis(FAILURE_MEMORY)),
             None,
             "nothing is examined for ever"
         );

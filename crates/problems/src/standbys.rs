@@ -1,5 +1,7 @@
 //! Problems of the standbys of volumes.
 
+use std::time::Duration;
+
 use wharf_cluster::{
     model::{Failover, NodeState, StandbyPhase, Volume},
     standby::LEASE,
@@ -13,13 +15,13 @@ use crate::{
 };
 
 /// Time for which a failover is listed.
-const FAILOVER_TIME: u64 = 3_600_000;
+const FAILOVER_TIME: Duration = Duration::from_secs(3600);
 
 /// Returns the problems of a volume's standby.
 #[must_use]
 pub fn find_standby_problems(state: &State, volume: &Volume, now: u64) -> Vec<Problem> {
     let recent =
-        volume.standby_history.failovers.iter().filter(|failover| now < failover.at.0 + FAILOVER_TIME);
+        volume.standby_history.failovers.iter().filter(|failover| now < failover.at.plus(FAILOVER_TIME).0);
     let home = volume.nodes.keys().next().map(|id| state.node(*id));
     let is_lost = home.is_some_and(|node| node.is_none_or(|node| node.status.state == NodeState::Down));
     let present = if is_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };

@@ -148,7 +148,7 @@ fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
     let others = [create(Kind::RouteDown, "shop/db", ""), create(Kind::ControllerUnreachable, "a1", "")];
     ledger.record("node", vec![create(Kind::NodeLost, "a1", "a1")]);
     ledger.record("others", [service].into_iter().chain(others).collect());
-    let problems = ledger.compile(HOUR).problems;
+    let problems = ledger.compile(Timestamp(HOUR)).problems;
     let lost = "node-lost:a1";
     let expected = [
         (lost, ""),
@@ -163,9 +163,11 @@ fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
     assert!(select_problems(&problems, &Rights::default(), "").is_empty());
 
     ledger.record("node", Vec::new());
-    assert_eq!(list_causes(&ledger.compile(2 * HOUR).problems)[0], ("no-node:shop/db", lost));
-    assert!(!ledger.has_changed(2 * HOUR + 59_999) && ledger.has_changed(2 * HOUR + 60_000));
-    let problems = ledger.compile(2 * HOUR + 60_000).problems;
+    assert_eq!(list_causes(&ledger.compile(Timestamp(2 * HOUR)).problems)[0], ("no-node:shop/db", lost));
+    assert!(
+        !ledger.has_changed(Timestamp(2 * HOUR + 59_999)) && ledger.has_changed(Timestamp(2 * HOUR + 60_000))
+    );
+    let problems = ledger.compile(Timestamp(2 * HOUR + 60_000)).problems;
     assert_eq!(
         list_causes(&problems)[..2],
         [("no-node:shop/db", ""), ("route-down:shop/db", "no-node:shop/db")]
@@ -195,7 +197,7 @@ fn a_problem_that_is_not_listed_yet_has_not_ended() {
     let mut ledger = Ledger::default();
     ledger
         .record((), vec![create(Kind::NoNode, "shop/web", ""), create_wait("shop/app", "shop/db shop/web")]);
-    let mut list = ledger.compile(HOUR);
+    let mut list = ledger.compile(Timestamp(HOUR));
     assert!(list.problems.is_empty(), "a consequence does not appear before its cause");
     assert!(!list.has_ended("node-lost:a1"));
     list.is_complete = true;
@@ -204,8 +206,8 @@ fn a_problem_that_is_not_listed_yet_has_not_ended() {
             && !list.has_ended("no-node:shop/web")
             && !list.has_ended("disk-filling:a1")
     );
-    assert!(ledger.has_changed(HOUR + 3_000));
-    assert_eq!(ledger.compile(HOUR + 3_000).problems.len(), 2);
+    assert!(ledger.has_changed(Timestamp(HOUR + 3_000)));
+    assert_eq!(ledger.compile(Timestamp(HOUR + 3_000)).problems.len(), 2);
 }
 
 #[test]
@@ -213,9 +215,11 @@ fn planned_work_explains_a_problem_for_a_quarter_of_an_hour() {
     let mut ledger = Ledger::default();
     let node = Problem { planned: "shutdown".to_owned(), ..create(Kind::NodeLost, "a1", "a1") };
     ledger.record((), vec![node, create(Kind::NoNode, "shop/db", "a1")]);
-    assert!(ledger.compile(HOUR).problems.iter().all(|problem| problem.planned == "shutdown"));
-    assert!(ledger.has_changed(HOUR + HOUR / 4));
-    assert!(ledger.compile(HOUR + HOUR / 4).problems.iter().all(|problem| problem.planned.is_empty()));
+    assert!(ledger.compile(Timestamp(HOUR)).problems.iter().all(|problem| problem.planned == "shutdown"));
+    assert!(ledger.has_changed(Timestamp(HOUR + HOUR / 4)));
+    assert!(
+        ledger.compile(Timestamp(HOUR + HOUR / 4)).problems.iter().all(|problem| problem.planned.is_empty())
+    );
 }
 
 #[test]

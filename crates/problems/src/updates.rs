@@ -1,5 +1,7 @@
 //! Names the last update of a service as a suspect of its problem.
 
+use std::time::Duration;
+
 use wharf_cluster::{
     model::{Commit, RolloutState, Service},
     state::State,
@@ -9,12 +11,12 @@ use wharf_proto::v1::Problem;
 use crate::problem::{advise, offer_rollback};
 
 /// Time for which a completed update is a suspect.
-const SUSPECT_TIME: u64 = 3_600_000;
+const SUSPECT_TIME: Duration = Duration::from_secs(3600);
 
 /// Adds the way back from a recent update that has completed, because its faults did not show at once.
 pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, now: u64) {
     let Some(update) = service.rollout.as_ref().filter(|rollout| {
-        rollout.state == RolloutState::Completed && now < rollout.since.0.saturating_add(SUSPECT_TIME)
+        rollout.state == RolloutState::Completed && now < rollout.since.plus(SUSPECT_TIME).0
     }) else {
         return;
     };

@@ -4,6 +4,7 @@
 
 use super::{client::Client, moves::list_moves, workload::is_moved_volume, world::World};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use wharf_cluster::{
     current_tasks::CurrentTasks,
     feasibility::{Candidate, check_eligibility, check_placement_rules},
@@ -34,7 +35,8 @@ impl World {
         ensure(self.clients.iter().all(Client::is_idle), || "a client has a pending operation".to_owned())?;
         let leader = self.leader().ok_or("there is no leader")?;
         let state = self.check_replicas(leader)?;
-        let limits = Limits { orphan_after: self.options.orphan_after, ..Limits::default() };
+        let limits =
+            Limits { orphan_after: Duration::from_millis(self.options.orphan_after), ..Limits::default() };
         let now = self.proposal_time(leader).max(state.now());
         let changes = reconcile(&state, &Scope::All, now, &limits);
         let describe = |detail: &dyn std::fmt::Debug| format!("the leader has pending work: {detail:?}");

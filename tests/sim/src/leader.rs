@@ -177,7 +177,8 @@ impl World {
         let term = leadership.term;
         let changes = process.published.subscribe();
         let state = process.published.state();
-        let limits = Limits { orphan_after: self.options.orphan_after, ..Limits::default() };
+        let limits =
+            Limits { orphan_after: Duration::from_millis(self.options.orphan_after), ..Limits::default() };
         let timings = Timings {
             mass_loss_hold: self.options.mass_loss_hold,
             missed_if_unreachable: self.options.missed_if_unreachable,

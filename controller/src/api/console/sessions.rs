@@ -129,7 +129,7 @@ fn create_session(
     is_link: bool,
 ) -> Result<(String, ConsoleSession), Status> {
     let secret = generate_secret()?;
-    let longest = clock::now().plus(1000 * if is_link { LINK_SECONDS } else { SESSION_SECONDS });
+    let longest = clock::now().plus_millis(1000 * if is_link { LINK_SECONDS } else { SESSION_SECONDS });
     // Another login of the same person renews the account, but must not renew this browser.
     let of_account =
         state.account(holder).filter(|_| role == HolderRole::User).and_then(|(_, account)| account.expires);

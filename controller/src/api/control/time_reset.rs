@@ -52,7 +52,7 @@ async fn set_back(call: &Call, request_id: &[u8], lead: u64) -> Result<(), Statu
     let change = async {
         // Commands that already have their time get into the log meanwhile.
         call.read_latest().await?;
-        write(call, request_id, Command::SetTimeBack { from: to.plus(lead), to }).await
+        write(call, request_id, Command::SetTimeBack { from: to.plus_millis(lead), to }).await
     };
     let result = change.await;
     call.proposer.stop_clock();

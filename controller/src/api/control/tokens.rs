@@ -25,7 +25,7 @@ pub(super) async fn rotate(call: &Call, request: &RotateTokenRequest) -> Result<
         .map_err(|error| Status::internal(format!("cannot generate a secret: {error}")))?
         .reveal();
     // Without a lifetime (0), the token never expires.
-    let expires = (request.ttl > 0).then(|| clock::now().plus(request.ttl));
+    let expires = (request.ttl > 0).then(|| clock::now().plus_millis(request.ttl));
     let command = Command::RotateToken { role, secret, expires };
     call.propose(parse_request_id(&request.request_id)?, command).await?;
     tracing::info!(%role, "rotated a join token");

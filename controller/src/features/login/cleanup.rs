@@ -11,8 +11,8 @@ use wharf_cluster::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// Time for which admins still see an expired login, in milliseconds.
-const RETENTION: u64 = 7 * 24 * 3600 * 1000;
+/// Time for which admins still see an expired login.
+const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     loop {
@@ -29,7 +29,7 @@ fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
         templates.filter_map(|version| version.spec.container.socket_account.as_deref()).collect();
     let old = state.access_records(AccessKind::Account).filter(|record| {
         let AccessValue::Account(account) = &record.value else { return false };
-        let is_old = account.expires.is_some_and(|end| now.millis_since(end) > RETENTION);
+        let is_old = account.expires.is_some_and(|end| now.duration_since(end) > RETENTION);
         let has_target = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
         let has_source =
             || state.sources().any(|source| source.author.account.as_deref() == Some(&*account.id));
@@ -66,8 +66,8 @@ mod tests {
         let mut service = ServiceSpec::default();
         service.template.container.socket_account = Some(account.id.to_string());
         execute(&mut state, apply_shop([("web", service)]));
-        assert_eq!(plan_removals(&state, Timestamp(100 + RETENTION)), []);
+        assert_eq!(plan_removals(&state, Timestamp(100).plus(RETENTION)), []);
         let expected = Command::RemoveAccess { kind: AccessKind::Account, name: unused };
-        assert_eq!(plan_removals(&state, Timestamp(101 + RETENTION)), [expected]);
+        assert_eq!(plan_removals(&state, Timestamp(101).plus(RETENTION)), [expected]);
     }
 }

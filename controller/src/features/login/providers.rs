@@ -1,6 +1,6 @@
 //! Logins with the identity token of a provider: checks the token, and creates or updates its account.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::bail;
 use tonic::Status;
@@ -27,12 +27,12 @@ use wharf_identity::{
 };
 use wharf_proto::v1::{IdentityToken, PublicProvider};
 
-/// Time by which a login may be shorter than its provider allows, in milliseconds. Each command of a job logs in, and this
+/// Time by which a login may be shorter than its provider allows. Each command of a job logs in, and this
 /// saves most of them a write.
-const EXPIRY_TOLERANCE: u64 = 60_000;
-/// Greatest age of a person's identity token, in milliseconds. Clients use it at once, but Entra ID dates it back by 5 minutes.
+const EXPIRY_TOLERANCE: Duration = Duration::from_secs(60);
+/// Greatest age of a person's identity token. Clients use it at once, but Entra ID dates it back by 5 minutes.
 /// Microsoft does not document that; see <https://github.com/openid/AppAuth-iOS/issues/264>.
-const MAX_TOKEN_AGE: u64 = 15 * 60_000;
+const MAX_TOKEN_AGE: Duration = Duration::from_secs(15 * 60);
 
 /// Returns the settings that clients need to get an identity token. The rules are not public.
 pub(crate) fn list_providers(state: &State) -> Vec<PublicProvider> {
@@ -149,7 +149,7 @@ fn check_issue_time(
         "is from before the removal of its account"
     } else if latest.is_some_and(|latest| issued < latest) {
         "is older than that of the latest login"
-    } else if !provider.is_for_jobs && now.millis_since(issued) > MAX_TOKEN_AGE {
+    } else if !provider.is_for_jobs && now.duration_since(issued) > MAX_TOKEN_AGE {
         "is too old"
     } else {
         return Ok(());
@@ -171,8 +171,8 @@ async fn store_account(
         Some((_, account)) => account.id.clone(),
         None => generate_account_id().map_err(|error| Status::internal(error.to_string()))?.into(),
     };
-    let end = clock::now().plus(provider.lifetime);
-    let tolerance = EXPIRY_TOLERANCE.min(provider.lifetime / 10);
+    let end = clock::now().plus_millis(provider.lifetime);
+    let tolerance = EXPIRY_TOLERANCE.min(Duration::from_millis(provider.lifetime / 10));
     let known_end = known.and_then(|(_, account)| account.expires);
     let account = Account {
         id: id.clone(),

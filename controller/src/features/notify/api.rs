@@ -37,7 +37,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 const DAY: u64 = 24 * 3600 * 1000;
 /// Limits of the interval of calls, and longest silence, in milliseconds.
 const INTERVALS: std::ops::RangeInclusive<u64> = 5000..=DAY;
-const MAX_SILENCE: u64 = 90 * DAY;
+const MAX_SILENCE: Duration = Duration::from_secs(90 * 24 * 3600);
 const MAX_PATTERNS: usize = 64;
 const MAX_CA_BYTES: usize = 64 << 10;
 const MAX_ID_BYTES: usize = 300;
@@ -216,7 +216,7 @@ fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, S
             "problem: write an id as wharf status prints it, or one of these kinds: {kinds}"
         )));
     }
-    if *duration > MAX_SILENCE {
+    if Duration::from_millis(*duration) > MAX_SILENCE {
         return Err(Status::invalid_argument("duration: a silence lasts at most 90 days"));
     }
     // The silences of users need a stack, and most ids tell it.
@@ -234,7 +234,7 @@ fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, S
         _ if node.is_empty() || *duration == 0 && node.len() <= MAX_ID_BYTES => node.clone(),
         _ => return Err(missing_error("node", format!("{node:.80}"))),
     };
-    let until = if *duration == 0 { Default::default() } else { call.proposer.now().plus(*duration) };
+    let until = if *duration == 0 { Default::default() } else { call.proposer.now().plus_millis(*duration) };
     Ok(Silence {
         problem: problem.clone(),
         stack: stack.to_owned(),

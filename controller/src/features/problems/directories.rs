@@ -1,5 +1,7 @@
 //! Collects the facts about paths that should have one place.
 
+use std::time::Duration;
+
 use super::examiner::Examination;
 use crate::access::views::convert_volume;
 use wharf_cluster::{
@@ -9,8 +11,8 @@ use wharf_cluster::{
 };
 use wharf_problems::{describe_split_path, find_conflict_problem, find_split_problem};
 
-/// Time between two examinations of such a problem, in milliseconds. A change of another object can end it.
-const INTERVAL: u64 = 5_000;
+/// Time between two examinations of such a problem. A change of another object can end it.
+const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the volumes that bind a task to a node, each with the name of that node. Volumes that cannot be moved come first.
 pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a str, &'a str)> {

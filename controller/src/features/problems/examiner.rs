@@ -1,6 +1,7 @@
 //! Examines the parts of the cluster that are due, and keeps their problems. This needs neither a clock nor the network.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{
     queue::{Part, Queue},
@@ -31,8 +32,8 @@ use wharf_proto::v1::{self, Problem};
 const ROUND_BUDGET: usize = 50_000;
 /// Cost of a part without its tasks, in that unit.
 const PART_COST: usize = 20;
-/// Time between two examinations of the certificates, which expire, in milliseconds.
-const CERTIFICATE_INTERVAL: u64 = 60_000;
+/// Time between two examinations of the certificates, which expire.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
 /// Shortest time over which the growth of a disk counts. A build or a restore can write for minutes.
 const MIN_TREND_SECONDS: u64 = 1800;
 
@@ -128,8 +129,8 @@ impl Examiner {
         self.unexamined = self.unexamined.min(self.queue.len());
         let completeness = (facts.has_connections && self.unexamined == 0, facts.has_measurements);
         let is_new = std::mem::replace(&mut self.completeness, completeness) != completeness;
-        (is_new || self.ledger.has_changed(facts.now.0)).then(|| {
-            let mut list = self.ledger.compile(facts.now.0);
+        (is_new || self.ledger.has_changed(facts.now)).then(|| {
+            let mut list = self.ledger.compile(facts.now);
             (list.is_complete, list.has_measurements) = completeness;
             list
         })
@@ -229,7 +230,7 @@ impl Examiner {
         });
         let of_routes = recent.list_failing_routes().filter_map(|((stack, name), requests, outcomes)| {
             let name = format!("{stack}/{name}");
-            let is_listed = self.ledger.is_listed_alone(Kind::RouteErrors, &name, facts.now.0);
+            let is_listed = self.ledger.is_listed_alone(Kind::RouteErrors, &name, facts.now);
             self.routes.examine_requests(state, &name, (&requests, &outcomes), is_listed, facts.now)
         });
         of_disks

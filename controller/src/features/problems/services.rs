@@ -1,6 +1,7 @@
 //! Collects the facts about a service: the tasks that may explain a problem, and the node that may cause it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{directories::list_volume_homes, examiner::Examination};
 use crate::access::views::{convert_service, convert_task};
@@ -19,10 +20,10 @@ use wharf_proto::v1::Problem;
 
 /// Largest number of slots whose tasks are converted. One is enough to explain a problem.
 const MAX_SLOTS: usize = 50;
-/// Time between two examinations of a service that follows new images, in milliseconds.
-const IMAGE_INTERVAL: u64 = 5 * 60_000;
-/// Time between two examinations of a problem that names the age of a backup, in milliseconds.
-pub(super) const AGE_INTERVAL: u64 = 60_000;
+/// Time between two examinations of a service that follows new images.
+const IMAGE_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// Time between two examinations of a problem that names the age of a backup.
+pub(super) const AGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Signal of `wharf kill`.
 const SIGKILL: u8 = 9;
 /// Kinds that a node can cause. A program that keeps failing does that on every node.

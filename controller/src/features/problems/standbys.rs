@@ -1,11 +1,13 @@
 //! Collects the problems of the standbys of volumes.
 
+use std::time::Duration;
+
 use super::examiner::Examination;
 use wharf_cluster::{ids::Timestamp, model::Volume, state::State};
 use wharf_problems::find_standby_problems;
 
-/// Time between two examinations of a volume with a standby, in milliseconds. Changes of nodes and services affect it.
-const INTERVAL: u64 = 5_000;
+/// Time between two examinations of a volume with a standby. Changes of nodes and services affect it.
+const INTERVAL: Duration = Duration::from_secs(5);
 
 impl Examination {
     /// Adds the problems of a volume's standby.

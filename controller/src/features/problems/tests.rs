@@ -52,7 +52,7 @@ impl Leader {
 
     /// Lets time pass, and runs the leader's decisions. Returns whether the examiner has compiled a list.
     fn pass(&mut self, millis: u64) -> bool {
-        self.now = self.now.plus(millis);
+        self.now = self.now.plus_millis(millis);
         for _ in 0..3 {
             let commands = reconcile(&self.state, &Scope::All, self.now, &Limits::default()).commands;
             commands.into_iter().for_each(|command| self.execute(command));

@@ -7,7 +7,7 @@ use wharf_problems::Timing;
 
 /// Largest distance between the end of a controller's time without a leader and the start of the term. A controller that
 /// finds the leader at another time was only disconnected itself.
-const ELECTION_TIME: u64 = 10_000;
+const ELECTION_TIME: Duration = Duration::from_secs(10);
 
 /// Updates the timing. It keeps the longest outage, because a controller forgets its own when it stops.
 pub(super) fn update_timing(timing: &mut Timing, core: &Core, term_age: Duration) {
@@ -19,6 +19,8 @@ pub(super) fn update_timing(timing: &mut Timing, core: &Core, term_age: Duration
         let age = report.status.leaderless_age.saturating_add(millis(report.received_at.elapsed()));
         (report.status.leaderless_time, age)
     });
-    let before_term = others.chain(own).filter(|(_, age)| age.abs_diff(timing.term_age) <= ELECTION_TIME);
+    let before_term = others
+        .chain(own)
+        .filter(|(_, age)| Duration::from_millis(age.abs_diff(timing.term_age)) <= ELECTION_TIME);
     timing.outage = before_term.map(|(time, _)| time).fold(timing.outage, u64::max);
 }

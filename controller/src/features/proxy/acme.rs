@@ -214,7 +214,7 @@ impl AcmeClient {
             // Wrong advice must neither cause a stream of requests, nor let the certificate expire.
             let due =
                 Timestamp(start + offset).clamp(validity.find_time_after(1), validity.find_time_after(950));
-            let due = due.max(Timestamp(self.core.proposer.real_time().0 + MIN_USE));
+            let due = due.max(self.core.proposer.real_time().plus(MIN_USE));
             Some((Some(due), delay.clamp(QUESTION_INTERVALS.0, QUESTION_INTERVALS.1)))
         };
         ask.await.unwrap_or((None, INTERVAL_WITHOUT_ADVICE))

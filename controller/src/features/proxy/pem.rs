@@ -1,5 +1,7 @@
 //! Reads and checks certificates for host names.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ring::digest::{SHA256, digest};
@@ -19,8 +21,8 @@ const MAX_PEM_BYTES: usize = 64 << 10;
 /// Part of its validity after which a certificate is renewed: two thirds.
 const RENEWAL_THOUSANDTHS: u64 = 667;
 
-/// Shortest time until a renewal, in milliseconds. An authority with a wrong clock must not cause a stream of requests.
-pub(super) const MIN_USE: u64 = 10_000;
+/// Shortest time until a renewal. An authority with a wrong clock must not cause a stream of requests.
+pub(super) const MIN_USE: Duration = Duration::from_secs(10);
 
 /// Certificate and key that belong together.
 pub(super) struct CheckedPair {
@@ -144,9 +146,7 @@ impl CheckedPair {
                 expires: validity.end,
                 directory: directory.to_owned(),
             }),
-            due: validity
-                .find_time_after(RENEWAL_THOUSANDTHS)
-                .max(Timestamp(core.proposer.real_time().0 + MIN_USE)),
+            due: validity.find_time_after(RENEWAL_THOUSANDTHS).max(core.proposer.real_time().plus(MIN_USE)),
             failures: 0,
             postponements: 0,
             problem: String::new(),

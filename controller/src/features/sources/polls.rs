@@ -20,8 +20,8 @@ use wharf_cluster::{
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval while a failure is new. Its user is probably adding the deploy key.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time for which a failure is new, in milliseconds.
-const RETRY_TIME: u64 = 5 * 60 * 1000;
+/// Time for which a failure is new.
+const RETRY_TIME: Duration = Duration::from_secs(5 * 60);
 /// Longest time for a server to list its references.
 const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for which the default branch is taken as known while no branch changes.
@@ -80,7 +80,7 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
             && source
                 .error
                 .as_ref()
-                .is_none_or(|error| core.proposer.now().millis_since(error.since) < RETRY_TIME);
+                .is_none_or(|error| core.proposer.now().duration_since(error.since) < RETRY_TIME);
         let recorded = record(&core, &source, listed).await;
         if recorded.is_ok() {
             signals.recorded.send_replace(began);

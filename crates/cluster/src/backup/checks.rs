@@ -7,12 +7,12 @@ use crate::{
     model::{NodeState, Volume},
     state::State,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Delay in milliseconds after a check that has failed.
-const RETRY_DELAY: u64 = 24 * 3_600_000;
-/// Delay in milliseconds after a good check.
-const INTERVAL: u64 = 7 * RETRY_DELAY;
+/// Delay after a check that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(24 * 3600);
+/// Delay after a good check.
+const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Check of a repository that volumes of one stack use. Other stacks have their own, because their secrets may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
             continue;
         };
         let is_due = volume.backups.check.as_ref().is_none_or(|check| {
-            now.millis_since(check.at) >= if check.failure.is_some() { RETRY_DELAY } else { INTERVAL }
+            now.duration_since(check.at) >= if check.failure.is_some() { RETRY_DELAY } else { INTERVAL }
         });
         let place = is_directory(&location).then_some(node);
         let (is_any_due, volumes) = checks.entry((stack, location, &policy.secrets, place)).or_default();

@@ -2,10 +2,10 @@
 
 use super::StoredBackup;
 use crate::{ids::Timestamp, model::BackupPolicy};
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-/// Time in milliseconds for which a backup by hand stays, if the rules apply to it.
-const MIN_AGE: u64 = 24 * 3_600_000;
+/// Time for which a backup by hand stays, if the rules apply to it.
+const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the backups that no rule of `policy` keeps, the oldest first. `own` are the backups that this cluster has made of the
 /// volume. With a schedule, the rules neither count nor delete backups by hand, because users make those for a purpose.
@@ -28,7 +28,7 @@ pub fn find_expired<'a>(
         let newest_of_periods = backups.iter().filter(|backup| periods.insert(name_period(rule, backup)));
         kept.extend(newest_of_periods.take(*count as usize).map(|backup| &backup.id));
     }
-    let is_recent = |backup: &StoredBackup| backup.by_hand && now.millis_since(backup.at) < MIN_AGE;
+    let is_recent = |backup: &StoredBackup| backup.by_hand && now.duration_since(backup.at) < MIN_AGE;
     backups.into_iter().rev().filter(|backup| !kept.contains(&backup.id) && !is_recent(backup)).collect()
 }
 

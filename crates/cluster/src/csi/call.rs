@@ -4,10 +4,13 @@ use crate::{
     ids::{NodeId, TaskId, Timestamp},
     model::{CsiAttachment, CsiCopyState, CsiHandle, CsiObject, CsiOrigin, CsiRefusal, CsiVolume, Topology},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-/// Time for which tasks avoid a node for which the driver has had no room, in milliseconds.
-const REFUSAL_TIME: u64 = 60_000;
+/// Time for which tasks avoid a node for which the driver has had no room.
+const REFUSAL_TIME: Duration = Duration::from_secs(60);
 
 /// Request to a plugin. It can be repeated any number of times.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,11 +6,11 @@ use crate::{
     model::{FileKind, Volume, VolumeSpec},
     state::State,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// First and longest delay in milliseconds.
-const FIRST_DELAY: u64 = 500;
-const MAX_DELAY: u64 = 60_000;
+/// First and longest delay.
+const FIRST_DELAY: Duration = Duration::from_millis(500);
+const MAX_DELAY: Duration = Duration::from_secs(60);
 
 /// Calls of a volume that were made and are still needed, by their purpose.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Retries(BTreeMap<String, Attempt>);
 #[derive(Debug)]
 struct Attempt {
     request: Request,
-    delay: u64,
+    delay: Duration,
     /// Time of the next attempt; `None` if the request has to change first.
     next: Option<Timestamp>,
 }

@@ -150,7 +150,7 @@ pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
         let node = other.node.and_then(|node| state.node(node));
         !other.is_final() && node.is_some_and(|node| node.status.state != NodeState::Down)
     };
-    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus(batch_time))
+    task.status.running.is_none_or(|running| now.max(state.now()) < running.plus_millis(batch_time))
         || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other))
 }
 

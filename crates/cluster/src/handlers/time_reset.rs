@@ -12,7 +12,7 @@ use crate::{
 /// `from` is the time of the leader. That of the state is only as recent as its last command.
 pub(crate) fn set_back(from: Timestamp, to: Timestamp) -> Handler<'static> {
     let audit = move |_: &State| {
-        let detail = format!("back by {} s", from.millis_since(to) / 1000);
+        let detail = format!("back by {} s", from.duration_since(to).as_secs());
         AuditEntry::new("cluster.reset-time", "").with_detail(detail)
     };
     Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| match to < from {

@@ -11,12 +11,15 @@ use crate::{
     state::State,
     versions::Version,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-const DAY: u64 = 24 * 3_600_000;
-/// Longest time in milliseconds by which an update may be older than the running image. Publishers still build an old line of
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Longest time by which an update may be older than the running image. Publishers still build an old line of
 /// versions after they have released the next one.
-const MAX_STEP_BACK: u64 = 180 * DAY;
+const MAX_STEP_BACK: Duration = Duration::from_secs(180 * 24 * 3600);
 /// The year 2000. Reproducible builds name a fixed time before it.
 const FIRST_REAL_TIME: Timestamp = Timestamp(946_684_800_000);
 /// Largest number of times that a check goes on to lower tags. Each new image costs a pull.
@@ -208,9 +211,9 @@ fn find_exclusion(
         let Some(next) = next.get(platform).filter(fits) else {
             return Some(Exclusion::MissingPlatform(platform.clone()));
         };
-        let step_back = find_build_time(platform)?.millis_since(next.created);
+        let step_back = find_build_time(platform)?.duration_since(next.created);
         (next.created >= FIRST_REAL_TIME && step_back > MAX_STEP_BACK)
-            .then_some(Exclusion::Older(step_back / DAY))
+            .then_some(Exclusion::Older(step_back.as_secs() / DAY.as_secs()))
     })
 }
 

@@ -8,7 +8,7 @@ use crate::{
     timetable::{ScheduleError, Timetable, format_time},
     versions::VersionRange,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// Beginning of Watchtower's labels.
 pub const WATCHTOWER_PREFIX: &str = "com.centurylinklabs.watchtower.";
@@ -17,8 +17,8 @@ const MIN_INTERVAL: u64 = 1_000;
 const DAY: u64 = 24 * 3_600_000;
 /// Longest interval and age in milliseconds.
 const MAX_TIME: u64 = 365 * DAY;
-/// Time in milliseconds for which the window is open after each of its times.
-const MINUTE: u64 = 60_000;
+/// Time for which the window is open after each of its times.
+const MINUTE: Duration = Duration::from_secs(60);
 
 /// Returns the settings of a service that follows new images.
 #[must_use]
@@ -158,7 +158,7 @@ impl ImagePolicy {
 
     /// Says when the window opens, unless it is open.
     pub(super) fn describe_closed_window(&self, now: Timestamp) -> Option<String> {
-        let last_minute = Timestamp(now.0.saturating_sub(MINUTE));
+        let last_minute = now.minus(MINUTE);
         match self.parse_window().ok().and_then(|window| window.find_next(last_minute)) {
             Some(start) if start <= now => None,
             Some(start) => Some(format!("the window opens at {}", self.format_time(start))),

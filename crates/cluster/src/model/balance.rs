@@ -3,6 +3,7 @@
 use super::is_default;
 use crate::ids::{NodeId, TaskId};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Settings of the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,5 +54,5 @@ impl RebalanceGoal {
     }
 }
 
-/// Milliseconds after which a successor that cannot take over is given up.
-pub const MOVE_TIMEOUT: u64 = 15 * 60_000;
+/// Time after which a successor that cannot take over is given up.
+pub const MOVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);

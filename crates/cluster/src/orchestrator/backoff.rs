@@ -3,18 +3,23 @@
 
 use super::{context::SlotTasks, restart::ended_by_itself};
 use crate::{ids::Timestamp, model::Task};
+use std::time::Duration;
 
-/// Shortest delay in milliseconds, unless the restart policy has a longer one.
-const MIN_DELAY: u64 = 1_000;
-/// Longest delay in milliseconds, unless the restart policy has a longer one.
-const MAX_DELAY: u64 = 5 * 60 * 1_000;
-/// Running time in milliseconds after which earlier failures no longer count.
-const STABLE_TIME: u64 = 60_000;
+/// Shortest delay, unless the restart policy has a longer one.
+const MIN_DELAY: Duration = Duration::from_secs(1);
+/// Longest delay, unless the restart policy has a longer one.
+const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
+/// Running time after which earlier failures no longer count.
+const STABLE_TIME: Duration = Duration::from_secs(60);
 
-/// Returns the milliseconds between the end of a program that ran for `run_time`, and its next start. `previous_delay` is the
+/// Returns the time between the end of a program that ran for `run_time`, and its next start. `previous_delay` is the
 /// delay before its last start, if that was a restart after a failure too, and `policy_delay` that of the restart policy.
 #[must_use]
-pub fn calculate_restart_delay(policy_delay: u64, run_time: u64, previous_delay: Option<u64>) -> u64 {
+pub fn calculate_restart_delay(
+    policy_delay: Duration,
+    run_time: Duration,
+    previous_delay: Option<Duration>,
+) -> Duration {
     if run_time >= STABLE_TIME {
         return policy_delay;
     }
@@ -23,9 +28,9 @@ pub fn calculate_restart_delay(policy_delay: u64, run_time: u64, previous_delay:
         .map_or(min_delay, |delay| delay.saturating_mul(2).clamp(min_delay, MAX_DELAY.max(min_delay)))
 }
 
-/// Returns the milliseconds between the end of `ended` and the start of its successor. `policy_delay` is the delay of
+/// Returns the time between the end of `ended` and the start of its successor. `policy_delay` is the delay of
 /// the restart policy.
-pub(super) fn find_restart_delay(slot: &SlotTasks<'_>, ended: &Task, policy_delay: u64) -> u64 {
+pub(super) fn find_restart_delay(slot: &SlotTasks<'_>, ended: &Task, policy_delay: Duration) -> Duration {
     let previous = slot.tasks.iter().rev().find(|task| task.id < ended.id);
     let is_repeated = |previous: &Task| {
         previous.template_version == ended.template_version
@@ -35,7 +40,7 @@ pub(super) fn find_restart_delay(slot: &SlotTasks<'_>, ended: &Task, policy_dela
     // The previous delay is the time between the end of the previous task and the start of `ended`.
     let previous_delay = previous
         .filter(|previous| is_repeated(previous))
-        .map(|previous| find_attempt_start(ended).millis_since(previous.status.since));
+        .map(|previous| find_attempt_start(ended).duration_since(previous.status.since));
     calculate_restart_delay(policy_delay, find_run_time(ended), previous_delay)
 }
 
@@ -44,7 +49,7 @@ pub(super) fn find_restart_delay(slot: &SlotTasks<'_>, ended: &Task, policy_dela
 /// image or its node, the successor would fail at once as well.
 pub(super) fn find_next_preparation_time(slot: &SlotTasks<'_>, ended: &Task) -> Option<Timestamp> {
     // The delay of the restart policy applies to starts, not to preparations.
-    const NO_POLICY_DELAY: u64 = 0;
+    const NO_POLICY_DELAY: Duration = Duration::ZERO;
     let failed_early = ended_by_itself(ended) && !ended.status.has_started();
     failed_early.then(|| ended.status.since.plus(find_restart_delay(slot, ended, NO_POLICY_DELAY)))
 }
@@ -53,8 +58,8 @@ fn was_stable(task: &Task) -> bool {
     find_run_time(task) >= STABLE_TIME
 }
 
-fn find_run_time(task: &Task) -> u64 {
-    task.status.running.map_or(0, |running| task.status.since.millis_since(running))
+fn find_run_time(task: &Task) -> Duration {
+    task.status.running.map_or(Duration::ZERO, |running| task.status.since.duration_since(running))
 }
 
 /// Returns the end of the delay before the step of `task` that failed. The preparation begins when the task is created;

@@ -193,7 +193,7 @@ impl<'a> Context<'a> {
         let recent = self
             .state
             .tasks_newest_first()
-            .take_while(|task| self.now.millis_since(task.created) < self.limits.move_interval);
+            .take_while(|task| self.now.duration_since(task.created) < self.limits.move_interval);
         // A move creates a task in the slot of a task that was on an unavailable node.
         let moved = recent.filter(|task| {
             self.state.slot_tasks(task.service, task.slot).any(|previous| {

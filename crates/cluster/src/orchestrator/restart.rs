@@ -13,6 +13,7 @@ use crate::{
     ids::Timestamp,
     model::{DesiredState, RestartCondition, Task, TaskState},
 };
+use std::time::Duration;
 
 /// Largest number of restarts that are counted. Counting needs the records of all ended tasks, which are kept for this
 /// purpose. A higher `max_attempts` means unlimited.
@@ -174,7 +175,7 @@ pub(super) fn next_start_time(
         return Some(context.now);
     }
     if node_trouble::has_caused_end(context, ended) {
-        let policy_delay = 0;
+        let policy_delay = Duration::ZERO;
         return Some(ended.status.since.plus(backoff::find_restart_delay(slot, ended, policy_delay)));
     }
     let is_restarted = match policy.condition {
@@ -203,7 +204,8 @@ pub(super) fn next_start_time(
             return None;
         }
     }
-    Some(ended.status.since.plus(backoff::find_restart_delay(slot, ended, policy.delay)))
+    let delay = backoff::find_restart_delay(slot, ended, Duration::from_millis(policy.delay));
+    Some(ended.status.since.plus(delay))
 }
 
 /// Returns whether a task ended without being asked to.

@@ -8,13 +8,13 @@ use crate::{
     level::Level,
     model::{CsiAttachment, CsiRole, DesiredState, Task, TaskState},
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-/// Time after the grace period of a task within which the agent reports the task's end, in milliseconds.
-const END_REPORT_DELAY: u64 = 5_000;
+/// Time after the grace period of a task within which the agent reports the task's end.
+const END_REPORT_DELAY: Duration = Duration::from_secs(5);
 
-/// Time for which a removed CSI driver waits until volumes have left their nodes, in milliseconds.
-const MAX_DRIVER_DELAY: u64 = 120_000;
+/// Time for which a removed CSI driver waits until volumes have left their nodes.
+const MAX_DRIVER_DELAY: Duration = Duration::from_secs(2 * 60);
 
 /// Delay before a task is stopped on which other tasks depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ fn find_delay<'a>(
         }
         let grace =
             context.state.template_of(task).map_or(0, |template| template.container.stop_grace_period);
-        let until = task.stopping.plus(grace.saturating_add(END_REPORT_DELAY));
+        let until = task.stopping.plus_millis(grace).plus(END_REPORT_DELAY);
         latest = latest.max(Some(until).filter(|until| *until > context.now));
     }
     latest.map(|until| StopDelay { until: Some(until) })

@@ -8,19 +8,19 @@ use crate::{
     model::{StopReason, Task, TaskState},
     state::State,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-/// The time between two decisions is the stable time divided by this number, within these limits in milliseconds.
+/// The time between two decisions is the stable time divided by this number, within these limits.
 const DECISIONS_PER_STABLE_TIME: u64 = 10;
-const MIN_INTERVAL: u64 = 500;
-const MAX_INTERVAL: u64 = 60_000;
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of these intervals for which a node has to be short of memory.
-const SHORTAGE_INTERVALS: u64 = 2;
+const SHORTAGE_INTERVALS: u32 = 2;
 /// Time for which a node gets no tasks after it was short of memory. They may only have been small because they were new.
-const SHORTAGE_MEMORY: u64 = 60 * 60_000;
+const SHORTAGE_MEMORY: Duration = Duration::from_secs(3600);
 /// Time for which a node gets no task of a service after one has failed there within [`EARLY_FAILURE`] of its start.
-const FAILURE_MEMORY: u64 = 24 * 60 * 60_000;
-const EARLY_FAILURE: u64 = 60_000;
+const FAILURE_MEMORY: Duration = Duration::from_secs(24 * 3600);
+const EARLY_FAILURE: Duration = Duration::from_secs(60);
 
 /// Observations of the nodes by one leader. The next leader waits for the whole stable time again.
 #[derive(Debug, Default)]
@@ -56,19 +56,21 @@ impl Rebalancer {
         reports: &BTreeMap<NodeId, NodeReport>,
         now: Timestamp,
     ) -> Option<Command> {
-        let stable_time = state.balance_settings().stable_time?;
-        let interval = (stable_time / DECISIONS_PER_STABLE_TIME).clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let stable_millis = state.balance_settings().stable_time?;
+        let stable_time = Duration::from_millis(stable_millis);
+        let interval = Duration::from_millis(stable_millis / DECISIONS_PER_STABLE_TIME)
+            .clamp(MIN_INTERVAL, MAX_INTERVAL);
         self.next_decision = now.plus(interval);
         self.observe(state, reports, now);
         // The measurements need a while to show the effect of a move.
         let is_fresh =
-            |task: &Task| task.status.running.is_some_and(|running| now.millis_since(running) < interval);
+            |task: &Task| task.status.running.is_some_and(|running| now.duration_since(running) < interval);
         if state.tasks().any(|task| task.rebalances && (is_fresh(task) || is_moving(state, task, now))) {
             self.nodes.values_mut().for_each(|seen| seen.short_since = None);
             return None;
         }
         let mut planner = Planner::new(state, reports, 1, false);
-        let has_lasted = |since: Timestamp, time: u64| now.millis_since(since) >= time;
+        let has_lasted = |since: Timestamp, time: Duration| now.duration_since(since) >= time;
         let find_stable =
             |node: &NodeId| self.nodes.get(node).filter(|seen| has_lasted(seen.stable_since, stable_time));
         planner.sources.retain(|node| find_stable(node).is_some());
@@ -115,5 +117,5 @@ fn has_failed_early(task: &Task) -> bool {
     let has_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected) && !status.node_trouble;
     let was_given_up = task.rebalances && task.stop_reason == Some(StopReason::Surplus);
     (has_failed && !task.lost || was_given_up)
-        && status.running.is_none_or(|running| status.since.millis_since(running) < EARLY_FAILURE)
+        && status.running.is_none_or(|running| status.since.duration_since(running) < EARLY_FAILURE)
 }

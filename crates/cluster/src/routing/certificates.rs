@@ -19,17 +19,22 @@ use wharf_routes::{
 
 /// Name of the certificate for the names that have no other one. With it, clients can say what is wrong.
 pub const FALLBACK_NAME: &str = "no-certificate.invalid";
-/// Delays after the first failures, in seconds. Let's Encrypt allows five failed checks of a name in an hour.
-const RETRY_DELAYS: [u64; 4] = [10, 60, 600, 6000];
-const DAY: u64 = 86_400;
-/// Validity of the certificates of the cluster's authority, in seconds.
-pub const OWN_LIFETIME: u64 = 90 * DAY;
+/// Delays after the first failures. Let's Encrypt allows five failed checks of a name in an hour.
+const RETRY_DELAYS: [Duration; 4] = [
+    Duration::from_secs(10),
+    Duration::from_secs(60),
+    Duration::from_secs(10 * 60),
+    Duration::from_secs(100 * 60),
+];
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Validity of the certificates of the cluster's authority.
+pub const OWN_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Longest pause that an authority can ask for. The limits of Let's Encrypt apply to a week.
-const MAX_PAUSE: Duration = Duration::from_secs(7 * DAY);
-/// Rest of a certificate's validity, in seconds, from which on a missing renewal is reported.
-const WARNING_TIME: u64 = 21 * DAY;
-/// Time after which a due renewal counts as missing, in seconds.
-const RENEWAL_TIME: u64 = 600;
+const MAX_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Rest of a certificate's validity, from which on a missing renewal is reported.
+const WARNING_TIME: Duration = Duration::from_secs(21 * 24 * 3600);
+/// Time after which a due renewal counts as missing.
+const RENEWAL_TIME: Duration = Duration::from_secs(10 * 60);
 /// Number of kinds of challenges.
 const CHALLENGE_KINDS: u32 = 3;
 
@@ -67,7 +72,7 @@ pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCe
             let known = state.site_certificate(Issuer::Acme, name);
             let issued = known.and_then(|known| known.issued.as_ref());
             (!has_dns || known.is_some_and(|known| known.failures > 0))
-                && issued.is_none_or(|issued| issued.expires <= now.plus(DAY * 1000))
+                && issued.is_none_or(|issued| issued.expires <= now.plus(DAY))
         };
         let wildcard = wildcard.filter(|wildcard| {
             hosts.contains_key(wildcard) && (*issuer == Issuer::Cluster || !is_failing(&wildcard.1))
@@ -106,7 +111,7 @@ pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool
     let is_not_yet_valid = |known: &SiteCertificate| {
         issuer == Issuer::Cluster
             && known.failures == 0
-            && known.issued.as_ref().is_some_and(|issued| issued.expires > now.plus(OWN_LIFETIME * 1000))
+            && known.issued.as_ref().is_some_and(|issued| issued.expires > now.plus(OWN_LIFETIME))
     };
     issuer != Issuer::User
         && state.site_certificate(issuer, name).is_none_or(|known| {
@@ -160,9 +165,8 @@ pub fn is_served(state: &State, private_hosts: &BTreeSet<String>, known: &SiteCe
 /// Returns whether a certificate that routes use nears its end, and will not be renewed without a person.
 #[must_use]
 pub fn expires_soon(known: &SiteCertificate, now: Timestamp) -> bool {
-    let is_stuck =
-        known.issuer == Issuer::User || known.failures > 0 || known.due.plus(RENEWAL_TIME * 1000) <= now;
-    is_stuck && known.issued.as_ref().is_some_and(|issued| issued.expires <= now.plus(WARNING_TIME * 1000))
+    let is_stuck = known.issuer == Issuer::User || known.failures > 0 || known.due.plus(RENEWAL_TIME) <= now;
+    is_stuck && known.issued.as_ref().is_some_and(|issued| issued.expires <= now.plus(WARNING_TIME))
 }
 
 /// Returns the stacks whose routes have lost an admin's certificate by its expiry, and have none of a public authority instead.
@@ -263,17 +267,18 @@ pub fn record_failure(
     } else {
         (failures, postponements)
     };
-    let asked = pause.unwrap_or_default().min(MAX_PAUSE).as_secs();
-    let delay = RETRY_DELAYS.get(failures as usize).copied().unwrap_or(DAY).max(asked) * 1000;
+    let asked = Duration::from_secs(pause.unwrap_or_default().min(MAX_PAUSE).as_secs());
+    let delay = RETRY_DELAYS.get(failures as usize).copied().unwrap_or(DAY).max(asked);
     // Some attempts must remain before a certificate with a short life expires.
-    let rest = issued.as_ref().map(|issued| issued.expires.0.saturating_sub(now.0)).filter(|rest| *rest > 0);
-    let delay = rest.map_or(delay, |rest| delay.min((rest / 2).max(RETRY_DELAYS[2] * 2000)));
+    let rest =
+        issued.as_ref().map(|issued| issued.expires.duration_since(now)).filter(|rest| !rest.is_zero());
+    let delay = rest.map_or(delay, |rest| delay.min((rest / 2).max(RETRY_DELAYS[2] * 2)));
     let problem = problem.chars().take(1000).collect();
     SiteCertificate {
         issuer,
         name: name.into(),
         issued,
-        due: Timestamp(now.0 + delay),
+        due: now.plus(delay),
         failures: failures.saturating_add(1),
         postponements: postponements
             .saturating_add(u32::from(pause.is_some() && state.level() >= Level::SIXTH)),
@@ -292,9 +297,7 @@ pub fn list_obsolete<'a>(
         Issuer::User => false,
         _ if wanted.contains_key(&(known.issuer, known.name.to_string())) => false,
         Issuer::Cluster => true,
-        Issuer::Acme => {
-            known.issued.as_ref().map_or(Timestamp(known.due.0 + DAY * 1000), |issued| issued.expires) <= now
-        }
+        Issuer::Acme => known.issued.as_ref().map_or(known.due.plus(DAY), |issued| issued.expires) <= now,
     };
     state.site_certificates().map(|known| &**known).filter(is_obsolete)
 }

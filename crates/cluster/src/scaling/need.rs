@@ -10,13 +10,13 @@ use crate::{
     sleep::has_users,
     state::State,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 use wharf_units::{format_bytes, format_cpus};
 
 /// Share in percent by which the load may exceed the target before a task is added.
 const TOLERANCE: u128 = 10;
-/// Milliseconds for which a new task counts with at most the target. Many programs are busy with their own start.
-const WARM_UP: u64 = 10_000;
+/// Time for which a new task counts with at most the target. Many programs are busy with their own start.
+const WARM_UP: Duration = Duration::from_secs(10);
 
 /// Function that writes an amount with its unit.
 type Format = fn(u64) -> String;
@@ -120,7 +120,7 @@ fn sum_tasks(
             is_complete = false;
             continue;
         };
-        if task.status.running.is_some_and(|since| now.millis_since(since) < WARM_UP) {
+        if task.status.running.is_some_and(|since| now.duration_since(since) < WARM_UP) {
             load.nano_cpus = load.nano_cpus.min(policy.nano_cpus);
             load.memory = load.memory.min(policy.memory);
         }

@@ -18,6 +18,7 @@ use crate::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 /// Number of failures of the same template on a node within [`FAILURE_WINDOW`] after which the node is avoided.
@@ -25,8 +26,8 @@ const MAX_FAILURES: usize = 5;
 /// Number of failures that one before the program's start counts as. Its cause is more often the node, and `wharf apply`
 /// gives up after three attempts, so the third one has to go to another node.
 const EARLY_FAILURE_WEIGHT: usize = 3;
-/// Time in which failures count, in milliseconds.
-const FAILURE_WINDOW: u64 = 5 * 60 * 1000;
+/// Time in which failures count.
+const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 /// Tasks without a node that have the same service and template version.
 pub(super) struct Group<'a> {
@@ -396,7 +397,7 @@ impl<'a> Group<'a> {
         for task in self.tasks().take(MAX_PLACEMENTS) {
             for previous in self.state.slot_tasks(task.service, task.slot) {
                 let failed = matches!(previous.status.state, TaskState::Failed | TaskState::Rejected);
-                let is_recent = now.millis_since(previous.status.since) <= FAILURE_WINDOW;
+                let is_recent = now.duration_since(previous.status.since) <= FAILURE_WINDOW;
                 if let Some(node) = previous.node
                     && failed
                     && is_recent

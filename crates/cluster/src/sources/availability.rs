@@ -10,9 +10,10 @@ use crate::{
     orchestrator::explain_lasting_failure,
     state::{State, dependency::is_one_shot},
 };
+use std::time::Duration;
 
-/// Longest time for which a task must have run, in milliseconds. A service that keeps failing runs for moments.
-const MAX_PROOF_TIME: u64 = 5_000;
+/// Longest time for which a task must have run. A service that keeps failing runs for moments.
+const MAX_PROOF_TIME: Duration = Duration::from_secs(5);
 
 /// Returns the step for a commit that means the same as the running one.
 #[must_use]
@@ -55,7 +56,7 @@ fn judge_availability(state: &State, service: &Service, since: Timestamp, now: T
     let works = |task: &Task| match task.status.state {
         TaskState::Complete => spec.template.restart.condition != RestartCondition::Any,
         TaskState::Running if task.is_wanted() => {
-            let proof_time = spec.update.monitor.min(MAX_PROOF_TIME);
+            let proof_time = Duration::from_millis(spec.update.monitor).min(MAX_PROOF_TIME);
             task.status.running.is_some_and(|running| running.plus(proof_time) <= now)
         }
         _ => false,

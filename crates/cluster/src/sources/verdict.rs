@@ -14,6 +14,7 @@ use crate::{
     },
     state::State,
 };
+use std::time::Duration;
 
 /// Number of failures of one slot after which further attempts are expected to fail as well.
 const MAX_SLOT_FAILURES: usize = 3;
@@ -47,7 +48,7 @@ pub fn judge_trial(
     };
     let limit = TimeLimit {
         start: deployment.since.max(trial.since).max(leading_since),
-        timeout: source.spec.timeout,
+        timeout: Duration::from_millis(source.spec.timeout),
         now,
     };
     if trial.phase == TrialPhase::Applied {
@@ -72,7 +73,7 @@ pub fn judge_trial(
 #[derive(Clone, Copy)]
 struct TimeLimit {
     start: Timestamp,
-    timeout: u64,
+    timeout: Duration,
     now: Timestamp,
 }
 
@@ -98,7 +99,7 @@ fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: T
         }
         Some(service) => {
             let reason = service.unplaced.get(&service.template_version).map(|reason| format!(": {reason}"));
-            let (short, seconds) = (&service.name.service, limit.timeout / 1000);
+            let (short, seconds) = (&service.name.service, limit.timeout.as_secs());
             Status::Failed(format!(
                 "service {short} has made no progress for {seconds}s{}",
                 reason.unwrap_or_default()
@@ -200,7 +201,7 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
     let works = |task: &Task| match task.status.state {
         TaskState::Complete => may_end && current.is_equivalent_version(task.template_version),
         TaskState::Running if !spec.mode.is_job() && task.is_wanted() && current.contains(task) => {
-            task.status.running.is_some_and(|running| running.plus(spec.update.monitor) <= now)
+            task.status.running.is_some_and(|running| running.plus_millis(spec.update.monitor) <= now)
         }
         _ => false,
     };
@@ -252,7 +253,7 @@ pub(super) fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now:
         return now;
     }
     let watched = task.status.running.filter(|_| task.restarts == 0);
-    let watched = watched.map(|running| running.plus(spec.update.monitor.max(spec.update.delay)));
+    let watched = watched.map(|running| running.plus_millis(spec.update.monitor.max(spec.update.delay)));
     let completed =
         (task.status.state == TaskState::Complete && spec.mode.is_job()).then_some(task.status.since);
     watched.max(completed).max(node.map(|node| node.since)).unwrap_or_default()

@@ -17,18 +17,17 @@ use std::{
     time::Duration,
 };
 
-// All times are in milliseconds.
 /// Age up to which a report describes the present.
-const FRESH_TIME: u64 = 3_000;
+const FRESH_TIME: Duration = Duration::from_secs(3);
 /// Time for which a standby may be down until another node replaces it. A reboot should not cause a full copy.
-const ABSENCE_TIME: u64 = 120_000;
+const ABSENCE_TIME: Duration = Duration::from_secs(2 * 60);
 /// Age from which a copy is too old, unless `max_loss` is smaller.
-const MAX_AGE: u64 = 60_000;
+const MAX_AGE: Duration = Duration::from_secs(60);
 /// Shortest time between two records of a delay.
-const DELAY_INTERVAL: u64 = 10_000;
+const DELAY_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a handover is given up if its rounds fail, and in any case.
-const HANDOVER_ERROR_TIME: u64 = 20_000;
-const HANDOVER_TIME: u64 = 600_000;
+const HANDOVER_ERROR_TIME: Duration = Duration::from_secs(20);
+const HANDOVER_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// Reports of the nodes during one term, and the decisions that follow from them.
 #[derive(Debug)]
@@ -108,7 +107,7 @@ impl Planner {
 
     fn find_fresh(&self, order: &StandbyOrder, node: Option<NodeId>, now: Timestamp) -> Option<&Report> {
         let (time, report) = self.find_latest(order, node)?;
-        (report.version == order.version && now.millis_since(*time) < FRESH_TIME).then_some(report)
+        (report.version == order.version && now.duration_since(*time) < FRESH_TIME).then_some(report)
     }
 
     /// Returns the time of the data in the standby's copy.
@@ -139,7 +138,7 @@ impl Planner {
         let (record, order) = (unit.record, &unit.record.order);
         let writer = state.node(order.writer);
         let is_lost = writer.is_none() || has_state(writer, NodeState::Down);
-        let waited = now.millis_since(record.since);
+        let waited = now.duration_since(record.since);
         match order.phase {
             StandbyPhase::Takeover => {
                 let is_needless = !record.is_forced || unit.check_switch(state).is_err();
@@ -191,8 +190,8 @@ impl Planner {
         let (record, order) = (unit.record, &unit.record.order);
         let standby = state.node(order.standby?)?;
         let copied = self.find_copy_time(order);
-        let age = now.millis_since(copied.unwrap_or(record.since.max(self.started)));
-        if age <= unit.find_max_loss().min(MAX_AGE) {
+        let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
+        if age <= Duration::from_millis(unit.find_max_loss()).min(MAX_AGE) {
             // A new leader knows nothing yet.
             return (record.delay.is_some() && copied.is_some()).then_some(StandbyStep::RecordDelay(None));
         }
@@ -210,9 +209,9 @@ impl Planner {
         // Each report gives a slightly different time for the same copy.
         let is_known = record.delay.as_ref().is_some_and(|known| {
             let has_moved = copied
-                .is_some_and(|time| time.millis_since(known.copied.unwrap_or_default()) > DELAY_INTERVAL);
+                .is_some_and(|time| time.duration_since(known.copied.unwrap_or_default()) > DELAY_INTERVAL);
             let is_same = known.reason == reason && known.loss.is_none() && !has_moved;
-            is_same || now.millis_since(known.recorded) < DELAY_INTERVAL
+            is_same || now.duration_since(known.recorded) < DELAY_INTERVAL
         });
         let copied = copied.or(record.delay.as_ref().and_then(|known| known.copied));
         (!is_known).then_some(StandbyStep::RecordDelay(Some(StandbyDelay {
@@ -251,7 +250,7 @@ fn choose_standby(state: &State, unit: &Unit<'_>, all: &[Unit<'_>], now: Timesta
     let order = &unit.record.order;
     let is_usable = |node: &Arc<Node>| {
         let is_gone = node.status.state == NodeState::Down
-            && (!unit.record.was_copied || now.millis_since(node.status.since) > ABSENCE_TIME);
+            && (!unit.record.was_copied || now.duration_since(node.status.since) > ABSENCE_TIME);
         !is_gone && state.check_standby_node(&unit.volumes, node).is_ok()
     };
     if order.standby.and_then(|id| state.node(id)).is_some_and(is_usable) {

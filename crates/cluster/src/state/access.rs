@@ -15,10 +15,10 @@ use crate::{
     },
 };
 use imbl::{OrdMap, Vector};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Time for which a removed account is remembered, in milliseconds. The certificates of users last as long by default.
-const REMOVED_RETENTION: u64 = 90 * 24 * 3600 * 1000;
+/// Time for which a removed account is remembered. The certificates of users last as long by default.
+const REMOVED_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Records by kind and name, with an index.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -97,7 +97,7 @@ impl State {
         }
         let ended = RemovedAccount { id: account.id.clone(), name: name.clone(), removed: self.now, login };
         let (now, removed) = (self.now, &mut self.access.removed);
-        while removed.front().is_some_and(|oldest| now.millis_since(oldest.removed) > REMOVED_RETENTION) {
+        while removed.front().is_some_and(|oldest| now.duration_since(oldest.removed) > REMOVED_RETENTION) {
             removed.pop_front();
         }
         removed.push_back(Arc::new(ended));

@@ -66,7 +66,7 @@ impl Domain for Cluster {
                 "cluster",
                 "time",
                 "set back",
-                &format!("by {} s", from.millis_since(*to) / 1000),
+                &format!("by {} s", from.duration_since(*to).as_secs()),
             ),
             Event::ControllerRecorded { controller } => describe_controller(state, controller),
             Event::ControllerRemoved { controller } => {

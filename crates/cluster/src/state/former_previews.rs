@@ -5,10 +5,10 @@ use crate::{
     ids::Timestamp,
     model::{FormerPreview, Source, find_preview_label},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// Time in milliseconds for which registries learn that a preview has expired. They ask at each garbage collection.
-const ANNOUNCEMENT_TIME: u64 = 30 * 24 * 3_600_000;
+/// Time for which registries learn that a preview has expired. They ask at each garbage collection.
+const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Next step for a former preview.
 pub(crate) enum Cleanup {
@@ -24,7 +24,7 @@ pub(crate) fn find_cleanup(state: &State, source: &Source, stack: &str, now: Tim
         // Somebody has created a stack of this name, which has the data now.
         _ if state.stack(stack).is_some() || state.source(stack).is_some() => Some(Cleanup::Forget),
         FormerPreview::Expired(time) => (time.plus(ANNOUNCEMENT_TIME) <= now).then_some(Cleanup::Forget),
-        FormerPreview::Kept(time) => (time.plus(source.keep_preview_data?) <= now).then(|| {
+        FormerPreview::Kept(time) => (time.plus_millis(source.keep_preview_data?) <= now).then(|| {
             let volumes = list_volumes(state, source).filter(|(owner, _)| ***owner == *stack);
             Cleanup::Expire(volumes.map(|(_, name)| name.clone()).collect())
         }),

@@ -6,10 +6,10 @@ use crate::{
     model::{ProjectContent, ProjectRecord},
 };
 use imbl::OrdMap;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// Time for which uploaded contents wait for their stack to be applied, in milliseconds.
-const UPLOAD_LIFETIME: u64 = 3_600_000;
+/// Time for which uploaded contents wait for their stack to be applied.
+const UPLOAD_LIFETIME: Duration = Duration::from_secs(3600);
 
 impl State {
     /// Returns the version of a stack's project as it was last applied.
@@ -83,7 +83,7 @@ fn list_needed_versions<'a>(state: &'a State, stack: &Arc<str>) -> Vec<&'a str> 
 /// Deletes the contents of a stack that nothing needs, unless they may belong to an upload in progress.
 pub(super) fn delete_unused(state: &mut State, stack: &Arc<str>) {
     let Some(record) = state.projects.get(stack) else { return };
-    if record.uploaded.is_some_and(|time| state.now.millis_since(time) < UPLOAD_LIFETIME) {
+    if record.uploaded.is_some_and(|time| state.now.duration_since(time) < UPLOAD_LIFETIME) {
         return;
     }
     let mut record = record.clone();

@@ -10,11 +10,12 @@ use crate::{
 };
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Largest number of stored responses.
 const MAX_RESPONSES: usize = 16_384;
-/// Time for which a response is stored, in milliseconds: far longer than clients retry.
-const RESPONSE_LIFETIME: u64 = 15 * 60 * 1000;
+/// Time for which a response is stored: far longer than clients retry.
+const RESPONSE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// Number of latest responses that are stored regardless of their age, from feature level 3 on. A leader
 /// whose clock is far ahead makes all responses old at once, while clients may still retry.
 const ALWAYS_KEPT_RESPONSES: usize = 4_096;
@@ -103,7 +104,7 @@ impl StoredResponses {
         let always_kept = if level >= Level::THIRD { ALWAYS_KEPT_RESPONSES } else { 0 };
         while let Some(oldest) = self.order.front() {
             let is_old =
-                self.responses.get(oldest).is_none_or(|(at, _)| now.millis_since(*at) > RESPONSE_LIFETIME);
+                self.responses.get(oldest).is_none_or(|(at, _)| now.duration_since(*at) > RESPONSE_LIFETIME);
             let expired = is_old && self.order.len() > always_kept;
             if self.order.len() <= MAX_RESPONSES && !expired {
                 break;

@@ -46,7 +46,7 @@ fn plan_replacements(recorded: BTreeSet<Timestamp>, to: Timestamp) -> BTreeMap<T
 
 fn move_deadlines(item: &mut SnapshotItem, from: Timestamp, to: Timestamp) {
     let move_deadline = |time: &mut Timestamp| {
-        *time = if *time > from { to.plus(time.millis_since(from)) } else { to.min(*time) };
+        *time = if *time > from { to.plus(time.duration_since(from)) } else { to.min(*time) };
     };
     match item {
         SnapshotItem::Task(task) => Arc::make_mut(task).hold_until.iter_mut().for_each(move_deadline),

@@ -194,7 +194,7 @@ fn a_repository_is_checked_every_week_and_a_day_after_a_failure() {
     for (failure, delay) in [(None, 7 * DAY), (Some("damaged".into()), DAY)] {
         let check = RepositoryCheck { at: world.now, failure };
         world.propose(Command::RecordRepositoryCheck { names: vec![VOLUME.to_owned()], check }).unwrap();
-        let count_due = |after| find_due_checks(&world.state, world.now.plus(after)).len();
+        let count_due = |after| find_due_checks(&world.state, world.now.plus_millis(after)).len();
         assert_eq!([delay - 1, delay].map(count_due), [0, 1]);
     }
 }

@@ -354,7 +354,7 @@ proptest! {
                 _ => std::mem::take(&mut delayed).into_iter().for_each(|command| drop(world.propose(command))),
             }
             for _ in 0..rounds {
-                world.now = world.now.plus(100);
+                world.now = world.now.plus_millis(100);
                 world.run_round();
             }
         }

@@ -14,8 +14,8 @@ fn set_host(world: &mut World, host: &str) {
 }
 
 fn open(world: &mut World, hash: &str, is_link: bool, link: Option<&str>) -> Outcome {
-    world.now = world.now.plus(1);
-    let (role, holder, expires) = (HolderRole::User, "ann".to_owned(), world.now.plus(1000));
+    world.now = world.now.plus_millis(1);
+    let (role, holder, expires) = (HolderRole::User, "ann".to_owned(), world.now.plus_millis(1000));
     let session = ConsoleSession { hash: hash.to_owned(), role, holder, expires, is_link };
     world.propose(Command::OpenConsoleSession { session, link: link.map(str::to_owned) })
 }
@@ -58,7 +58,7 @@ fn a_link_works_once_and_logins_are_bounded() {
     world.recreate_replica();
 
     let before = world.state.snapshot_item_count();
-    world.now = world.now.plus(1000);
+    world.now = world.now.plus_millis(1000);
     assert!(!exists(&world, "20"));
     open(&mut world, "last", false, None).unwrap();
     assert_eq!(world.state.snapshot_item_count(), before - 19);

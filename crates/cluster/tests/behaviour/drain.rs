@@ -117,7 +117,7 @@ fn a_drained_node_becomes_empty_if_no_successor_can_run() {
     };
     while failed(&world) < 3 {
         assert_eq!(world.running("shop/web").len(), 1);
-        world.now = world.now.plus(u64::from(!world.run_round()) * 100);
+        world.now = world.now.plus_millis(u64::from(!world.run_round()) * 100);
     }
     world.run_until_idle();
     assert!(world.state.load(node).tasks.is_empty());

@@ -196,6 +196,6 @@ fn a_registry_that_keeps_refusing_is_asked_less_often() {
     record(&mut world, ImageNews::Unanswered("too many requests".to_owned()));
     world.run_for(HOUR / 2);
     record(&mut world, ImageNews::Unanswered("too many requests".to_owned()));
-    let is_due = |delay| is_check_due(&world.state, world.service(WEB), world.now.plus(delay));
+    let is_due = |delay| is_check_due(&world.state, world.service(WEB), world.now.plus_millis(delay));
     assert_eq!([HOUR / 4, HOUR].map(is_due), [false, true]);
 }

@@ -175,7 +175,7 @@ fn a_failed_image_is_rolled_back_and_not_tried_again() {
     assert!(is_check_due(&world.state, world.service(WEB), world.now));
     assert_eq!(check(&mut world, &["web:1@b", "web:2@x"]), "web:1@b");
     assert!(!is_check_due(&world.state, world.service(WEB), world.now));
-    assert!(is_check_due(&world.state, world.service(WEB), world.now.plus(HOUR)));
+    assert!(is_check_due(&world.state, world.service(WEB), world.now.plus_millis(HOUR)));
 
     // The service's own `failure_action` is `pause`.
     assert_eq!(check(&mut world, &["web:1@failing"]), "web:1@b");
@@ -298,7 +298,8 @@ fn failed_checks_and_backups_are_repeated_later() {
     let mut world = start(follow("web:1@a", &[]));
     record(&mut world, ImageNews::Unanswered("no route".to_owned()));
     assert_eq!(read_state(&world).stage, Stage::Unchecked);
-    let is_due = |world: &World, delay| is_check_due(&world.state, world.service(WEB), world.now.plus(delay));
+    let is_due =
+        |world: &World, delay| is_check_due(&world.state, world.service(WEB), world.now.plus_millis(delay));
     assert_eq!((is_due(&world, 299_999), is_due(&world, 300_000)), (false, true));
 
     record(&mut world, ImageNews::Found(vec!["web:1@b".to_owned()]));

@@ -58,7 +58,7 @@ fn a_ready_node_can_have_a_status_message() {
     let mut world = World::at_newest_level(1);
     let node = world.node(0);
     let since = world.state.node(node).unwrap().status.since;
-    world.now = world.now.plus(60_000);
+    world.now = world.now.plus_millis(60_000);
     let nodes = vec![(node, NodeState::Ready, "its disk is a copy".to_owned())];
     world.propose(Command::SetNodeStates { nodes: nodes.clone() }).unwrap();
     let status = &world.state.node(node).unwrap().status;

@@ -10,7 +10,7 @@ use std::{
 };
 use wharf_cluster::{
     command::Command,
-    ids::NodeId,
+    ids::{NodeId, to_millis},
     model::{
         Affinity, Availability, BalanceSettings, DeviceNode, Distance, FailureAction, Order, Port,
         Preference, RebalanceGoal, RebalanceMove, RestartCondition, ServiceSpec, StopReason, Strategy,
@@ -73,7 +73,7 @@ fn execute(
             world.request(Command::RebalanceTask { step: *step }).unwrap();
         }
         if !world.run_round() {
-            world.now = world.now.plus(1_000);
+            world.now = world.now.plus_millis(1_000);
         }
         observe(world);
     }
@@ -269,7 +269,7 @@ fn a_task_continues_if_its_successor_fails_hangs_or_loses_its_node() {
         },
         |world, node| {
             world.agents.get_mut(&node).unwrap().connected = false;
-            world.run_for(MOVE_TIMEOUT + 1);
+            world.run_for(to_millis(MOVE_TIMEOUT) + 1);
             world.agents.get_mut(&node).unwrap().connected = true;
         },
         |world, node| {

@@ -70,7 +70,7 @@ fn a_successor_is_prepared_during_the_restart_delay() {
     let waiting = world.tasks("shop/web").pop().unwrap();
     assert_eq!(waiting.desired, DesiredState::Ready);
     assert_eq!(waiting.status.state, TaskState::Ready, "the container is created");
-    assert_eq!(waiting.hold_until, Some(failed_at.plus(5_000)));
+    assert_eq!(waiting.hold_until, Some(failed_at.plus_millis(5_000)));
     assert_eq!(world.queue.next_wake(), waiting.hold_until);
     world.run_for(5_000);
     assert_eq!(world.running("shop/web")[0].id, waiting.id);

@@ -8,7 +8,7 @@ use crate::world::{
 use std::collections::BTreeSet;
 use wharf_cluster::{
     command::{Command, TaskReport},
-    ids::{NodeId, TaskId},
+    ids::{NodeId, TaskId, to_millis},
     level::Level,
     model::{DesiredState, Mount, MountKind, NodeState, Run, StackSpec, Submounts, TaskState, VolumeSpec},
 };
@@ -253,7 +253,7 @@ fn tasks_of_a_node_that_stays_lost_are_removed() {
     world.run_until_idle();
     let lost = world.node(0);
     world.lose_node(lost);
-    world.run_for(world.limits.orphan_after + 1_000);
+    world.run_for(to_millis(world.limits.orphan_after) + 1_000);
     assert!(world.tasks("shop/web").iter().all(|task| task.is_final() || task.is_wanted()));
     // If the node returns later, its tasks are stopped.
     return_nodes(&mut world, &[lost]);
@@ -270,7 +270,7 @@ fn a_removed_slot_on_a_node_that_stays_lost_is_deleted() {
     world.lose_node(lost);
     let replicas = vec![("shop/db".parse().unwrap(), 0)];
     world.request(Command::ScaleServices { replicas }).unwrap();
-    world.run_for(2 * world.limits.orphan_after);
+    world.run_for(2 * to_millis(world.limits.orphan_after));
     assert_eq!(world.tasks("shop/db"), []);
 }
 

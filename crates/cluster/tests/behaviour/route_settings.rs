@@ -161,7 +161,7 @@ fn the_last_running_task_has_five_seconds_for_its_requests() {
     apply(&mut world, "shop", "wharf.route=shop.test");
     let task = world.running("shop/web").remove(0);
     world.propose(Command::SetDesired { tasks: vec![(task.id, DesiredState::Shutdown)] }).unwrap();
-    assert_eq!(find_drain_time(&world.state, &task), 5_000);
+    assert_eq!(find_drain_time(&world.state, &task).as_millis(), 5_000);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use crate::{
     },
 };
 use std::sync::Arc;
+use std::time::Duration;
 use wharf_cluster::{
     access::{Rights, SocketUpdate, record_author},
     command::{Command, TaskReport},
@@ -514,6 +515,6 @@ fn labels_choose_the_network_and_the_time_for_last_requests() {
             routing.table.services.values().eq([&Reach::Network(world.state.network(network).unwrap().vni)])
         );
         world.run_until_idle();
-        assert_eq!(find_drain_time(&world.state, &world.tasks("shop/web")[0]), drain);
+        assert_eq!(find_drain_time(&world.state, &world.tasks("shop/web")[0]), Duration::from_millis(drain));
     }
 }

@@ -274,7 +274,7 @@ fn a_busy_authority_gets_its_pause_and_the_same_challenge() {
         (Some(Duration::MAX), 7 * DAY, ChallengeKind::TlsAlpn),
     ] {
         let failed = record_failure(&world.state, Issuer::Acme, "shop.org", "no", pause, now);
-        assert_eq!(failed.due, now.plus(delay), "{pause:?}");
+        assert_eq!(failed.due, now.plus_millis(delay), "{pause:?}");
         store_certificate(&mut world, failed);
         assert_eq!(choose_challenge(&world.state, &entrances, "shop.org"), Ok(next), "{pause:?}");
     }
@@ -319,7 +319,7 @@ fn manual_renewals_do_not_delay_the_next_attempt_for_long() {
     let mut challenges = Vec::new();
     for _ in 0..8 {
         let failed = record_failure(&world.state, Issuer::Acme, "shop.org", "no", None, now);
-        assert!(failed.due <= now.plus(600_000), "{failed:?}");
+        assert!(failed.due <= now.plus_millis(600_000), "{failed:?}");
         store_certificate(&mut world, SiteCertificate { due: Timestamp(0), ..failed });
         challenges.push(
             choose_challenge(&world.state, &list_entrances(&world.state, &routing), "shop.org").unwrap(),

@@ -104,7 +104,7 @@ fn of_missed_times_only_the_last_one_runs_and_only_within_the_deadline() {
         spec.schedule.as_mut().unwrap().start_deadline = deadline;
         let mut world = start_with(spec);
         // A year without a leader ends 40 s after a due time.
-        world.now = world.now.plus(365 * 24 * 60 * MINUTE);
+        world.now = world.now.plus_millis(365 * 24 * 60 * MINUTE);
         world.run_for(0);
         assert_eq!(list_states(&world), expected);
         world.run_for(MINUTE);

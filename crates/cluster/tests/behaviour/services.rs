@@ -6,6 +6,7 @@ use crate::world::{
     spec::{global, host_port, modify, replicated},
 };
 use std::collections::BTreeMap;
+use std::time::Duration;
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
@@ -171,7 +172,7 @@ fn global_services_follow_added_and_removed_nodes() {
 #[test]
 fn moves_after_a_loss_are_limited() {
     let mut world = World::with_nodes(2);
-    world.limits = Limits { max_moves: 3, move_interval: 1_000, ..Limits::default() };
+    world.limits = Limits { max_moves: 3, move_interval: Duration::from_secs(1), ..Limits::default() };
     world.apply("shop", vec![("web", replicated("web:1", 20))]).unwrap();
     world.run_until_idle();
     let lost = world.node(0);
@@ -186,7 +187,7 @@ fn moves_after_a_loss_are_limited() {
         let created = world.tasks("shop/web").len() - before;
         max_created = max_created.max(created);
         moved += created;
-        world.now = world.queue.next_wake().expect("more tasks are to move").min(start.plus(1_000));
+        world.now = world.queue.next_wake().expect("more tasks are to move").min(start.plus_millis(1_000));
     }
     assert_eq!((max_created, moved), (3, 10));
 }

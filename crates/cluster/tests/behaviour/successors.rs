@@ -237,7 +237,7 @@ fn slots_without_a_node_do_not_hold_up_the_update_of_running_tasks() {
     let slots = world.running_slots("shop/db");
     apply(&mut world, &filling_nodes("db:2", 5));
     for _ in 0..300 {
-        world.now = world.now.plus(u64::from(!world.run_round()) * 1_000);
+        world.now = world.now.plus_millis(u64::from(!world.run_round()) * 1_000);
         assert!(world.running("shop/db").len() >= 2, "one task is replaced at a time");
     }
     assert_eq!(world.running_images("shop/db"), ["db:2"; 3]);

@@ -55,8 +55,8 @@ fn schedules_and_delays_continue_from_the_new_time_and_nothing_runs_again() {
     let mut world = World::at_newest_level(2);
     world.now = Timestamp(DAY);
     apply(&mut world, "db:1");
-    let to = world.now.plus(10 * MINUTE + 30_000);
-    world.now = world.now.plus(70 * DAY);
+    let to = world.now.plus_millis(10 * MINUTE + 30_000);
+    world.now = world.now.plus_millis(70 * DAY);
     apply(&mut world, "db:2");
     let (worker, now) = (world.running("shop/worker").remove(0), world.now);
     world.agents.get_mut(&worker.node.unwrap()).unwrap().fail(worker.id, now);

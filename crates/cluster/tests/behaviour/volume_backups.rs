@@ -79,7 +79,7 @@ fn a_backup_is_due_until_its_result_is_recorded() {
     record(&mut world, Some(due), Some("nightly"));
     assert_eq!(find_due(&world), None);
     world.run_for(HOUR);
-    assert_eq!(find_due(&world), Some(due.plus(HOUR)));
+    assert_eq!(find_due(&world), Some(due.plus_millis(HOUR)));
 
     world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
     assert_eq!(find_due(&world), None, "the backups end with their stack");

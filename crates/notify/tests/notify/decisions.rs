@@ -124,7 +124,8 @@ fn a_silence_delays_the_problems_that_it_names_and_their_consequences() {
         let mut leader = Leader::new();
         leader.store(filter_stacks("teams", "*"), false).unwrap();
         let [problem, stack, node] = [problem, stack, node].map(str::to_owned);
-        let silence = Silence { problem, stack, node, until: leader.now.plus(100_000), user: String::new() };
+        let silence =
+            Silence { problem, stack, node, until: leader.now.plus_millis(100_000), user: String::new() };
         leader.change(NotifyChange::Silence(silence.clone())).unwrap();
         leader.fail_over();
         leader.problems = ["node-lost:a1", "job-failed:blog/job"].map(create_problem).into();
@@ -138,7 +139,8 @@ fn a_silence_delays_the_problems_that_it_names_and_their_consequences() {
 #[test]
 fn the_silence_of_one_stack_hides_nothing_of_another() {
     let mut leader = Leader::new();
-    let silence = Silence { stack: "blog".to_owned(), until: leader.now.plus(100_000), ..Silence::default() };
+    let silence =
+        Silence { stack: "blog".to_owned(), until: leader.now.plus_millis(100_000), ..Silence::default() };
     leader.change(NotifyChange::Silence(silence)).unwrap();
     let cause = "certificate-failing:blog/a.example".to_owned();
     leader.problems = vec![

@@ -103,7 +103,7 @@ impl Leader {
     /// Decides once a second.
     pub fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
-            self.now = self.now.plus(1000);
+            self.now = self.now.plus_millis(1000);
             let state = self.state.clone();
             for target in state.targets() {
                 let rights = Rights::of_owner(&state, target.spec.owner.as_deref());

@@ -64,7 +64,7 @@ fn a_message_that_some_recipients_refuse_leaves_the_queue_and_a_failure() {
             (target.waiting.len(), &*target.failure, target.failing_since),
             (0, "chat 2", Some(first))
         );
-        leader.now = leader.now.plus(60_000);
+        leader.now = leader.now.plus_millis(60_000);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Problems that have ended.
 
+use wharf_cluster::ids::Timestamp;
 use wharf_problems::{Ledger, MAX_PAST_PROBLEMS, PastProblems};
 use wharf_proto::v1::Problem;
 
@@ -11,7 +12,7 @@ fn observe(past: &mut PastProblems, nodes: &[&str], is_complete: bool, now: u64)
     };
     let mut ledger = Ledger::default();
     ledger.record((), nodes.iter().map(describe).collect());
-    let mut list = ledger.compile(now);
+    let mut list = ledger.compile(Timestamp(now));
     list.is_complete = is_complete;
     past.observe(&list, now);
 }

@@ -1,5 +1,6 @@
 //! An unreachable registry, and the tasks that cannot pull from it.
 
+use wharf_cluster::ids::Timestamp;
 use wharf_problems::{Ledger, describe_unreachable_registry};
 use wharf_proto::v1::{Problem, Remedy};
 
@@ -24,11 +25,11 @@ fn a_restart_of_the_registry_is_no_problem_and_its_loss_explains_only_pulls_from
     ledger.record((), problems);
     for now in [1000, 30_000] {
         assert_eq!(
-            Vec::from_iter(ledger.compile(now).problems.iter().map(|found| &*found.id)),
+            Vec::from_iter(ledger.compile(Timestamp(now)).problems.iter().map(|found| &*found.id)),
             ["service-failing:shop/other"]
         );
     }
-    let listed = ledger.compile(31_000).problems;
+    let listed = ledger.compile(Timestamp(31_000)).problems;
     let [registry, own, other] = &listed[..] else { panic!("{listed:?}") };
     assert_eq!((&own.cause, &own.remedies), (&registry.id, &registry.remedies));
     assert_eq!((&*other.cause, &*other.remedies[0].command), ("", "wharf apply"));

@@ -196,7 +196,7 @@ impl Scenario {
     pub(super) fn promote_canaries(&mut self, age: u64) {
         for service in self.state.services().filter(|service| service.runs_canary()) {
             let is_old =
-                service.rollout.as_ref().is_some_and(|rollout| rollout.started.plus(age) <= self.time);
+                service.rollout.as_ref().is_some_and(|rollout| rollout.started.plus_millis(age) <= self.time);
             if is_old && self.platform.has_answered() {
                 self.platform.request(Command::PromoteRollout { service: service.name.clone() });
             }

@@ -30,7 +30,7 @@ pub(super) fn print_plan(
     now: Timestamp,
 ) -> io::Result<()> {
     let RecoveryPlan { cluster_id, survivor, last_index, last_change, .. } = plan;
-    let ago = format_duration(Duration::from_secs(now.millis_since(*last_change) / 1000));
+    let ago = format_duration(Duration::from_secs(now.duration_since(*last_change).as_secs()));
     writeln!(
         out,
         "WARNING: this makes {} the only controller of cluster {cluster_id}.\n",

@@ -29,8 +29,8 @@ use wharf_cluster::{
 };
 use wharf_tls::http::HttpError;
 
-/// Time after which a status is no longer sent, in milliseconds.
-const MAX_AGE: u64 = 6 * 3_600_000;
+/// Time after which a status is no longer sent.
+const MAX_AGE: Duration = Duration::from_secs(6 * 3600);
 /// Longest delay after failures.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// Longest time that a forge can make statuses wait.
@@ -96,7 +96,7 @@ fn find_changed_source(event: &Event) -> Option<Arc<str>> {
 fn list_states(source: &Source, now: Timestamp) -> States {
     let deployments = source.stacks.iter().flat_map(|(name, stack)| {
         let recent =
-            stack.deployments.iter().filter(move |deployment| now.millis_since(deployment.since) < MAX_AGE);
+            stack.deployments.iter().filter(move |deployment| now.duration_since(deployment.since) < MAX_AGE);
         recent.map(move |deployment| {
             let progress = Progress { reference: deployment.reference.clone(), state: deployment.state };
             ((name.clone(), deployment.commit.id.clone()), progress)

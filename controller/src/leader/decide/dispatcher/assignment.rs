@@ -11,7 +11,7 @@ use super::draining::DrainingTasks;
 use wharf_cluster::{
     access::{Privilege, check_privilege, find_service_owner},
     expand::{self, TaskContext},
-    ids::{NodeId, TaskId},
+    ids::{NodeId, TaskId, to_millis},
     model::{
         AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, PortMode,
         RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate,
@@ -226,7 +226,7 @@ impl Assignment {
             // The session sends `TasksReleased` when all nodes have confirmed, so no difference has to repeat this task.
             awaits_release: draining.contains(id),
             drain: if draining.contains(id) {
-                wharf_cluster::routing::find_drain_time(state, task)
+                to_millis(wharf_cluster::routing::find_drain_time(state, task))
             } else {
                 0
             },

@@ -22,8 +22,8 @@ use wharf_cluster::{
 pub(super) const MAX_WAIT_FOR_OTHERS: Duration = Duration::from_secs(10);
 /// Longest time for which a node waits for its agent's report.
 const MAX_WAIT_FOR_REPORT: Duration = Duration::from_secs(2);
-/// Nodes that were declared down within this time were lost together, in milliseconds.
-const LOST_TOGETHER_MILLIS: u64 = 60_000;
+/// Nodes that were declared down within this time were lost together.
+const JOINT_LOSS_WINDOW: Duration = Duration::from_secs(60);
 
 /// Nodes that have reconnected and are not ready yet.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl ReturningNode {
         other.status.state == NodeState::Down
             && match self.was_unknown {
                 // This node may have been lost long before the others were declared down.
-                true => since.plus(LOST_TOGETHER_MILLIS) >= self.lost_at,
+                true => since.plus(JOINT_LOSS_WINDOW) >= self.lost_at,
                 false => were_lost_together(self.lost_at, since),
             }
     }
@@ -64,7 +64,7 @@ impl ReturningNode {
 
 /// Returns whether nodes that were declared down at these times were lost together.
 pub(super) fn were_lost_together(one: Timestamp, other: Timestamp) -> bool {
-    one.plus(LOST_TOGETHER_MILLIS) >= other && other.plus(LOST_TOGETHER_MILLIS) >= one
+    one.plus(JOINT_LOSS_WINDOW) >= other && other.plus(JOINT_LOSS_WINDOW) >= one
 }
 
 impl ReturningNodes {

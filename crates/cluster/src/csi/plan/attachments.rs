@@ -6,10 +6,10 @@ use crate::{
     ids::NodeId,
     model::{CsiAttachment, CsiOrigin, CsiPlugin, CsiRole, Node, NodeState},
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-/// Time for which a node keeps a volume that nobody needs, in milliseconds. Its last task may get a successor there.
-const LINGER_TIME: u64 = 2_000;
+/// Time for which a node keeps a volume that nobody needs. Its last task may get a successor there.
+const LINGER_TIME: Duration = Duration::from_secs(2);
 
 impl Planner<'_> {
     /// Plans the next step of each attachment. `waiting` has the nodes of tasks that were not admitted.

@@ -58,7 +58,7 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
             return None;
         }
         let first_start = new_tasks.iter().filter_map(|task| task.status.running).min();
-        match first_start.map(|running| running.plus(context.update_config().batch_time())) {
+        match first_start.map(|running| running.plus_millis(context.update_config().batch_time())) {
             _ if new_tasks.is_empty() => None,
             Some(until) if until <= context.now => None,
             until => Some(SlotProgress::InProgress { until }),
@@ -167,7 +167,7 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
         .filter(|task| task.is_wanted())
         .filter_map(|task| task.status.running)
         .max()?;
-    Some(running.plus(context.update_config().monitor))
+    Some(running.plus_millis(context.update_config().monitor))
 }
 
 /// Returns the tasks that this rollout created in a slot.

@@ -74,7 +74,7 @@ impl Rig {
 
     /// Runs the cluster for some simulated seconds.
     pub fn run(&mut self, seconds: u64) {
-        let end = self.world.now.plus(seconds * 1000);
+        let end = self.world.now.plus_millis(seconds * 1000);
         while self.world.now < end {
             let is_idle = (0..1000).any(|_| {
                 self.describe_plugins();
@@ -82,7 +82,7 @@ impl Rig {
             });
             assert!(is_idle, "the leader does not come to rest: {:?}", self.calls);
             // Long waits take large steps, which keeps the tests fast.
-            self.world.now = self.world.now.plus(500.max(end.millis_since(self.world.now) / 3));
+            self.world.now = self.world.now.plus_millis(500.max(end.millis_since(self.world.now) / 3));
         }
     }
 

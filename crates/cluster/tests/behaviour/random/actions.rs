@@ -415,7 +415,7 @@ pub fn run_action(world: &mut World, action: &Action, delayed: &mut Vec<Command>
             let nodes = world.agents.keys().map(|id| (*id, NodeState::Unknown, String::new())).collect();
             world.propose(Command::SetNodeStates { nodes }).unwrap();
         }
-        Action::AdvanceTime(millis) => world.now = world.now.plus(*millis),
+        Action::AdvanceTime(millis) => world.now = world.now.plus_millis(*millis),
         Action::RecreateReplica => world.recreate_replica(),
         Action::RunRounds(count) => {
             for _ in 0..*count {

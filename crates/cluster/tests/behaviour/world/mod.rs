@@ -289,7 +289,7 @@ impl World {
 
     /// Runs the cluster for a simulated time.
     pub fn run_for(&mut self, millis: u64) {
-        let until = self.now.plus(millis);
+        let until = self.now.plus_millis(millis);
         self.run_until(until);
         self.now = until;
     }

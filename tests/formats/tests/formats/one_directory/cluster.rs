@@ -129,7 +129,7 @@ impl Cluster {
 
     /// Lets the nodes and the leader work for a while.
     pub fn settle(&mut self) {
-        let end = self.now.plus(SETTLING_TIME);
+        let end = self.now.plus_millis(SETTLING_TIME);
         self.report_volumes();
         for _ in 0..MAX_ROUNDS {
             let has_proposed = self.run_leader();
