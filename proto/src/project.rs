@@ -104,7 +104,7 @@ pub fn read_boot_id() -> Option<String> {
 }
 
 impl DirectoryIdentity {
-    /// Returns the identity of a directory of this machine, or `None` if it is no directory, or the system is not Linux. Blocks.
+    /// Returns the identity of a directory of this machine, or `None` if it is not a directory, or the system is not Linux. Blocks.
     #[must_use]
     pub fn read(path: &str) -> Option<Self> {
         let found = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?;

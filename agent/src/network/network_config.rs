@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use wharf_cluster::ids::NodeId;
 use wharf_cluster::model::{INGRESS_NETWORK, Subnet};
-use wharf_cluster::ways::Way;
+use wharf_cluster::peer_paths::PeerPath;
 
 use super::path_fault::PathFault;
 use super::view::{ClusterView, NodeNetwork, PeerNode, ViewChange};
@@ -171,7 +171,7 @@ pub(super) fn list_wireguard_peers(view: &ClusterView) -> Option<wireguard::Peer
     let partners = view.relay_partners.iter().filter_map(|(id, peer)| Some((*id, (*peer)?)));
     let nodes = peers.chain(partners).collect::<BTreeMap<_, _>>().into_values().collect();
     let needs_process = !view.relay_partners.is_empty()
-        || list_encrypted_peers(view).any(|(_, peer)| peer.way == Way::Relayed);
+        || list_encrypted_peers(view).any(|(_, peer)| peer.way == PeerPath::Relayed);
     Some(wireguard::Peers { nodes, needs_process })
 }
 

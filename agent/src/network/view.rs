@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{AllowedSources, INGRESS_NETWORK, Protocol, Subnet};
-use wharf_cluster::ways::Way;
+use wharf_cluster::peer_paths::PeerPath;
 use wharf_proto::{convert::parse_allowed_sources, v1};
 use wharf_routes::control::CanaryShare;
 
@@ -82,7 +82,7 @@ pub struct NodeNetwork {
 impl NodeNetwork {
     /// Returns whether the network's packets to this node are encrypted.
     pub(super) fn encrypts(&self, peer: &PeerNode) -> bool {
-        self.encrypted || peer.way != Way::Plain
+        self.encrypted || peer.way != PeerPath::Plain
     }
 
     fn change_peers(&mut self, changes: &v1::PeerChanges) {
@@ -91,8 +91,8 @@ impl NodeNetwork {
             node.parse::<NodeId>().ok().and_then(|node| self.peers.remove(&node));
         }
         self.peers.extend(changes.peers.iter().filter_map(read_peer));
-        self.spans_sites = changes.peers.iter().any(|peer| read_way(peer) != Way::Plain)
-            || self.spans_sites && self.peers.values().any(|peer| peer.way != Way::Plain);
+        self.spans_sites = changes.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain)
+            || self.spans_sites && self.peers.values().any(|peer| peer.way != PeerPath::Plain);
     }
 }
 
@@ -128,7 +128,7 @@ pub struct PeerNode {
     pub keys: Option<Keys>,
     /// Way in which this node reaches it.
     #[serde(default)]
-    pub way: Way,
+    pub way: PeerPath,
     /// Address of the router in front of the node, if `address` may be out of reach.
     #[serde(default)]
     pub translated_address: Option<Ipv4Addr>,
@@ -140,7 +140,7 @@ pub struct PeerNode {
 impl PeerNode {
     /// Creates a node of this site that has nothing but its subnet.
     pub(super) fn new(address: IpAddr, subnet: Subnet) -> Self {
-        let (addresses, fixed_addresses, way) = (Vec::new(), BTreeSet::new(), Way::Plain);
+        let (addresses, fixed_addresses, way) = (Vec::new(), BTreeSet::new(), PeerPath::Plain);
         PeerNode {
             address,
             addresses,
@@ -475,7 +475,7 @@ fn read_network(message: v1::NodeNetwork) -> Option<(u32, NodeNetwork)> {
         ipv6: message.ipv6,
         encrypted: message.encrypted,
         mtu: Some(message.mtu).filter(|mtu| *mtu != 0),
-        spans_sites: message.peers.iter().any(|peer| read_way(peer) != Way::Plain),
+        spans_sites: message.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain),
         // A peer without a known address is reported again as soon as its address is known.
         peers: message.peers.iter().filter_map(read_peer).collect(),
     };
@@ -498,8 +498,8 @@ fn read_peer(peer: &v1::NetworkPeer) -> Option<(NodeId, PeerNode)> {
 }
 
 /// Returns the way to a node. One that only newer versions know is not plain.
-fn read_way(peer: &v1::NetworkPeer) -> Way {
-    Way::from_keyword(&peer.way).unwrap_or(Way::Direct)
+fn read_way(peer: &v1::NetworkPeer) -> PeerPath {
+    PeerPath::from_keyword(&peer.way).unwrap_or(PeerPath::Direct)
 }
 
 /// Converts the description of a relay, or of a relay's client. Returns `None` if it is not valid.

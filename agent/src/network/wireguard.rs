@@ -24,7 +24,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::NodeId;
-use wharf_cluster::ways::Way;
+use wharf_cluster::peer_paths::PeerPath;
 
 use super::address::Cidr;
 pub(super) use endpoints::KEEPALIVE_SECONDS;
@@ -161,7 +161,7 @@ pub struct Peer {
     pub(super) keys: Keys,
     /// Way in which this node reaches it.
     #[serde(default)]
-    pub(super) way: Way,
+    pub(super) way: PeerPath,
     /// UDP address of the NAT gateway in front of the node, if `endpoint` may be out of reach.
     #[serde(default)]
     pub(super) router_endpoint: Option<SocketAddrV4>,
@@ -172,7 +172,7 @@ impl Peer {
         node: NodeId,
         address: Ipv4Addr,
         router: Option<Ipv4Addr>,
-        way: Way,
+        way: PeerPath,
         keys: Keys,
     ) -> Self {
         let with_port = |address| SocketAddrV4::new(address, WIREGUARD_PORT);

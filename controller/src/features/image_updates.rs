@@ -25,9 +25,10 @@ use wharf_cluster::{
     command::Command,
     ids::NodeId,
     image_updates::{
-        create_news, create_update, find_due_image, find_policy, is_check_due, list_volumes_to_back_up,
+        create_check_result, create_update, find_due_image, find_policy, is_check_due,
+        list_volumes_to_back_up,
     },
-    model::{ImageNews, Service},
+    model::{ImageCheckResult, Service},
     state::Rejection,
 };
 
@@ -99,8 +100,8 @@ impl Job {
         let found = Check { core, sessions, cache, service }.find_new_images(&policy).await;
         drop(permit);
         let news = match found {
-            Ok(findings) => create_news(&core.published.state(), findings),
-            Err(error) => ImageNews::Unanswered(shorten(&error)),
+            Ok(findings) => create_check_result(&core.published.state(), findings),
+            Err(error) => ImageCheckResult::Unanswered(shorten(&error)),
         };
         let result = match self.record(news).await {
             Ok(()) => self.update().await,
@@ -116,7 +117,7 @@ impl Job {
         }
     }
 
-    async fn record(&self, news: ImageNews) -> Result<(), WriteError> {
+    async fn record(&self, news: ImageCheckResult) -> Result<(), WriteError> {
         let command =
             Command::RecordImageNews { service: self.service.id, version: self.service.version, news };
         self.core.proposer.propose_with_retry(command).await.map(drop)
@@ -137,7 +138,7 @@ impl Job {
         };
         let Some((image, volumes)) = due else { return Ok(()) };
         if let Err(error) = volume_jobs::back_up_before_update(core, &self.sessions, &volumes).await {
-            return self.record(ImageNews::Postponed(shorten(&error))).await;
+            return self.record(ImageCheckResult::Postponed(shorten(&error))).await;
         }
         // An admin may have taken a permit away during the backup, or turned the labels off.
         let state = core.published.state();

@@ -3,6 +3,19 @@
 //! A canary fails if its errors, or its slow answers, exceed a limit by more than chance explains. It passes if they are within
 //! the limit. In between it continues, because more requests settle the question. A version that fails most requests is no
 //! measure: the canary does not pass by failing as often, nor fail by answering later.
+//!
+//! # States
+//!
+//! ```text
+//!  new template --> canaries run -- Passed, or promoted by hand --> the rollout updates all slots
+//!                    ^    |  |
+//!                    +----+  +-- Failed --> RollingBack
+//!                     Open   +-- Stuck (failed, but the author may not roll back) --> Paused
+//! ```
+//!
+//! The arrows are the values of [`CanaryVerdict`]. `orchestrator/canary.rs` runs the tasks, and
+//! `handlers/services/canaries.rs` applies a verdict. A verdict names the version of the service, so a late
+//! verdict cannot promote a newer template.
 
 use crate::{
     command::Command,

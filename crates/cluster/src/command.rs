@@ -4,17 +4,17 @@
 //! exchanges messages with agents, the orchestrators, which create and stop tasks, and the scheduler, which
 //! chooses their nodes.
 
-mod displacement;
 mod envelope;
 mod new_task;
+mod preemption;
 mod reports;
 mod source_changes;
 
-pub use displacement::Displacement;
 pub use envelope::Envelope;
 pub use new_task::NewTask;
+pub use preemption::Preemption;
 pub use reports::{DirectoryReport, TaskReport};
-pub use source_changes::{DeploymentStep, Look, Preparation, SourceChange};
+pub use source_changes::{DeploymentStep, PollResult, Preparation, SourceChange};
 
 use crate::{
     ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
@@ -175,7 +175,7 @@ pub enum Command {
 
     /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The command is ignored
     /// unless the service has this version. (Since feature level 6.)
-    RecordImageNews { service: ServiceId, version: u64, news: crate::model::ImageNews },
+    RecordImageNews { service: ServiceId, version: u64, news: crate::model::ImageCheckResult },
     /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.) The `companions` get
     /// it in the same change. (Since feature level 7.)
     UpdateImage {
@@ -336,8 +336,7 @@ pub enum Command {
         /// Node that has stored a good backup.
         node: Option<NodeId>,
     },
-    /// Declares that a node has the right data of a volume, so that its backups go on. A volume without a node in the cluster
-    /// gets this one. (Since feature level 6.)
+    /// Declares that a node has the right data of a volume, so that its backups go on. A volume without a node in the cluster is assigned to this node. (Since feature level 6.)
     AcceptVolumeData { name: String, node: NodeId },
     /// Sets the node that has the directories of a slot's bind mounts. (Since feature level 5.)
     UseDirectories {
@@ -373,9 +372,9 @@ pub enum Command {
         mirrors: Option<Vec<String>>,
         /// True if nodes connect to the registry over plain HTTP.
         plain_http: Option<bool>,
-        /// True if images whose names contain no registry come from this one.
+        /// True if images whose names contain no registry come from this registry.
         default: Option<bool>,
-        /// True if nodes pull images of other registries through this one.
+        /// True if nodes pull images of other registries through this registry.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cache: Option<bool>,
     },
@@ -470,7 +469,7 @@ pub enum Command {
     /// Proposed by the dispatcher: directories that a node's tasks use. (Since feature level 5.)
     ReportDirectories {
         node: NodeId,
-        /// Directories. Those that are missing stay as they are.
+        /// Reports about directories. A directory without a report is unchanged.
         reports: Vec<DirectoryReport>,
     },
     /// Proposed by orchestrators: new tasks in slots.
@@ -478,15 +477,19 @@ pub enum Command {
     /// Proposed by the scheduler: nodes for tasks. Placements that are no longer feasible are ignored, the
     /// others apply.
     PlaceTasks { placements: Vec<(TaskId, NodeId)> },
-    /// Proposed by the scheduler: tasks that stop for more important ones. Displacements that would no longer help are
+    /// Proposed by the scheduler: tasks that stop for more important ones. Preemptions that would no longer help are
     /// ignored. (Since feature level 6.)
-    DisplaceTasks { displacements: Vec<Displacement> },
+    #[serde(rename = "DisplaceTasks")]
+    PreemptTasks {
+        #[serde(rename = "displacements")]
+        preemptions: Vec<Preemption>,
+    },
     /// Proposed by the scheduler: reasons why tasks of a service's template version have no node; `None`
     /// deletes the reason.
     ExplainUnplaced {
         /// Service, template version, reason.
         reasons: Vec<(ServiceId, u64, Option<Arc<str>>)>,
-        /// Those of the versions whose tasks only wait for a dependency. (Since feature level 6.)
+        /// Template versions whose tasks only wait for a dependency. (Since feature level 6.)
         #[serde(default, skip_serializing_if = "is_default")]
         waits: Vec<(ServiceId, u64)>,
     },

@@ -52,7 +52,7 @@ pub(crate) fn create_record(state: &State, volume: &Volume) -> CsiVolume {
     }
 }
 
-/// Records that a user has declared these machines to be off. Their attachments then end without them, unless a task still
+/// Records that a user has declared these machines to be off. Their volumes are then detached without an unmount, unless a task still
 /// counts as running there.
 pub fn give_up_nodes(state: &State, csi: &mut CsiVolume, nodes: &[NodeId]) {
     for (_, attachment) in csi.attachments.iter_mut().filter(|(node, _)| nodes.contains(node)) {

@@ -46,7 +46,7 @@ pub enum Event {
     /// The server for the audit log was changed, or has accepted more entries.
     AuditServerSet { server: Option<Arc<AuditServer>> },
     /// A target of messages was added, or its settings or messages have changed.
-    TargetRecorded { target: Arc<crate::model::Target> },
+    TargetRecorded { target: Arc<crate::model::NotifyTarget> },
     /// A target of messages was removed.
     TargetRemoved { name: Arc<str> },
     /// The silences have changed. These are all that have not ended.
@@ -255,9 +255,9 @@ pub enum Event {
     /// The desired state of a task changed.
     TaskDesired { id: TaskId, desired: DesiredState },
     /// A task was asked to stop because the service `by` has a higher priority.
-    TaskDisplaced { id: TaskId, by: ServiceId },
-    /// Other tasks stop on a node to make room for this one.
-    RoomClaimed { id: TaskId, node: NodeId },
+    TaskPreempted { id: TaskId, by: ServiceId },
+    /// Other tasks stop on a node to free capacity for this task.
+    CapacityClaimed { id: TaskId, node: NodeId },
     /// A task lost its slot together with its node, or got it back.
     TaskLost { id: TaskId, lost: bool },
     /// An agent reported the state of a task.

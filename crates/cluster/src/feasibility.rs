@@ -16,11 +16,11 @@ pub use crate::state::{
 pub use locations::Locations;
 pub(crate) use locations::MAX_NAMED_NODES;
 pub(crate) use moves::{
-    check_move, count_free_turns, find_service_obstacle, find_task_obstacle, is_moving, is_replicated,
+    check_move, count_allowed_moves, find_service_obstacle, find_task_obstacle, is_moving, is_replicated,
     list_claimed_nodes, list_neighbour_nodes,
 };
 pub(crate) use node_subnets::NodeSubnets;
-pub(crate) use preemption::{Displacer, add_if_feasible, is_protected};
+pub(crate) use preemption::{Preemptor, add_if_feasible, is_protected};
 pub use shared_paths::SplitPath;
 
 use crate::{

@@ -12,7 +12,7 @@ mod kept_images;
 mod policy;
 
 pub use choice::{
-    ImageVariant, Question, RegistryAnswers, Variants, choose_images, create_news, list_platforms,
+    ImageVariant, Question, RegistryAnswers, Variants, choose_images, create_check_result, list_platforms,
 };
 pub(crate) use companions::list_preceding_jobs;
 pub use kept_images::keep_followed_images;
@@ -48,7 +48,7 @@ pub enum Stage {
     Available,
     /// A new image waits for its age, for the window, or for the service.
     Waiting,
-    /// The update begins now, with a backup if a volume has one.
+    /// The update begins now, with a backup if a volume has backup settings.
     Due,
     /// The tasks are being replaced.
     Updating,

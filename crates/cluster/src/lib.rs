@@ -28,6 +28,7 @@ pub mod image_updates;
 pub mod level;
 pub mod model;
 pub mod orchestrator;
+pub mod peer_paths;
 pub mod planted_bugs;
 pub mod preview;
 pub mod rebalance;
@@ -44,7 +45,6 @@ mod text;
 pub mod timetable;
 pub mod trust;
 pub mod versions;
-pub mod ways;
 
 pub use model::{expand, keywords, local_name};
 pub use state::{change, dependency};

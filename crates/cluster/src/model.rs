@@ -109,7 +109,7 @@ pub use file::{Blob, FileKind, FileSpec, FileUse, FileVersion, StoredFile};
 pub use hooks::{Hook, Hooks};
 pub(crate) use image_updates::has_same_digest;
 pub use image_updates::{
-    ExcludedImage, Exclusion, ImageCandidate, ImageFindings, ImageHistory, ImageLabels, ImageNews,
+    ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels,
     ImageParts, ImagePolicy, ImageSetback, InstalledImage,
 };
 pub use isolation::{
@@ -127,15 +127,15 @@ pub use node::{
     TroubleCause,
 };
 pub use notify::{
-    ChangeSubject, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange,
-    ReportedProblem, SentMessage, Silence, Target, TargetSpec, TargetUpdate,
+    ChangeSubject, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, NotifyTarget,
+    ReportedProblem, SentMessage, Silence, TargetSpec, TargetUpdate,
 };
 pub use owners::{
     STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner, find_owner,
     find_service_owner, find_volume_owner,
 };
 pub use parameters::{KEPT_PARAMETER_RUNS, MAX_WAITING_RUNS, Values, check_parameter_name, check_values};
-pub use peer_path::Way;
+pub use peer_path::PeerPath;
 pub use placement::{
     Comparison, Constraint, MAX_PRIORITY, NodeProperty, PRIORITY_LABEL, Placement, Preference, Strategy,
     parse_priority,

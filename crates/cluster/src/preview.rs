@@ -1,22 +1,22 @@
 //! Predicts the effects of applying a stack, on a copy of the state: which services change, and where each
 //! task goes.
 
-mod displaced;
 mod drain;
 mod drain_plan;
 mod listing;
 mod node_loss;
 mod notes;
+mod preempted;
 mod simulation;
 mod sleepers;
 mod standbys;
 
 pub use crate::diff::{Difference, diff_specs, diff_templates};
-pub use displaced::{DisplacedTask, list_displaced};
 pub use drain::{DrainImpact, preview_drain};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
+pub use preempted::{PreemptedTask, list_preempted};
 pub use sleepers::Sleeper;
 pub use standbys::describe_standby_losses;
 
@@ -52,7 +52,7 @@ pub struct Preview {
     /// Tasks that would have no node.
     pub unplaced: Vec<Unplaced>,
     /// Tasks of all stacks that would stop for more important ones.
-    pub displaced: Vec<DisplacedTask>,
+    pub preempted: Vec<PreemptedTask>,
     /// Notes for users, by service.
     pub notes: Vec<(ServiceName, String)>,
 }
@@ -178,7 +178,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         objects: collect_object_changes(state, &events),
         placements,
         unplaced,
-        displaced: list_displaced(state, &after),
+        preempted: list_preempted(state, &after),
         notes,
     })
 }

@@ -4,10 +4,10 @@
 //! Tasks are added at once, and removed only down to the highest need of the cooldown. They are added above 110 % of the target and
 //! removed below 100 %, so a load that jitters changes nothing.
 //!
-//! * `need`: the tasks that the present load needs; `keepers`: what keeps a service awake
+//! * `need`: the tasks that the present load needs; `wake_reasons`: what keeps a service awake
 
-mod keepers;
 mod need;
+mod wake_reasons;
 
 pub use crate::handlers::keep_scaled_numbers;
 
@@ -20,13 +20,13 @@ use crate::{
     sleep::find_needed,
     state::{State, apply},
 };
-use keepers::{Keeper, describe_wakefulness, find_keeper};
 use need::find_need;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
     time::Duration,
 };
+use wake_reasons::{WakeReason, describe_wakefulness, find_wake_reason};
 use wharf_units::format_duration;
 
 /// Time for which an obstacle must exist, or be gone, before that is recorded.
@@ -37,7 +37,7 @@ const OBSTACLE_DELAY: Duration = Duration::from_secs(10);
 pub struct Loads {
     /// Use of the tasks that are measured.
     pub tasks: BTreeMap<TaskId, TaskLoad>,
-    /// Requests of each scaled service that a route leads to, also if it has none.
+    /// Requests of each scaled service that a route leads to, including services without requests.
     pub traffic: BTreeMap<ServiceId, Traffic>,
     /// True if `traffic` has the requests of all proxies.
     pub has_all_traffic: bool,
@@ -101,9 +101,11 @@ impl Scaler {
         for (service, policy) in list_scaled_services(state) {
             let mut observation = known.remove(&service.id).unwrap_or_default();
             let can_sleep = policy.min == 0;
-            let keeper =
-                can_sleep.then(|| find_keeper(state, service, loads, needed.remove(&service.id))).flatten();
-            let (change, obstacle) = observation.decide(&after, service, policy, loads, keeper.as_ref(), now);
+            let wake_reason = can_sleep
+                .then(|| find_wake_reason(state, service, loads, needed.remove(&service.id)))
+                .flatten();
+            let (change, obstacle) =
+                observation.decide(&after, service, policy, loads, wake_reason.as_ref(), now);
             if let Some((replicas, reason)) = change {
                 let (version, reason) = (service.version, reason.into());
                 let command = Command::ScaleByLoad { service: service.id, version, replicas, reason };
@@ -123,13 +125,13 @@ impl Scaler {
             let has_recent_request =
                 observation.last_request.is_some_and(|at| now.millis_since(at) <= policy.cooldown);
             // An obstacle says why a service stays awake although nothing needs it.
-            let is_explained = keeper.is_none() && !has_recent_request && obstacle.is_some();
+            let is_explained = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
             let awake_reason = match can_sleep
                 && observation.replicas > 0
                 && !is_explained
                 && state.level() >= Level::SEVENTH
             {
-                true => describe_wakefulness(service, keeper.as_ref(), has_recent_request),
+                true => describe_wakefulness(service, wake_reason.as_ref(), has_recent_request),
                 false => String::new(),
             };
             if service.scaling.obstacle != obstacle || service.scaling.awake_reason != awake_reason {
@@ -149,11 +151,11 @@ impl Observation {
         service: &Service,
         policy: &ScalePolicy,
         loads: &Loads,
-        keeper: Option<&Keeper>,
+        wake_reason: Option<&WakeReason>,
         now: Timestamp,
     ) -> (Option<(u32, String)>, Option<ScalingObstacle>) {
         let replicas = count_replicas(&service.spec);
-        let need = find_need(state, service, policy, loads, keeper, now);
+        let need = find_need(state, service, policy, loads, wake_reason, now);
         // New tasks could be of the failed version, and removed ones the last good ones.
         let is_paused = service.is_paused() && replicas > 0;
         if self.replicas != replicas {

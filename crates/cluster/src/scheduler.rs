@@ -6,8 +6,8 @@
 //!
 //! * `order`: chooses the order of the groups
 //! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first; `rank`: compares nodes
-//! * `room`: displaces tasks with a lower priority; `claims`: keeps the room that this makes; `neighbours`: affinities
-//! * `sleepers`: keeps the room of sleeping services
+//! * `preemption`: preempts tasks with a lower priority; `claims`: reserves the freed capacity; `neighbours`: affinities
+//! * `sleepers`: reserves the capacity of sleeping services
 //! * `fragmentation`: rates what a placement makes useless of a node's devices
 //! * `cluster_view`: the nodes with their loads, including the tasks placed so far
 //! * `container`: chooses the node of a new single container (`wharf run` or `docker run`)
@@ -22,8 +22,8 @@ mod group;
 mod neighbours;
 mod node_queue;
 mod order;
+mod preemption;
 mod rank;
-mod room;
 mod sleepers;
 
 pub use container::choose_container_node;
@@ -32,7 +32,7 @@ pub use explain::{
 };
 
 use crate::{
-    command::{Command, Displacement, MAX_TASKS_PER_COMMAND},
+    command::{Command, MAX_TASKS_PER_COMMAND, Preemption},
     ids::{NodeId, ServiceId, TaskId},
     model::DesiredState,
     state::{NodeLoad, State},
@@ -56,7 +56,7 @@ pub struct Decisions {
     /// Running tasks that have to stop first, because their successors need their resources.
     pub stopped: Vec<TaskId>,
     /// Room that tasks wait for, by node. It has no victims if enough tasks are stopping already.
-    pub displacements: BTreeMap<NodeId, Displacement>,
+    pub preemptions: BTreeMap<NodeId, Preemption>,
     /// Tasks without a suitable node.
     pub unplaced: Vec<UnplacedGroup>,
     /// Services and template versions whose tasks all have nodes now, although the state still contains a reason why
@@ -91,11 +91,10 @@ impl Decisions {
         let placed = self.placed.chunks(MAX_TASKS_PER_COMMAND);
         let mut commands =
             Vec::from_iter(placed.map(|placed| Command::PlaceTasks { placements: placed.to_vec() }));
-        let displacements =
-            self.displacements.values().filter(|displacement| !displacement.victims.is_empty());
-        let displacements: Vec<Displacement> = displacements.cloned().collect();
-        if !displacements.is_empty() {
-            commands.push(Command::DisplaceTasks { displacements });
+        let preemptions = self.preemptions.values().filter(|preemption| !preemption.victims.is_empty());
+        let preemptions: Vec<Preemption> = preemptions.cloned().collect();
+        if !preemptions.is_empty() {
+            commands.push(Command::PreemptTasks { preemptions });
         }
         if !self.stopped.is_empty() {
             let tasks = self.stopped.iter().map(|task| (*task, DesiredState::Shutdown)).collect();
@@ -115,7 +114,7 @@ impl Decisions {
     }
 }
 
-/// Chooses nodes for all wanted tasks that have none.
+/// Chooses nodes for all wanted tasks without a node.
 #[must_use]
 pub fn schedule(state: &State) -> Decisions {
     let groups: BTreeSet<(ServiceId, u64)> = state.unplaced_groups().collect();
@@ -143,8 +142,8 @@ pub fn schedule(state: &State) -> Decisions {
         let writes = group.template.container.data_directories().next().is_some();
         (Reverse(group.precedence), !group.has_replacements, follows, reads && !writes, reads)
     });
-    claims::hold_room(&mut view, &groups);
-    sleepers::keep_all_room(&mut view);
+    claims::hold_capacity(&mut view, &groups);
+    sleepers::reserve_all_capacity(&mut view);
     let mut decisions = order::place_groups(&view, &groups);
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();

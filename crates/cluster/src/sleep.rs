@@ -1,11 +1,11 @@
 //! Decides which sleeping services are needed, and who waits for them. A sleeping service is wanted like a running one: whatever
 //! needs it wakes it, waits for it, and keeps it awake. [`crate::scaling`] proposes the changes.
 //!
-//! * `room`: the nodes on which a sleeping service can wake
+//! * `reserved_capacity`: the nodes on which a sleeping service can wake
 
-mod room;
+mod reserved_capacity;
 
-pub(crate) use room::{KeptRoom, has_usable_node, list_kept_rooms};
+pub(crate) use reserved_capacity::{ReservedCapacity, has_usable_node, list_reserved_capacity};
 
 use crate::{
     command::Command,

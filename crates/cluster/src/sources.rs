@@ -21,7 +21,7 @@ pub use crate::{
 pub use availability::plan_skip;
 pub use cleanup::{DEFAULT_KEEP_TIME, list_expired_previews, plan_cleanups};
 pub use previews::{adapt_for_preview, separate_networks};
-pub use references::{Listing, list_look_arguments, plan_look};
+pub use references::{Listing, list_poll_arguments, plan_poll};
 pub use remote::{Remote, Scheme};
 pub use settings::{FORGES, check_source};
 pub use verdict::judge_trial;

@@ -3,6 +3,20 @@
 //! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
 //! * `leftovers`: decides what a node does with the data of a unit that it has left
+//!
+//! # Phases of a unit
+//!
+//! ```text
+//!           +-- HandOver --> Handover: the writer stops, and sends a last round ------+
+//!  Steady --+                                                                         |
+//!    ^      +-- TakeOver --> Takeover: the standby waits until the lease has expired -+
+//!    |                                                                                |
+//!    +------ Promote: the standby becomes the writer; or Resume: the writer stays ----+
+//! ```
+//!
+//! The arrows are the leader's [`crate::model::StandbyStep`]s, which `handlers/volumes/standbys.rs` applies.
+//! A handover is planned, and loses nothing. A takeover is the failover from a lost writer. It loses the
+//! writes since the last copy, so it needs a user's consent if they exceed `max_loss`.
 
 mod grouping;
 mod leftovers;

@@ -138,7 +138,7 @@ pub struct State {
     cluster_repository: Option<Arc<crate::model::ClusterRepository>>,
     access: AccessRecords,
     audit: AuditLog,
-    targets: OrdMap<Arc<str>, Arc<crate::model::Target>>,
+    targets: OrdMap<Arc<str>, Arc<crate::model::NotifyTarget>>,
     silences: imbl::Vector<Arc<crate::model::Silence>>,
     proxy: ProxyRecords,
     /// Logins of browsers, by their hashes.

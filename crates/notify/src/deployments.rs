@@ -9,8 +9,8 @@ use wharf_cluster::{
     ids::Timestamp,
     image_updates::{Stage, assess},
     model::{
-        ChangeSubject, Deployment, DeploymentState, DesiredState, RUN_STACK, RolloutState, Service, Stack,
-        Target, TargetUpdate, TaskState,
+        ChangeSubject, Deployment, DeploymentState, DesiredState, NotifyTarget, RUN_STACK, RolloutState,
+        Service, Stack, TargetUpdate, TaskState,
     },
     state::State,
 };
@@ -35,7 +35,7 @@ enum Outcome {
 /// Returns the decision about the first stack that needs one. `selects` tells whether the target gets messages about a stack.
 pub(crate) fn decide(
     state: &State,
-    target: &Target,
+    target: &NotifyTarget,
     selects: &dyn Fn(&str) -> bool,
     now: Timestamp,
 ) -> Option<TargetUpdate> {
@@ -63,7 +63,7 @@ pub(crate) fn decide(
 /// Returns the decision about the new images that are only reported.
 pub(crate) fn report_images(
     state: &State,
-    target: &Target,
+    target: &NotifyTarget,
     selects: &dyn Fn(&str) -> bool,
     now: Timestamp,
 ) -> Option<TargetUpdate> {
@@ -100,7 +100,7 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
         let reason = message.lines().next().unwrap_or_default();
         match result {
             DeploymentState::Deploying => return None,
-            // The return looks like an update of the services.
+            // The services' own lines would describe the rollback as a successful update.
             DeploymentState::RolledBack => {
                 (lines, has_failed) = (vec![format!("It was rolled back: {reason}")], true);
             }
@@ -113,7 +113,7 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
     }
     let title =
         format!("{}: stack {}", if has_failed { "Deployment failed" } else { "Deployed" }, stack.name);
-    // Scaling is no deployment.
+    // Scaling is not a deployment.
     let message = (!lines.is_empty()).then(|| write_deployment(title, &lines, stack.updated, now));
     Some(TargetUpdate {
         deployed: vec![(ChangeSubject::Stack(stack.name.clone()), Some(stack.updated))],

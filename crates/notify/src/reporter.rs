@@ -1,35 +1,46 @@
 //! Decides which message a target gets, and when. What the target was told is replicated state. This module only remembers for how
 //! long it has waited, so a new leader sends the same messages a little later.
+//!
+//! # States of a problem, for one target
+//!
+//! ```text
+//!  listed --> pending -- DEBOUNCE --> alerted -- no longer listed --> clearing -- flap delay --> resolved
+//!                ^                       ^                               |                          |
+//!                |                       +-------- listed again ---------+                          |
+//!                +------------ listed again within FLAP_WINDOW: the next flap delay is longer ------+
+//! ```
+//!
+//! The target gets a message at `alerted` and at `resolved`, and only these two states are replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::{
     deployments,
-    texts::{Beginning, MAX_NAME_BYTES, clean, write_beginnings, write_ends},
+    texts::{Alert, MAX_NAME_BYTES, clean, write_alerts, write_resolutions},
 };
 use wharf_cluster::{
     access::{Action, Rights},
     ids::Timestamp,
-    model::{ReportedProblem, Target, TargetUpdate},
+    model::{NotifyTarget, ReportedProblem, TargetUpdate},
     state::State,
 };
 use wharf_problems::{ProblemId, Severity, Subject, TypedProblem, find_subject, may_read, may_read_details};
 use wharf_proto::v1::Problem;
 
-/// Time for which a message waits for further problems, and its longest wait while they keep coming.
-const GATHER_TIME: Duration = Duration::from_secs(2);
-const MAX_GATHER_TIME: Duration = Duration::from_secs(6);
-/// Time in milliseconds for which a problem has to stay away before its end is reported, by the number of its returns.
-const HOLD_TIMES: [Duration; 4] = [
+/// Time for which an alert waits for further problems, and its longest wait while they keep coming.
+const DEBOUNCE: Duration = Duration::from_secs(2);
+const MAX_DEBOUNCE: Duration = Duration::from_secs(6);
+/// Time for which a problem must be absent before it is reported as resolved, by how often it has flapped.
+const FLAP_DELAYS: [Duration; 4] = [
     Duration::from_secs(5),
     Duration::from_secs(60),
     Duration::from_secs(15 * 60),
     Duration::from_secs(3600),
 ];
-/// Time after the message about its end in which a problem counts as returning.
-const RETURN_TIME: Duration = Duration::from_secs(3600);
-/// Number of messages that a target can get at once. After them, it gets one for each [`MESSAGE_INTERVAL`].
+/// A problem flaps if it is listed again within this time after it was resolved.
+const FLAP_WINDOW: Duration = Duration::from_secs(3600);
+/// Rate limit: a target can get this many messages at once, and then one message for each [`MESSAGE_INTERVAL`].
 const BURST: u32 = 30;
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval of the searches for new images, each of which reads all services.
@@ -53,11 +64,11 @@ pub struct Situation<'a> {
     pub now: Timestamp,
 }
 
-/// Waits of one target.
+/// Timers of one target: debouncing, flap delays and the rate limit.
 #[derive(Debug, Default)]
 pub struct Reporter {
     /// Times since which problems are to be reported, by their ids.
-    begun: BTreeMap<String, Timestamp>,
+    pending: BTreeMap<String, Timestamp>,
     /// Times since which reported problems are over.
     ended: BTreeMap<String, Timestamp>,
     /// Time at which the messages so far would have been sent, with one for each [`MESSAGE_INTERVAL`].
@@ -96,12 +107,12 @@ fn is_critical(problem: &Problem) -> bool {
     problem.severity() == Severity::Critical
 }
 
-fn find_hold_time(record: &ReportedProblem) -> Duration {
-    HOLD_TIMES[(record.returns as usize).min(HOLD_TIMES.len() - 1)]
+fn find_flap_delay(record: &ReportedProblem) -> Duration {
+    FLAP_DELAYS[(record.returns as usize).min(FLAP_DELAYS.len() - 1)]
 }
 
 /// Returns whether a target gets messages about a stack. An empty name is the cluster itself.
-fn selects_stack(target: &Target, rights: &Rights, stack: &str) -> bool {
+fn selects_stack(target: &NotifyTarget, rights: &Rights, stack: &str) -> bool {
     let patterns = &target.spec.stacks;
     match stack {
         "" => patterns.is_empty(),
@@ -112,8 +123,8 @@ fn selects_stack(target: &Target, rights: &Rights, stack: &str) -> bool {
     }
 }
 
-/// A target would hear of its own failure only when that is over.
-fn selects_problem(target: &Target, rights: &Rights, problem: &Problem) -> bool {
+/// Leaves out the target's own delivery failure, whose alert could only arrive after the failure is over.
+fn selects_problem(target: &NotifyTarget, rights: &Rights, problem: &Problem) -> bool {
     may_read(rights, problem)
         && selects_stack(target, rights, &problem.stack)
         && find_subject(problem) != Some(Subject::Target(&target.spec.name))
@@ -121,15 +132,15 @@ fn selects_problem(target: &Target, rights: &Rights, problem: &Problem) -> bool 
 
 impl Reporter {
     /// Returns the next change of a target, if one is due. Call it again when that is applied, and at least once a second.
-    pub fn decide(&mut self, target: &Target, situation: Situation<'_>) -> Option<TargetUpdate> {
+    pub fn decide(&mut self, target: &NotifyTarget, situation: Situation<'_>) -> Option<TargetUpdate> {
         let Situation { state, rights, now, .. } = situation;
         if target.spec.is_heartbeat() || rights.check_anywhere(Action::Deploy).is_err() {
             return None;
         }
         let selects = |stack: &str| selects_stack(target, rights, stack);
-        // Both also follow the waits, so they run while no message may be sent.
-        let (beginnings, ends) =
-            (self.report_beginnings(target, situation), self.report_ends(target, situation));
+        // Both calls update timers, so they must also run while the rate limit holds messages back.
+        let (alerts, ends) =
+            (self.report_alerts(target, situation), self.report_resolutions(target, situation));
         let may_send = self.busy_until.duration_since(now) <= (BURST - 1) * MESSAGE_INTERVAL;
         let report_deployment = || {
             let update = deployments::decide(state, target, &selects, now);
@@ -141,9 +152,7 @@ impl Reporter {
         };
         let update = may_send
             .then(|| {
-                beginnings
-                    .or(ends)
-                    .or_else(|| target.spec.reports_deployments.then(report_deployment).flatten())
+                alerts.or(ends).or_else(|| target.spec.reports_deployments.then(report_deployment).flatten())
             })
             .flatten();
         if update.as_ref().is_some_and(|update| update.message.is_some()) {
@@ -152,19 +161,19 @@ impl Reporter {
         update.or_else(|| forget_problems(target, situation))
     }
 
-    fn report_beginnings(&mut self, target: &Target, situation: Situation<'_>) -> Option<TargetUpdate> {
+    fn report_alerts(&mut self, target: &NotifyTarget, situation: Situation<'_>) -> Option<TargetUpdate> {
         let Situation { state, rights, problems, now, .. } = situation;
         let mut due = list_unreported(target, situation);
         let since =
-            |problem: &&Problem| (problem.id.clone(), self.begun.get(&problem.id).copied().unwrap_or(now));
-        self.begun = due.iter().map(since).collect();
-        let (first, last) = (*self.begun.values().min()?, *self.begun.values().max()?);
-        if now.duration_since(last) < GATHER_TIME && now.duration_since(first) < MAX_GATHER_TIME {
+            |problem: &&Problem| (problem.id.clone(), self.pending.get(&problem.id).copied().unwrap_or(now));
+        self.pending = due.iter().map(since).collect();
+        let (first, last) = (*self.pending.values().min()?, *self.pending.values().max()?);
+        if now.duration_since(last) < DEBOUNCE && now.duration_since(first) < MAX_DEBOUNCE {
             return None;
         }
         due.sort_by_key(|problem| (!is_critical(problem), !problem.stack.is_empty()));
         due.truncate(MAX_CHANGES);
-        let mut beginnings = Vec::new();
+        let mut alerts = Vec::new();
         for problem in due {
             let known = target.reported.get(&problem.id);
             let record = ReportedProblem {
@@ -184,18 +193,22 @@ impl Reporter {
                 .iter()
                 .filter(|other| other.cause == problem.id && selects_problem(target, rights, other));
             let consequences = caused.map(|other| other.id.as_str()).collect();
-            let hold = (record.returns > 0).then(|| find_hold_time(&record));
+            let flap_delay = (record.returns > 0).then(|| find_flap_delay(&record));
             let details = if may_read_details(rights, problem) { &problem.details[..] } else { &[] };
-            beginnings.push(Beginning { problem, record, consequences, details, hold });
+            alerts.push(Alert { problem, record, consequences, details, flap_delay });
         }
-        let message = write_beginnings(&beginnings, find_console_url(state).as_deref(), now);
+        let message = write_alerts(&alerts, find_console_url(state).as_deref(), now);
         let reported =
-            beginnings.into_iter().map(|found| (found.problem.id.clone(), Some(found.record))).collect();
+            alerts.into_iter().map(|found| (found.problem.id.clone(), Some(found.record))).collect();
         Some(TargetUpdate { reported, message, ..TargetUpdate::default() })
     }
 
-    /// An end is reported also during a silence, because the target knows of the beginning.
-    fn report_ends(&mut self, target: &Target, situation: Situation<'_>) -> Option<TargetUpdate> {
+    /// A silence does not hold back a resolution, because the target has received the alert.
+    fn report_resolutions(
+        &mut self,
+        target: &NotifyTarget,
+        situation: Situation<'_>,
+    ) -> Option<TargetUpdate> {
         let Situation { rights, has_ended, now, .. } = situation;
         let over = target.reported.iter().filter(|(id, record)| {
             record.ended.is_none() && selects_stack(target, rights, &record.stack) && has_ended(id)
@@ -204,11 +217,11 @@ impl Reporter {
             over.map(|(id, record)| (id, record, self.ended.get(id).copied().unwrap_or(now))).collect();
         self.ended = ends.iter().map(|(id, _, at)| (String::clone(id), *at)).collect();
         let find_wait =
-            |record: &ReportedProblem, at: Timestamp| at.plus(find_hold_time(record)).duration_since(now);
+            |record: &ReportedProblem, at: Timestamp| at.plus(find_flap_delay(record)).duration_since(now);
         if ends.iter().all(|(_, record, at)| find_wait(record, *at) > Duration::ZERO) {
             return None;
         }
-        ends.retain(|(_, record, at)| find_wait(record, *at) <= GATHER_TIME);
+        ends.retain(|(_, record, at)| find_wait(record, *at) <= DEBOUNCE);
         ends.sort_by_key(|(_, record, _)| (!record.is_critical, !record.stack.is_empty()));
         ends.truncate(MAX_CHANGES);
         let reported = ends.iter().map(|(id, record, _)| {
@@ -216,24 +229,24 @@ impl Reporter {
         });
         Some(TargetUpdate {
             reported: reported.collect(),
-            message: write_ends(&ends, now),
+            message: write_resolutions(&ends, now),
             ..TargetUpdate::default()
         })
     }
 }
 
 /// Returns the problems that a target should know of and does not, or knows only as warnings.
-fn list_unreported<'a>(target: &Target, situation: Situation<'a>) -> Vec<&'a Problem> {
+fn list_unreported<'a>(target: &NotifyTarget, situation: Situation<'a>) -> Vec<&'a Problem> {
     let Situation { state, rights, problems, has_ended, now } = situation;
     let is_selected = |problem: &&Problem| {
         selects_problem(target, rights, problem) && (is_critical(problem) || !target.spec.is_critical_only)
     };
-    // A silenced problem explains no other one, because the silence may be that of another stack.
-    let is_heard = |problem: &&Problem| find_silence(state, problem, now).is_none();
-    let selected: Vec<&Problem> = problems.iter().filter(is_selected).filter(is_heard).collect();
+    // A silenced cause does not suppress its consequences, because the silence may be for another stack.
+    let is_unsilenced = |problem: &&Problem| find_silence(state, problem, now).is_none();
+    let selected: Vec<&Problem> = problems.iter().filter(is_selected).filter(is_unsilenced).collect();
     let ids: BTreeSet<&str> = selected.iter().map(|problem| problem.id.as_str()).collect();
     let find_open = |id: &str| target.reported.get(id).filter(|record| record.ended.is_none());
-    let mut room = MAX_REPORTED.saturating_sub(target.reported.len());
+    let mut capacity = MAX_REPORTED.saturating_sub(target.reported.len());
     let mut due = Vec::new();
     for problem in selected {
         let cause = problem.cause.as_str();
@@ -242,10 +255,11 @@ fn list_unreported<'a>(target: &Target, situation: Situation<'a>) -> Vec<&'a Pro
             !cause.is_empty() && (ids.contains(cause) || find_open(cause).is_some() || has_ended(cause));
         let is_known =
             find_open(&problem.id).is_some_and(|record| record.is_critical || !is_critical(problem));
-        let needs_room = !problem.stack.is_empty() && !target.reported.contains_key(&problem.id);
-        let is_quiet = is_explained || is_known || !problem.planned.is_empty() || needs_room && room == 0;
+        let needs_capacity = !problem.stack.is_empty() && !target.reported.contains_key(&problem.id);
+        let is_quiet =
+            is_explained || is_known || !problem.planned.is_empty() || needs_capacity && capacity == 0;
         if !is_quiet {
-            room -= usize::from(needs_room);
+            capacity -= usize::from(needs_capacity);
             due.push(problem);
         }
     }
@@ -253,9 +267,12 @@ fn list_unreported<'a>(target: &Target, situation: Situation<'a>) -> Vec<&'a Pro
 }
 
 /// Removes problems that have ended long ago, and those of stacks that the target no longer gets.
-fn forget_problems(target: &Target, Situation { rights, now, .. }: Situation<'_>) -> Option<TargetUpdate> {
+fn forget_problems(
+    target: &NotifyTarget,
+    Situation { rights, now, .. }: Situation<'_>,
+) -> Option<TargetUpdate> {
     let old = target.reported.iter().filter(|(_, record)| {
-        record.ended.is_some_and(|at| now.duration_since(at) >= RETURN_TIME)
+        record.ended.is_some_and(|at| now.duration_since(at) >= FLAP_WINDOW)
             || !selects_stack(target, rights, &record.stack)
     });
     let reported: Vec<_> = old.take(MAX_CHANGES).map(|(id, _)| (id.clone(), None)).collect();

@@ -38,7 +38,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// Returns the body, or null if it is no JSON.
+    /// Returns the body, or null if it is not JSON.
     pub(crate) fn parse_json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! The words of messages. A text of users never begins a line of its own, so it cannot pass for a remedy or another problem.
+//! Writes the texts of notifications. User input never begins a line of its own, so it cannot pass for a remedy or another problem.
 
 use std::time::Duration;
 
@@ -22,15 +22,15 @@ const MAX_DETAILED_BYTES: usize = MAX_TEXT_BYTES - 2 * MAX_NAME_BYTES;
 const MAX_IDS: usize = 20;
 
 /// Problem that a message is to report.
-pub(crate) struct Beginning<'a> {
+pub(crate) struct Alert<'a> {
     pub(crate) problem: &'a Problem,
     pub(crate) record: ReportedProblem,
     /// Ids of the problems that it has caused.
     pub(crate) consequences: Vec<&'a str>,
     /// Details of the problem, as far as the target's owner may read them.
     pub(crate) details: &'a [String],
-    /// Time in milliseconds for which it has to stay away, if it has returned.
-    pub(crate) hold: Option<Duration>,
+    /// If the problem flaps, the time for which it must be absent before it is reported as resolved.
+    pub(crate) flap_delay: Option<Duration>,
 }
 
 /// Returns a text as one line of at most about `limit` bytes, without characters that control its display.
@@ -110,35 +110,28 @@ fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, advice: &str) 
 }
 
 /// Writes the message about problems that have begun. The worst is the first. `console` is the console's URL, if it has one.
-pub(crate) fn write_beginnings(
-    beginnings: &[Beginning<'_>],
-    console: Option<&str>,
-    now: Timestamp,
-) -> Option<Message> {
-    let first = &beginnings.first()?.record;
+pub(crate) fn write_alerts(alerts: &[Alert<'_>], console: Option<&str>, now: Timestamp) -> Option<Message> {
+    let first = &alerts.first()?.record;
     let (kind, word) = if first.is_critical {
         (MessageKind::Critical, "Critical")
     } else {
         (MessageKind::Warning, "Warning")
     };
-    let parts = beginnings.iter().map(|beginning| {
-        let (title, details) = (&beginning.record.title, describe_beginning(beginning));
-        let long = if beginnings.len() == 1 { details } else { format!("{title}\n{details}") };
-        Part {
-            text: long,
-            summary: Some(format!("{title} ({})", clean(&beginning.problem.id, MAX_NAME_BYTES))),
-        }
+    let parts = alerts.iter().map(|alert| {
+        let (title, details) = (&alert.record.title, describe_alert(alert));
+        let long = if alerts.len() == 1 { details } else { format!("{title}\n{details}") };
+        Part { text: long, summary: Some(format!("{title} ({})", clean(&alert.problem.id, MAX_NAME_BYTES))) }
     });
     let mut text = join_parts(parts, "\n\n", ": wharf status");
     text.extend(console.map(|url| format!("\nConsole: {url}")));
-    let problems = beginnings.iter().take(MAX_IDS).map(|beginning| beginning.problem.id.clone()).collect();
+    let problems = alerts.iter().take(MAX_IDS).map(|alert| alert.problem.id.clone()).collect();
     Some(Message {
         problems,
-        ..create_message(kind, write_title(word, &first.title, beginnings.len()), text, now)
+        ..create_message(kind, write_title(word, &first.title, alerts.len()), text, now)
     })
 }
 
-fn describe_beginning(Beginning { problem, record, consequences, details, hold }: &Beginning<'_>) -> String {
+fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: &Alert<'_>) -> String {
     let mut lines = Vec::new();
     if !problem.reason.is_empty() {
         lines.push(format!("Reason: {}", clean(&problem.reason, MAX_REASON_BYTES)));
@@ -155,10 +148,13 @@ fn describe_beginning(Beginning { problem, record, consequences, details, hold }
         clean(&problem.id, MAX_NAME_BYTES),
         format_time(record.since)
     ));
-    lines.extend(hold.map(|hold| {
-        format!("It has returned. Its end is reported when it has stayed away for {}.", format_span(hold))
+    lines.extend(flap_delay.map(|flap_delay| {
+        format!(
+            "It has returned. Its end is reported when it has stayed away for {}.",
+            format_span(flap_delay)
+        )
     }));
-    // They come last, because some services cut a text. Of a log, the last lines matter most.
+    // The details come last, because some services cut a text. Of a log, the last lines matter most.
     let position = lines.len();
     let mut bytes: usize = lines.iter().map(|line| line.len() + 1).sum();
     for line in details.iter().rev().map(|line| format!("> {}", clean(line, MAX_DETAIL_BYTES))) {
@@ -171,7 +167,10 @@ fn describe_beginning(Beginning { problem, record, consequences, details, hold }
 }
 
 /// Writes the message about problems that have ended, each with its id and the time of its end.
-pub(crate) fn write_ends(ends: &[(&String, &ReportedProblem, Timestamp)], now: Timestamp) -> Option<Message> {
+pub(crate) fn write_resolutions(
+    ends: &[(&String, &ReportedProblem, Timestamp)],
+    now: Timestamp,
+) -> Option<Message> {
     let title = write_title("Resolved", &ends.first()?.1.title, ends.len());
     let parts = ends.iter().map(|(id, record, at)| {
         let (id, span) = (clean(id, MAX_NAME_BYTES), format_span(at.duration_since(record.since)));

@@ -1,4 +1,4 @@
-//! Finds the problem of which another one is a consequence.
+//! Finds the root cause of a problem.
 //!
 //! The problem of one object names only suspects: a node in `node`, and other services in `dependencies`.
 
@@ -8,7 +8,7 @@ use wharf_proto::v1::Problem;
 
 use crate::{Kind, Subject, TypedProblem, find_subject, machines::CLUSTER, registries::is_failed_pull};
 
-/// Largest number of causes between a problem and the first one.
+/// Largest number of causes between a problem and its root cause.
 const MAX_CHAIN: usize = 32;
 
 /// Problems by their ids.
@@ -39,7 +39,7 @@ impl<'a> CauseFinder<'a> {
         }
     }
 
-    /// Returns the cause that has no cause itself. Services that wait for each other have none.
+    /// Returns the root cause; `None` also for a cycle of services that wait for each other.
     pub(crate) fn find_root(&self, problem: &'a Problem) -> Option<&'a Problem> {
         let causes = std::iter::successors(self.find_cause(problem), |cause| self.find_cause(cause));
         causes.take(MAX_CHAIN).last().filter(|root| self.find_cause(root).is_none())
@@ -64,14 +64,14 @@ impl<'a> CauseFinder<'a> {
             ];
             find(&kinds, name)
         };
-        // Services that were changed together return together.
+        // Services that were changed together are rolled back together.
         let of_change = || {
             let failed = problem.dependencies.first()?;
             find(&[Kind::UpdateRolledBack], failed).or_else(|| of_service(failed))
         };
         match (problem.kind()?, find_subject(problem)?) {
             (Kind::NodeLost | Kind::NodeTroubled | Kind::RouteUnusable, _) => None,
-            // A machine with a controller and an agent gives both its name.
+            // A machine with a controller and an agent uses the same name for both.
             (Kind::ControllerUnreachable, Subject::Controller(name)) => find(&[Kind::NodeLost], name),
             (Kind::ServiceWaiting, _) => {
                 of_node().or_else(|| problem.dependencies.iter().map(String::as_str).find_map(of_service))

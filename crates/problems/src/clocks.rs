@@ -17,7 +17,7 @@ const MAX_NODE_OFFSET: Duration = Duration::from_secs(60);
 const MAX_CLUSTER_OFFSET: Duration = Duration::from_secs(6 * 60);
 /// Shortest time without a leader that is reported, and the time for which it is listed afterwards.
 const MIN_OUTAGE: Duration = Duration::from_secs(20);
-const OUTAGE_MEMORY: Duration = Duration::from_secs(5 * 60);
+const OUTAGE_RETENTION: Duration = Duration::from_secs(5 * 60);
 
 /// Facts about time that the leader has besides the cluster's own time. The default means that all is well.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Timing {
 /// Returns the problems that follow from the timing. `now` is the cluster's time.
 #[must_use]
 pub fn find_timing_problems(timing: Timing, now: u64) -> Vec<Problem> {
-    let of_outage = (timing.outage >= to_millis(MIN_OUTAGE) && timing.term_age < to_millis(OUTAGE_MEMORY)).then(|| {
+    let of_outage = (timing.outage >= to_millis(MIN_OUTAGE) && timing.term_age < to_millis(OUTAGE_RETENTION)).then(|| {
         let title = format!("The cluster had no leader for {}", format_span(timing.outage));
         let reason = "Most controllers were down or could not reach each other. Meanwhile, nothing was changed or \
                       reported. The cluster works again.";

@@ -11,11 +11,11 @@ use crate::services::SETTLING_TIME;
 
 /// Number of restarts in a row from which a task keeps failing, and the time within which as many tasks have ended.
 pub(crate) const REPEATED_RESTARTS: u32 = 2;
-pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(10 * 60);
+pub(crate) const FAILURE_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// A task has to run this many times as long as its failed predecessor. Otherwise each slow crash would end the problem.
 const LIFETIME_FACTOR: u64 = 2;
 /// Longest time after the last failure for which a slot keeps failing.
-const MAX_SETTLING_TIME: Duration = Duration::from_secs(LIFETIME_FACTOR * FAILURE_MEMORY.as_secs());
+const MAX_SETTLING_TIME: Duration = Duration::from_secs(LIFETIME_FACTOR * FAILURE_WINDOW.as_secs());
 
 /// Returns whether a task explains no problem: it runs, or its end is not a recent one of several.
 #[must_use]
@@ -53,7 +53,7 @@ pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<u64
         // The successor of a task that was lost or moved counts from 0 again, but its program is the same.
         let restarts = if service.has_runs() { task.restarts } else { task.restarts.max(last.restarts) };
         // The number of restarts is not reset while a task runs, so two ends can be months apart.
-        if restarts < REPEATED_RESTARTS || last.since - earlier.since >= to_millis(FAILURE_MEMORY) {
+        if restarts < REPEATED_RESTARTS || last.since - earlier.since >= to_millis(FAILURE_WINDOW) {
             return None;
         }
         let lifetime = last.started.map_or(0, |started| last.since.saturating_sub(started));

@@ -7,7 +7,7 @@ use wharf_cluster::{
     ids::Timestamp,
     image_updates::{Assessment, Stage},
     model::{
-        Commit, Deployment, DeploymentState, RollbackCause, Rollout, Service, Source, Target, TaskState,
+        Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Rollout, Service, Source, TaskState,
     },
     state::State,
 };
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Time for which a registry may give no answer about new images.
-const REGISTRY_PATIENCE: Duration = Duration::from_secs(3600);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Returns the problems of a source: that of its repository, and that of the wanted commit of each of its stacks.
 #[must_use]
@@ -92,7 +92,7 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
     let title = match update.stage {
         Stage::Failed => format!("The new image of {name} has failed"),
         Stage::Blocked => format!("{name} cannot get its new image"),
-        Stage::Unchecked if now.duration_since(update.since) >= REGISTRY_PATIENCE => {
+        Stage::Unchecked if now.duration_since(update.since) >= REGISTRY_TIMEOUT => {
             format!("The registry gives no answer about new images of {name}")
         }
         _ => return None,
@@ -110,7 +110,7 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
 
 /// Returns a problem if a target of an admin accepts no messages. Other users see that in the list of their targets.
 #[must_use]
-pub fn find_target_problem(target: &Target) -> Option<Problem> {
+pub fn find_target_problem(target: &NotifyTarget) -> Option<Problem> {
     let (name, since) = (&*target.spec.name, target.failing_since.filter(|_| target.spec.owner.is_none())?);
     let remedies = vec![advise("After a repair, test it:", format!("wharf notify test {name}"))];
     let title = format!("Messages do not reach {name}");

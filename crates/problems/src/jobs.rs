@@ -22,7 +22,7 @@ const MAX_BLOCKING_TIME: Duration = Duration::from_secs(6 * 3600);
 /// A run may take this many times as long as the longest one that has completed.
 const DURATION_FACTOR: u64 = 2;
 /// Time for which a run that its node has interrupted is shown.
-const INTERRUPTION_MEMORY: Duration = Duration::from_secs(24 * 3600);
+const INTERRUPTION_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns whether a user has stopped the schedule of a job. Like a stopped service, it then has no problem.
 fn is_suspended(job: &Service) -> bool {
@@ -66,7 +66,7 @@ pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&Job
         .runs
         .iter()
         .filter(move |run| run.interrupted && !job.parameters().is_empty() && !is_repeated(run));
-    runs.map(|run| (run, run.since.saturating_add(to_millis(INTERRUPTION_MEMORY))))
+    runs.map(|run| (run, run.since.saturating_add(to_millis(INTERRUPTION_RETENTION))))
 }
 
 pub(crate) fn find_interrupted_run(job: &Service, now: u64) -> Option<Problem> {

@@ -134,7 +134,7 @@ impl Kind {
             Kind::StandbyBehind => Duration::from_secs(10),
             // An update needs more room for a while.
             Kind::NodeNeeded => Duration::from_secs(10),
-            // Longer than the leader remembers one attempt: an agent that is stopped right after its removal is no problem.
+            // Longer than the leader remembers one attempt: an agent that is stopped right after its removal is not a problem.
             Kind::NodeRemoved => Duration::from_secs(30),
             // A single report can have waited in a queue.
             Kind::NodeClockWrong => Duration::from_secs(20),
@@ -196,7 +196,7 @@ pub struct ProblemId<'a> {
 }
 
 impl<'a> ProblemId<'a> {
-    /// Returns `None` if the text is no id, or if only a newer version knows its kind.
+    /// Returns `None` if the text is not an id, or if only a newer version knows its kind.
     #[must_use]
     pub fn parse(text: &'a str) -> Option<Self> {
         let (kind, name) = text.split_once(':')?;

@@ -10,7 +10,7 @@
 //! * `updates`: names a recent update as a suspect
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another one is a consequence
-//! * `ledger`: joins the problems of all objects to one list, and remembers when each began; `past`: those that have ended
+//! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those that have ended
 
 mod backups;
 mod causes;
@@ -24,7 +24,6 @@ mod disks;
 mod dns_records;
 mod jobs;
 mod kind;
-mod ledger;
 mod machines;
 mod past;
 mod problem;
@@ -37,6 +36,7 @@ mod state_backups;
 mod states;
 #[cfg(test)]
 mod tests;
+mod tracker;
 mod updates;
 
 pub use backups::{
@@ -52,7 +52,6 @@ pub use directories::{
 pub use disks::{Disk, find_disk_problem};
 pub use dns_records::find_record_problem;
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
-pub use ledger::{Ledger, ProblemList, list_at_once};
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
     find_node_problem,
@@ -66,4 +65,5 @@ pub use services::{find_ended_server, find_next_deadline, find_service_problem, 
 pub use standbys::{explain_takeover, find_standby_problems};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
+pub use tracker::{ProblemList, ProblemTracker, list_at_once};
 pub use updates::suspect_update;

@@ -35,7 +35,7 @@ pub struct Traffic<'a> {
     pub is_listed: bool,
 }
 
-/// Returns a problem if no request passes a route. `needs_tasks` is false if its service is stopped or asleep, or if it has none.
+/// Returns a problem if no request passes a route. `needs_tasks` is false if its service is stopped or asleep, or if the route has no service.
 #[must_use]
 pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
     if route.unusable {

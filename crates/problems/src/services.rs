@@ -28,9 +28,9 @@ pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Command that deploys a changed Compose file.
 pub(crate) const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
-const ROLLBACK_MEMORY: Duration = Duration::from_secs(24 * 3600);
+const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Time after its duration at which a canary needs a person.
-const CANARY_PATIENCE: Duration = Duration::from_secs(10 * 60);
+const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Returns the services whose tasks a client has to read. A task that keeps failing runs now and then, so events count, too.
 #[must_use]
@@ -206,7 +206,7 @@ fn find_canary_deadline(service: &Service) -> Option<u64> {
         rollout
             .started
             .saturating_add(service.spec.as_ref()?.canary?.duration)
-            .saturating_add(to_millis(CANARY_PATIENCE)),
+            .saturating_add(to_millis(CANARY_TIMEOUT)),
     )
 }
 
@@ -329,7 +329,7 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
 /// all services that have returned together.
 fn find_open_rollback(service: &Service) -> Option<(&Rollout, u64)> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic && !rollout.accepted)?;
-    Some((rollout, rollout.started.saturating_add(to_millis(ROLLBACK_MEMORY))))
+    Some((rollout, rollout.started.saturating_add(to_millis(ROLLBACK_RETENTION))))
 }
 
 fn find_automatic_rollback(service: &Service, now: u64) -> Option<Problem> {
@@ -373,7 +373,7 @@ fn offer_any_log(task: &Task) -> Option<Remedy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crash_loops::FAILURE_MEMORY;
+    use crate::crash_loops::FAILURE_WINDOW;
     use wharf_proto::v1::ContainerState;
 
     const NOW: u64 = 100 * 60_000;
@@ -421,7 +421,7 @@ mod tests {
         let judge = |running, state, restarts, age| judge_after(2, running, state, restarts, age);
         assert!(judge(0, "starting", 1, 0).is_none(), "one restart is no problem");
         assert!(
-            judge_after(2 * to_millis(FAILURE_MEMORY), 0, "starting", 2, 0).is_none(),
+            judge_after(2 * to_millis(FAILURE_WINDOW), 0, "starting", 2, 0).is_none(),
             "the first end was long ago"
         );
         let other_slot = Task { name: "shop/web.2".to_owned(), ..create_task("failed", 0, 1) };
@@ -509,7 +509,7 @@ mod tests {
         assert!(find_service_problem(&service, &tasks, deadline - 1).is_none());
         assert!(find_service_problem(&service, &tasks, deadline).is_some());
         assert_eq!(
-            find_next_deadline(&service, &tasks, NOW + to_millis(FAILURE_MEMORY)),
+            find_next_deadline(&service, &tasks, NOW + to_millis(FAILURE_WINDOW)),
             None,
             "nothing is examined for ever"
         );

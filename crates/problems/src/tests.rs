@@ -10,9 +10,9 @@ use wharf_cluster::{
 use wharf_proto::v1::{BackupResult, Controller, Node, Problem, SiteCertificate, Volume};
 
 use crate::{
-    Disk, Kind, Ledger, Severity, find_backup_problem, find_certificate_problems, find_controller_problems,
-    find_disk_problem, find_node_problem, find_overdue_time, list_at_once, problem::create_problem,
-    select_problems,
+    Disk, Kind, ProblemTracker, Severity, find_backup_problem, find_certificate_problems,
+    find_controller_problems, find_disk_problem, find_node_problem, find_overdue_time, list_at_once,
+    problem::create_problem, select_problems,
 };
 
 const HOUR: u64 = 3_600_000;
@@ -143,12 +143,12 @@ fn list_causes(problems: &[Problem]) -> Vec<(&str, &str)> {
 
 #[test]
 fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
-    let mut ledger = Ledger::default();
+    let mut tracker = ProblemTracker::default();
     let service = Problem { severity: "critical".to_owned(), ..create(Kind::NoNode, "shop/db", "a1") };
     let others = [create(Kind::RouteDown, "shop/db", ""), create(Kind::ControllerUnreachable, "a1", "")];
-    ledger.record("node", vec![create(Kind::NodeLost, "a1", "a1")]);
-    ledger.record("others", [service].into_iter().chain(others).collect());
-    let problems = ledger.compile(Timestamp(HOUR)).problems;
+    tracker.record("node", vec![create(Kind::NodeLost, "a1", "a1")]);
+    tracker.record("others", [service].into_iter().chain(others).collect());
+    let problems = tracker.compile(Timestamp(HOUR)).problems;
     let lost = "node-lost:a1";
     let expected = [
         (lost, ""),
@@ -162,12 +162,13 @@ fn a_lost_node_is_one_problem_with_consequences_until_they_outlast_it() {
     assert!(select_problems(&problems, &Rights::ADMIN, "blog").is_empty());
     assert!(select_problems(&problems, &Rights::default(), "").is_empty());
 
-    ledger.record("node", Vec::new());
-    assert_eq!(list_causes(&ledger.compile(Timestamp(2 * HOUR)).problems)[0], ("no-node:shop/db", lost));
+    tracker.record("node", Vec::new());
+    assert_eq!(list_causes(&tracker.compile(Timestamp(2 * HOUR)).problems)[0], ("no-node:shop/db", lost));
     assert!(
-        !ledger.has_changed(Timestamp(2 * HOUR + 59_999)) && ledger.has_changed(Timestamp(2 * HOUR + 60_000))
+        !tracker.has_changed(Timestamp(2 * HOUR + 59_999))
+            && tracker.has_changed(Timestamp(2 * HOUR + 60_000))
     );
-    let problems = ledger.compile(Timestamp(2 * HOUR + 60_000)).problems;
+    let problems = tracker.compile(Timestamp(2 * HOUR + 60_000)).problems;
     assert_eq!(
         list_causes(&problems)[..2],
         [("no-node:shop/db", ""), ("route-down:shop/db", "no-node:shop/db")]
@@ -194,10 +195,10 @@ fn only_its_dependencies_explain_why_a_service_waits() {
 
 #[test]
 fn a_problem_that_is_not_listed_yet_has_not_ended() {
-    let mut ledger = Ledger::default();
-    ledger
+    let mut tracker = ProblemTracker::default();
+    tracker
         .record((), vec![create(Kind::NoNode, "shop/web", ""), create_wait("shop/app", "shop/db shop/web")]);
-    let mut list = ledger.compile(Timestamp(HOUR));
+    let mut list = tracker.compile(Timestamp(HOUR));
     assert!(list.problems.is_empty(), "a consequence does not appear before its cause");
     assert!(!list.has_ended("node-lost:a1"));
     list.is_complete = true;
@@ -206,19 +207,19 @@ fn a_problem_that_is_not_listed_yet_has_not_ended() {
             && !list.has_ended("no-node:shop/web")
             && !list.has_ended("disk-filling:a1")
     );
-    assert!(ledger.has_changed(Timestamp(HOUR + 3_000)));
-    assert_eq!(ledger.compile(Timestamp(HOUR + 3_000)).problems.len(), 2);
+    assert!(tracker.has_changed(Timestamp(HOUR + 3_000)));
+    assert_eq!(tracker.compile(Timestamp(HOUR + 3_000)).problems.len(), 2);
 }
 
 #[test]
 fn planned_work_explains_a_problem_for_a_quarter_of_an_hour() {
-    let mut ledger = Ledger::default();
+    let mut tracker = ProblemTracker::default();
     let node = Problem { planned: "shutdown".to_owned(), ..create(Kind::NodeLost, "a1", "a1") };
-    ledger.record((), vec![node, create(Kind::NoNode, "shop/db", "a1")]);
-    assert!(ledger.compile(Timestamp(HOUR)).problems.iter().all(|problem| problem.planned == "shutdown"));
-    assert!(ledger.has_changed(Timestamp(HOUR + HOUR / 4)));
+    tracker.record((), vec![node, create(Kind::NoNode, "shop/db", "a1")]);
+    assert!(tracker.compile(Timestamp(HOUR)).problems.iter().all(|problem| problem.planned == "shutdown"));
+    assert!(tracker.has_changed(Timestamp(HOUR + HOUR / 4)));
     assert!(
-        ledger.compile(Timestamp(HOUR + HOUR / 4)).problems.iter().all(|problem| problem.planned.is_empty())
+        tracker.compile(Timestamp(HOUR + HOUR / 4)).problems.iter().all(|problem| problem.planned.is_empty())
     );
 }
 

@@ -5,10 +5,10 @@
 
 mod agents;
 mod directories;
-mod displacements;
 mod failure_detection;
 mod history;
 mod joins;
+mod preemptions;
 mod replacements;
 mod responses;
 mod returning_tasks;
@@ -20,10 +20,10 @@ mod writers;
 
 pub use agents::Agents;
 pub use directories::Directories;
-pub use displacements::check_displacements;
 pub use failure_detection::FailureDetection;
 pub use history::ExpectedHistory;
 pub use joins::Joins;
+pub use preemptions::check_preemptions;
 pub use replacements::check_replacements;
 pub use responses::Responses;
 pub use returning_tasks::check_returning_tasks;
@@ -67,7 +67,7 @@ pub enum Check {
     /// A running task was stopped for a successor that no node can run.
     StoppedWithoutReplacement,
     /// A task was displaced although it is protected, or although that was not necessary or did not help.
-    DisplacedInVain,
+    PreemptedInVain,
     /// A task was assigned to a node that cannot run it.
     BadPlacement,
     /// A read does not contain a write that was acknowledged before it started.
@@ -142,7 +142,7 @@ impl fmt::Display for Check {
             Check::RunLost => "a run of a job was lost",
             Check::RunRepeated => "a run of a job was repeated",
             Check::StoppedWithoutReplacement => "a running task was stopped for one without a node",
-            Check::DisplacedInVain => "a task was displaced in vain",
+            Check::PreemptedInVain => "a task was displaced in vain",
             Check::BadPlacement => "a task was placed on a node that cannot run it",
             Check::StaleRead => "a stale read",
             Check::StaleAssignment => "an agent applied an old assignment",

@@ -41,7 +41,7 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, SourceChange},
     ids::Timestamp,
     level::Level,
-    model::{CanaryVerdict, Target},
+    model::{CanaryVerdict, NotifyTarget},
     sources::PREVIEW_MARK,
     state::State,
 };
@@ -195,7 +195,7 @@ impl Scenario {
     }
 
     fn run_healthy(&mut self, hours: u64) -> Checked {
-        let (mut reporter, target) = (Reporter::default(), Target::default());
+        let (mut reporter, target) = (Reporter::default(), NotifyTarget::default());
         let mut next_change = 0;
         while self.platform.now() < hours * 3_600 * SECOND {
             self.step()?;

@@ -50,7 +50,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
         Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
         Bug::StandbyKeepsConfirming => &[Check::TwoWriters],
-        Bug::VictimsNotSpared => &[Check::DisplacedInVain],
+        Bug::VictimsNotSpared => &[Check::PreemptedInVain],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
     }

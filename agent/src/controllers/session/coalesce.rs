@@ -47,7 +47,7 @@ mod tests {
     use super::*;
     use wharf_proto::v1::TaskEndpoint;
 
-    fn create_news(sequence: u64, [running, starting, gone]: [&[&str]; 3]) -> NetworkNews {
+    fn create_check_result(sequence: u64, [running, starting, gone]: [&[&str]; 3]) -> NetworkNews {
         let describe = |ids: &[&str]| {
             ids.iter().map(|id| TaskEndpoint { id: (*id).to_owned(), ..TaskEndpoint::default() }).collect()
         };
@@ -62,16 +62,16 @@ mod tests {
 
     #[test]
     fn the_later_news_of_a_task_counts() {
-        let mut first = create_news(1, [&["a", "b"], &["c"], &["d", "e"]]);
-        let next = create_news(2, [&["c"], &["d"], &["a"]]);
+        let mut first = create_check_result(1, [&["a", "b"], &["c"], &["d", "e"]]);
+        let next = create_check_result(2, [&["c"], &["d"], &["a"]]);
         assert!(can_add(&first, &next));
         add(&mut first, next);
-        assert_eq!(first, create_news(2, [&["b", "c"], &["d"], &["e", "a"]]));
+        assert_eq!(first, create_check_result(2, [&["b", "c"], &["d"], &["e", "a"]]));
     }
 
     #[test]
     fn other_changes_keep_their_order() {
-        let tasks = create_news(1, [&["a"], &[], &[]]);
+        let tasks = create_check_result(1, [&["a"], &[], &[]]);
         let full = NetworkNews { full: true, ..tasks.clone() };
         assert!(!can_add(&tasks, &NetworkNews { gone_networks: vec![7], ..tasks.clone() }));
         assert!(!can_add(&tasks, &full) && !can_add(&full, &tasks));

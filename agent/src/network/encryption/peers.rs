@@ -87,7 +87,7 @@ fn choose_endpoint(peer: &Peer, key: Key, current: &KernelPeers) -> SocketAddrV4
 mod tests {
     use super::*;
     use crate::network::wireguard::Keys;
-    use wharf_cluster::ways::Way;
+    use wharf_cluster::peer_paths::PeerPath;
 
     fn key(number: u8) -> Key {
         Key([number; 32])
@@ -104,7 +104,7 @@ mod tests {
             tunnel_address: tunnel_address(node),
             endpoint,
             keys: Keys { key: key(current), next: next.map(key) },
-            way: Way::Plain,
+            way: PeerPath::Plain,
             router_endpoint: None,
         }
     }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn the_learned_address_of_a_node_behind_nat_stays() {
-        let hidden = |current| [Peer { way: Way::Inward, ..peer(1, current, None) }];
+        let hidden = |current| [Peer { way: PeerPath::Inward, ..peer(1, current, None) }];
         let mut current = apply_changes(KernelPeers::new(), list_changes(&hidden(11), &KernelPeers::new()));
         assert_eq!(current[&key(11)].keepalive, KEEPALIVE_SECONDS);
         let router = Some("192.0.2.1:4000".parse().unwrap());

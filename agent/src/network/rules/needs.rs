@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use imbl::OrdMap;
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 use wharf_cluster::model::{INGRESS_NETWORK, Protocol, Subnet};
-use wharf_cluster::ways::Way;
+use wharf_cluster::peer_paths::PeerPath;
 
 use super::entries::{Chain, Entrance, Field, Key, Value};
 use super::udp::find_answering_address;
@@ -207,7 +207,7 @@ impl Needs<'_> {
 
     fn add_peer(&mut self, network: &NodeNetwork, peer: &PeerNode) {
         // Packets between nodes use IPv4 only. Anybody could send plain ones with the address of another site.
-        if peer.address.is_ipv4() && peer.way == Way::Plain {
+        if peer.address.is_ipv4() && peer.way == PeerPath::Plain {
             self.add_element("peers", false, &[Field::Address(peer.address)], Value::Member);
         }
         if network.name != INGRESS_NETWORK {

@@ -8,7 +8,7 @@ use std::net::{Ipv6Addr, SocketAddrV4};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use wharf_cluster::ways::Way;
+use wharf_cluster::peer_paths::PeerPath;
 
 use super::Peer;
 use super::batch::Batch;
@@ -75,7 +75,7 @@ impl Endpoints {
 
     fn keepalive_interval(&self) -> Duration {
         match self.peer.way {
-            Way::Relayed | Way::Relay | Way::Client => RELAY_KEEPALIVE,
+            PeerPath::Relayed | PeerPath::Relay | PeerPath::Client => RELAY_KEEPALIVE,
             _ => Duration::from_secs(KEEPALIVE_SECONDS.into()),
         }
     }
@@ -109,7 +109,7 @@ impl Endpoints {
             time.is_some_and(|time| situation.now.duration_since(time) < limit)
         };
         let is_needed = match self.peer.way {
-            Way::Relayed if situation.has_relays => is_within(self.used, IDLE_TIME),
+            PeerPath::Relayed if situation.has_relays => is_within(self.used, IDLE_TIME),
             way => way.passes_nat(),
         };
         let is_due = is_needed && !is_within(self.kept_open, self.keepalive_interval());
@@ -126,7 +126,7 @@ impl Endpoints {
     }
 
     fn find_relay(&self, situation: PathConditions) -> Option<SocketAddrV4> {
-        situation.relay.filter(|_| self.peer.way == Way::Relayed)
+        situation.relay.filter(|_| self.peer.way == PeerPath::Relayed)
     }
 
     /// Adds a datagram for the node to `out`, as [`Batch::push`] does. If its address is not known, a handshake goes to all

@@ -19,7 +19,7 @@ use boringtun::noise::{HandshakeInit, Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
 use ring::error::Unspecified;
 use ring::rand::{SecureRandom, SystemRandom};
-use wharf_cluster::ways::Way;
+use wharf_cluster::peer_paths::PeerPath;
 
 use super::batch::Batch;
 use super::endpoints::{Endpoints, NO_TAG, PathConditions, TAG_BYTES, Tag, derive_tag};
@@ -254,7 +254,7 @@ impl Sessions {
         };
         if is_authentic && tag == NO_TAG {
             node.endpoints.mark_heard(from, self.situation.now);
-            if node.endpoints.peer.way == Way::Client {
+            if node.endpoints.peer.way == PeerPath::Client {
                 self.clients.insert(derive_tag(address), from);
             }
         }
@@ -288,11 +288,11 @@ impl Sessions {
             nodes.filter_map(move |(address, node)| Some((*address, node.endpoints.find_live(now)?)))
         };
         // All clients prefer the same relay, so that two of them meet there.
-        let relay = list_live(Way::Relay).next().map(|(_, endpoint)| endpoint);
-        let has_relays = self.nodes.values().any(|node| node.endpoints.peer.way == Way::Relay);
+        let relay = list_live(PeerPath::Relay).next().map(|(_, endpoint)| endpoint);
+        let has_relays = self.nodes.values().any(|node| node.endpoints.peer.way == PeerPath::Relay);
         self.situation = PathConditions { now, relay, has_relays };
         self.clients = RelayClients::default();
-        for (address, endpoint) in list_live(Way::Client) {
+        for (address, endpoint) in list_live(PeerPath::Client) {
             self.clients.insert(derive_tag(address), endpoint);
         }
         self.send_keepalives(out);

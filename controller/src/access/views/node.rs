@@ -2,7 +2,7 @@
 
 use super::{Filter, SortKey, View, visibility::may_read_service};
 use crate::core::Core;
-use wharf_cluster::{access::Rights, model, state::State, ways::find_remedy};
+use wharf_cluster::{access::Rights, model, peer_paths::find_remedy, state::State};
 use wharf_proto::v1;
 
 /// Number of other nodes that a message names.

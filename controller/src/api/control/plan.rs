@@ -13,7 +13,7 @@ use wharf_cluster::{
     ids::Timestamp,
     image_updates::keep_followed_images,
     model::{Mode, PortMode, ServiceName, Slot, StackSpec},
-    preview::{Action, DisplacedTask, PlannedTask, Preview, preview},
+    preview::{Action, PlannedTask, PreemptedTask, Preview, preview},
     state::{Rejection, State},
     timetable::format_next_times,
 };
@@ -53,7 +53,7 @@ pub(super) async fn plan_stack(
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_images);
-        planned.notes.extend(describe_displaced(&planned.displaced, &rights));
+        planned.notes.extend(describe_preempted(&planned.preempted, &rights));
         let mut response = create_response(&state, &spec, &planned);
         response.notes.extend(describe_ports(&state, &spec));
         project.add_to_plan(&state, &mut response);
@@ -104,12 +104,12 @@ fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
 }
 
 /// Returns notes that name the tasks which each service displaces. Tasks that the caller may not see are only counted.
-fn describe_displaced(displaced: &[DisplacedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
+fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
     const MAX_NAMED_TASKS: usize = 20;
     let is_visible =
         |service: &ServiceName| rights.allows(wharf_cluster::access::Action::Read, &service.stack);
-    let mut by_service: BTreeMap<&ServiceName, Vec<&DisplacedTask>> = BTreeMap::new();
-    for task in displaced.iter().filter(|task| is_visible(&task.by)) {
+    let mut by_service: BTreeMap<&ServiceName, Vec<&PreemptedTask>> = BTreeMap::new();
+    for task in preempted.iter().filter(|task| is_visible(&task.by)) {
         by_service.entry(&task.by).or_default().push(task);
     }
     let mut notes = Vec::new();

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use crate::leader::decide::dispatcher::SessionKey;
 use wharf_cluster::{
     ids::NodeId,
+    peer_paths::{PeerPath, Relays},
     state::State,
-    ways::{Relays, Way},
 };
 use wharf_proto::{
     neighbours::{MAX_OFFERED_KEYS, TICKET_KEY_LENGTH, sign_ticket},
@@ -294,14 +294,14 @@ impl ImageSpread {
         let (from, to) = (state.node(reader)?, state.node(source)?);
         let address: IpAddr = to.description.address.parse().ok()?;
         // Relays carry only the packets of containers.
-        let way = Some(Relays::default().choose_way(from, to)).filter(|way| way.has_fixed_endpoint())?;
+        let way = Some(Relays::default().choose_path(from, to)).filter(|way| way.has_fixed_endpoint())?;
         // What reads from a failed node would fail, too.
         let depth = tree
             .list_upstream(source)
             .try_fold(0, |depth, node| (node != reader && !failed.contains(&node)).then_some(depth + 1))?;
         let readers = tree.readers.get(&source).copied().unwrap_or_default();
         let rank = Rank {
-            is_in_other_site: way != Way::Plain,
+            is_in_other_site: way != PeerPath::Plain,
             is_suspect: tree.suspects.contains(&source),
             is_busy: readers >= READERS_PER_NODE,
             depth,

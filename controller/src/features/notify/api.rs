@@ -17,7 +17,7 @@ use wharf_cluster::{
     command::Command,
     handlers::derive_events,
     level::Level,
-    model::{NotifyChange, SentMessage, Silence, StackPattern, Target, TargetSpec},
+    model::{NotifyChange, NotifyTarget, SentMessage, Silence, StackPattern, TargetSpec},
     state::State,
 };
 use wharf_notify::{DeliveryState, write_test};
@@ -68,7 +68,7 @@ fn find_owner(call: &Call) -> Option<Arc<str>> {
     call.actor.account.clone().filter(|_| !call.rights().is_admin())
 }
 
-fn may_manage(call: &Call, target: &Target) -> bool {
+fn may_manage(call: &Call, target: &NotifyTarget) -> bool {
     call.rights().is_admin() || target.spec.owner.is_some() && target.spec.owner == call.actor.account
 }
 
@@ -169,7 +169,7 @@ async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), S
     Err(Status::failed_precondition(format!("the test of {} has failed: {reason}{advice}", spec.name)))
 }
 
-fn convert_target(state: &State, target: &Target) -> v1::Target {
+fn convert_target(state: &State, target: &NotifyTarget) -> v1::Target {
     let spec = &target.spec;
     let name_owner = |id: &str| {
         let name = state.account(id).map(|(name, _)| name).or_else(|| state.find_removed_name(id));

@@ -20,7 +20,7 @@ use wharf_cluster::{
     access::Rights,
     command::Command,
     level::Level,
-    model::{Message, NotifyChange, Target, TargetSpec},
+    model::{Message, NotifyChange, NotifyTarget, TargetSpec},
 };
 use wharf_notify::{
     Delivered, DeliveryState, Endpoint, Failure, FailureKind, HttpClient, Request, Response, RetryDelays,
@@ -90,7 +90,7 @@ pub(super) async fn run(
 /// Stores the result of an attempt to send the message with this number, unless the state has it already.
 async fn record(
     core: &Core,
-    target: &Target,
+    target: &NotifyTarget,
     number: u64,
     result: &Result<Delivered, Failure>,
 ) -> Result<(), WriteError> {

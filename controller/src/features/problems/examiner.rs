@@ -21,7 +21,7 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_problems::{
-    Disk, Kind, Ledger, ProblemList, Timing, describe_proxy_failure, find_backup_problem,
+    Disk, Kind, ProblemList, ProblemTracker, Timing, describe_proxy_failure, find_backup_problem,
     find_certificate_problems, find_clock_problem, find_controller_problems, find_disk_problem,
     find_node_problem, find_overdue_time, find_record_problem, find_source_problems, find_target_problem,
     find_timing_problems,
@@ -82,7 +82,7 @@ impl From<Vec<Problem>> for Examination {
 #[derive(Default)]
 pub struct Examiner {
     pub(super) queue: Queue,
-    ledger: Ledger<Part>,
+    tracker: ProblemTracker<Part>,
     routes: RouteIndex,
     /// Number of examinations until each part has had one.
     unexamined: usize,
@@ -106,10 +106,10 @@ impl Examiner {
             repository
                 .and_then(|repository| wharf_problems::find_state_backup_problem(repository, facts.now.0)),
         );
-        self.ledger.record(Part::Controllers, of_controllers);
+        self.tracker.record(Part::Controllers, of_controllers);
         if let Some(measurements) = &facts.measurements {
             let problems = self.examine_measurements(facts, measurements);
-            self.ledger.record(Part::Measurements, problems);
+            self.tracker.record(Part::Measurements, problems);
         }
         let mut cost = 0;
         while cost < ROUND_BUDGET
@@ -124,13 +124,13 @@ impl Examiner {
             // A node that comes first has not been waiting since the beginning.
             self.unexamined = self.unexamined.saturating_sub(usize::from(!matches!(part, Part::Node(_))));
             self.queue.set_timer(&part, deadline);
-            self.ledger.record(part, problems);
+            self.tracker.record(part, problems);
         }
         self.unexamined = self.unexamined.min(self.queue.len());
         let completeness = (facts.has_connections && self.unexamined == 0, facts.has_measurements);
         let is_new = std::mem::replace(&mut self.completeness, completeness) != completeness;
-        (is_new || self.ledger.has_changed(facts.now)).then(|| {
-            let mut list = self.ledger.compile(facts.now);
+        (is_new || self.tracker.has_changed(facts.now)).then(|| {
+            let mut list = self.tracker.compile(facts.now);
             (list.is_complete, list.has_measurements) = completeness;
             list
         })
@@ -160,7 +160,7 @@ impl Examiner {
                 Part::Route(_) => true,
                 _ => needs_all || has_node_changed,
             };
-            self.ledger.list_parts().filter(is_examined).for_each(|part| queue.add(part.clone()));
+            self.tracker.list_parts().filter(is_examined).for_each(|part| queue.add(part.clone()));
         }
         if needs_all {
             let all = (state.nodes().map(|node| Part::Node(node.id)))
@@ -230,7 +230,7 @@ impl Examiner {
         });
         let of_routes = recent.list_failing_routes().filter_map(|((stack, name), requests, outcomes)| {
             let name = format!("{stack}/{name}");
-            let is_listed = self.ledger.is_listed_alone(Kind::RouteErrors, &name, facts.now);
+            let is_listed = self.tracker.is_listed_alone(Kind::RouteErrors, &name, facts.now);
             self.routes.examine_requests(state, &name, (&requests, &outcomes), is_listed, facts.now)
         });
         of_disks

@@ -193,7 +193,7 @@ pub(crate) async fn plan_loss(
     let loss =
         run_decision(&state, move || plan_node_loss(&copy, &nodes)).await.ok_or_else(describe_panic)?;
     let loss = loss.map_err(WriteError::Rejected)?;
-    let displaced = loss.displaced.into_iter().map(|task| v1::TaskAfterLoss {
+    let preempted = loss.preempted.into_iter().map(|task| v1::TaskAfterLoss {
         name: task.task,
         node: task.node,
         stranded: task.new_node.is_none(),
@@ -202,7 +202,7 @@ pub(crate) async fn plan_loss(
     });
     let lost = loss.tasks.into_iter().filter_map(|lost| convert_lost_task(&state, lost));
     let sleepers = loss.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
-    Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(displaced).collect(), notes })
+    Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(preempted).collect(), notes })
 }
 
 fn convert_sleeper(state: &State, Sleeper { service, node, fate }: Sleeper) -> v1::TaskAfterLoss {

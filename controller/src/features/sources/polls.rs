@@ -11,9 +11,9 @@ use tonic::Status;
 use super::{AttemptError, MAX_MESSAGE_LENGTH, SourceWork, clean_text, find_rights, git::Git, propose};
 use crate::core::{Core, propose::WriteError};
 use wharf_cluster::{
-    command::{Look, SourceChange},
+    command::{PollResult, SourceChange},
     model::{FormerPreview, Source, SourceSpec},
-    sources::{Listing, list_look_arguments, plan_cleanups, plan_look},
+    sources::{Listing, list_poll_arguments, plan_cleanups, plan_poll},
 };
 
 /// Shortest time between the beginnings of two polls, however many webhooks arrive.
@@ -119,7 +119,7 @@ async fn list_references(
             return Ok(last.listing.clone());
         }
     }
-    let arguments = list_look_arguments(&source.spec);
+    let arguments = list_poll_arguments(&source.spec);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let listing = Listing::parse(&git.run(&server, None, &arguments, POLL_TIMEOUT).await?);
     let remember =
@@ -134,9 +134,9 @@ async fn record(
     listed: Result<Listing, AttemptError>,
 ) -> Result<(), WriteError> {
     let listed = listed.map_err(|error| clean_text(&error.to_string(), MAX_MESSAGE_LENGTH));
-    let Some(change) = plan_look(&core.published.state(), source, listed) else { return Ok(()) };
+    let Some(change) = plan_poll(&core.published.state(), source, listed) else { return Ok(()) };
     let gone: Vec<&str> = match &change {
-        SourceChange::RecordLook { look: Look::Found { stacks, .. }, .. } => {
+        SourceChange::RecordLook { look: PollResult::Found { stacks, .. }, .. } => {
             source.stacks.keys().map(|name| &**name).filter(|name| !stacks.contains_key(*name)).collect()
         }
         _ => Vec::new(),

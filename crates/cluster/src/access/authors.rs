@@ -92,7 +92,7 @@ pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &
     }
 }
 
-/// Checks that a new task may use the namespaces of another one, or run its command in it.
+/// Checks that a new task may use the namespaces of the task `other`, or run its command there.
 pub(crate) fn check_late_entry(state: &State, candidate: Candidate<'_>, other: &Task) -> Result<(), Refusal> {
     find_author(state, candidate).map_or(Ok(()), |(_, author)| check_task_entry(state, author, other))
 }

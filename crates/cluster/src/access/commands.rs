@@ -84,7 +84,7 @@ impl<'a> User<'a> {
         self.check_labels(name, spec)
     }
 
-    /// Checks the settings that concern other services: a priority displaces them, and an affinity shows their nodes.
+    /// Checks the settings that concern other services: a priority preempts them, and an affinity shows their nodes.
     fn check_placement(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
         let placement = &spec.template.placement;
         if placement.priority > 0 {

@@ -236,7 +236,7 @@ pub(crate) fn check_volume(
     spec.backup.as_ref().map_or(Ok(()), |policy| check_backup_policy(state, rights, stack, policy))
 }
 
-/// Checks that a user who is no admin may use a repository and its secrets for the volumes of a stack.
+/// Checks that a non-admin user may use a repository and its secrets for the volumes of a stack.
 ///
 /// # Errors
 /// When a permit is missing.
@@ -303,7 +303,7 @@ pub(crate) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(
     Ok(())
 }
 
-/// Checks that no new volume names the storage of another one. Each of the two would get a writer.
+/// Checks that no new volume names the storage of another volume, which would then have two writers.
 pub(crate) fn check_existing_ids<'a>(
     state: &State,
     volumes: impl Iterator<Item = (&'a str, &'a VolumeSpec)>,

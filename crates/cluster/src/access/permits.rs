@@ -23,7 +23,7 @@ pub fn is_permitted_for(state: &State, rights: &Rights, action: Action, privileg
     rights.is_admin() || state.permits().any(|permit| applies(permit) && permit.allows(privilege))
 }
 
-/// Checks that a user who is no admin may use a privilege in a stack. `user` names what needs it.
+/// Checks that a non-admin user may use a privilege in a stack. `user` names what needs it.
 ///
 /// # Errors
 /// When no permit allows it.

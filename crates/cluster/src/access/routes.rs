@@ -1,4 +1,4 @@
-//! Decides which routes a user who is no admin may have. A route gets the requests, and so the cookies and passwords, of all visitors
+//! Decides which routes a non-admin user may have. A route gets the requests, and so the cookies and passwords, of all visitors
 //! of its host.
 //!
 //! The permits that a route needs can change without a request of its user. So the leader marks such services, and checks their permits each
@@ -53,7 +53,7 @@ pub(crate) fn may_have_router(state: &State, stack: &str, router: &Router) -> bo
     list_host_privileges(state, stack, router).all(|privilege| is_permitted(state, stack, &privilege))
 }
 
-/// Returns whether a stack has the permit for a middleware of another one.
+/// Returns whether a stack has the permit for a middleware of another stack.
 pub(crate) fn may_borrow_middleware(state: &State, stack: &str, name: &str) -> bool {
     is_permitted(state, stack, &Privilege::new("middleware", name))
 }

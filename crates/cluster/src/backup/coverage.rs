@@ -1,4 +1,4 @@
-//! Finds the data that has no backup. That may be intended, so it is no problem.
+//! Finds the data that has no backup. That may be intended, so it is not a problem.
 
 use super::has_data;
 use crate::{

@@ -16,8 +16,8 @@ pub enum SourceChange {
     Set { source: Box<Source> },
     /// Removes a source. Its stacks stay.
     Remove { name: String },
-    /// Records a look at the repository, which has begun when the source had this version.
-    RecordLook { name: String, version: u64, look: Look },
+    /// Records a poll of the repository, which has begun when the source had this version.
+    RecordLook { name: String, version: u64, look: PollResult },
     /// Stores the keys of SSH servers that the source has met for the first time, as lines of `known_hosts`.
     TrustHosts { name: String, keys: Vec<String> },
     /// Deploys the wanted commit again, also if it has failed or changes nothing.
@@ -36,9 +36,9 @@ impl From<SourceChange> for Command {
     }
 }
 
-/// Result of a look at a repository.
+/// Result of polling a repository.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Look {
+pub enum PollResult {
     /// The repository has the branch or tag of the main stack.
     Found {
         /// Commits by stack. Previews that are missing are removed.
@@ -64,7 +64,7 @@ pub struct Preparation {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of a deployment")]
 pub enum DeploymentStep {
-    /// The preparation has a trouble, and is tried again.
+    /// The preparation has failed temporarily, and is retried.
     Delay { commit: Commit, message: String },
     /// The commit cannot be applied.
     Refuse { commit: Commit, message: String },

@@ -92,7 +92,7 @@ pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
 }
 
-/// Returns the nodes on which tasks were displaced for others that have yet to take their room.
+/// Returns the nodes on which tasks were preempted for others that have yet to take their room.
 pub(crate) fn list_claimed_nodes(state: &State) -> impl Iterator<Item = NodeId> {
     state.unplaced_tasks().take_while(|_| state.has_priorities()).filter_map(|task| task.claimed_node)
 }
@@ -156,7 +156,7 @@ pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
 
 /// Returns how many more tasks of a service may move now. Slots without a running task count like moves, so that a rebalancing
 /// does not take the last tasks of a service in trouble.
-pub(crate) fn count_free_turns(state: &State, service: &Service, now: Timestamp) -> usize {
+pub(crate) fn count_allowed_moves(state: &State, service: &Service, now: Timestamp) -> usize {
     let parallelism = match service.active_update_config().parallelism {
         0 => return usize::MAX,
         slots => slots as usize,

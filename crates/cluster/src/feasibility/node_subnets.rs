@@ -178,7 +178,7 @@ fn find_small_prefix(network: &Network) -> Option<u8> {
 }
 
 /// Returns larger node subnets for a small network whose services would not fit on one node otherwise, the largest first. Each of the
-/// cluster's nodes can still get one.
+/// cluster's nodes can still get a subnet.
 fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
     let is_crowded = |prefix: &u8| network.services.len() + 3 > 1_usize << (32 - prefix);
     let Some(usual) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };

@@ -9,7 +9,7 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Returns whether tasks of this template are never displaced: they would not start again, other tasks need them for their
+/// Returns whether tasks of this template are never preempted: they would not start again, other tasks need them for their
 /// volumes, or they have data. Such data often binds a task to its node, so it would stay down. A negative priority says
 /// that this is acceptable.
 pub(crate) fn is_protected(state: &State, service: &Service, template: &TaskTemplate) -> bool {
@@ -44,7 +44,7 @@ pub(crate) fn add_if_feasible(
 }
 
 /// Service that needs room for its tasks.
-pub(crate) struct Displacer<'a> {
+pub(crate) struct Preemptor<'a> {
     state: &'a State,
     service: &'a Service,
     priority: i32,
@@ -52,13 +52,13 @@ pub(crate) struct Displacer<'a> {
     needed: BTreeSet<ServiceId>,
 }
 
-impl<'a> Displacer<'a> {
+impl<'a> Preemptor<'a> {
     pub(crate) fn new(state: &'a State, service: &'a Service) -> Self {
         let priority = state.find_priority(service);
-        Displacer { state, service, priority, needed: state.list_needed_services(service) }
+        Preemptor { state, service, priority, needed: state.list_needed_services(service) }
     }
 
-    /// Returns whether one of the service's tasks without a node is worth displacing others.
+    /// Returns whether one of the service's tasks without a node is worth preempting others.
     pub(crate) fn is_entitled(&self, task: &Task) -> bool {
         let (state, service) = (self.state, self.service);
         // An update is about to replace a task of an older template, unless it waits for a decision.
@@ -80,7 +80,7 @@ impl<'a> Displacer<'a> {
             && !state.has_returned_predecessor(task)
     }
 
-    /// Returns the tasks on a node that the service may displace.
+    /// Returns the tasks on a node that the service may preempt.
     pub(crate) fn list_victims(&self, node: NodeId) -> Vec<&'a Task> {
         let state = self.state;
         // Tasks that use the namespaces of another task would stop with it, whatever their priority is.

@@ -4,7 +4,7 @@ use super::rules::{Handler, Rules};
 use crate::{
     error::Obstacle,
     event::Event,
-    feasibility::{Locations, check_move, count_free_turns},
+    feasibility::{Locations, check_move, count_allowed_moves},
     ids::TaskId,
     level::Level,
     model::{AuditEntry, BalanceSettings, DesiredState, RebalanceMove},
@@ -34,7 +34,7 @@ pub(crate) fn start_move(step: RebalanceMove) -> Handler<'static> {
         let mut locations = Locations::new(state);
         let checked = check_move(&locations, step).map_err(reject)?;
         let (service, candidate) = (checked.service, checked.candidate);
-        if count_free_turns(state, service, state.now()) == 0 {
+        if count_allowed_moves(state, service, state.now()) == 0 {
             return Err(reject(Obstacle("other tasks of its service are moving".to_owned())));
         }
         let (id, template_version) = (TaskId(state.next_id()), service.template_version);

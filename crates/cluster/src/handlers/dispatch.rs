@@ -96,7 +96,7 @@ impl Command {
             Command::ReportTasks { reports } => tasks::report(reports),
             Command::CreateTasks { tasks } => tasks::create(tasks),
             Command::PlaceTasks { placements } => tasks::place(placements),
-            Command::DisplaceTasks { displacements } => tasks::preemption::displace(displacements),
+            Command::PreemptTasks { preemptions } => tasks::preemption::preempt(preemptions),
             Command::ExplainUnplaced { reasons, waits } => tasks::explain(reasons, waits),
             Command::SetDesired { tasks } => tasks::set_desired(tasks),
             Command::SetLost { tasks } => tasks::set_lost(tasks),

@@ -8,7 +8,7 @@ use crate::{
     level::Level,
     model::{
         AuditEntry, ChangeSubject, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, NotifyChange,
-        SentMessage, Silence, Target, TargetSpec, TargetUpdate,
+        NotifyTarget, SentMessage, Silence, TargetSpec, TargetUpdate,
     },
     state::{Rejection, State, notify::redact_target},
 };
@@ -45,7 +45,7 @@ pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
     }
 }
 
-/// Checks a caller who is no admin. Without an owner, a target would have the rights of an admin.
+/// Checks a non-admin caller. Without an owner, a target would have the rights of an admin.
 fn check_owner(user: User, owner: Option<&str>) -> Result<(), Refusal> {
     user.rights.check_anywhere(if owner.is_some() { Action::Deploy } else { Action::Manage })
 }
@@ -70,7 +70,7 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
         let name = &spec.name;
         let known = state.target(name);
         match known {
-            None => check_room(state, spec)?,
+            None => check_target_limits(state, spec)?,
             Some(known) if spec.owner.is_some() && known.spec.owner != spec.owner => {
                 return Err(Rejection::Conflict(format!(
                     "somebody else has a target {name}; choose another name"
@@ -85,7 +85,7 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
         }
         // A call at intervals has no messages.
         let kept = known.filter(|_| !spec.is_heartbeat());
-        let mut target = kept.map(|known| Target::clone(known)).unwrap_or_default();
+        let mut target = kept.map(|known| NotifyTarget::clone(known)).unwrap_or_default();
         if !spec.reports_deployments {
             target.deployed = OrdMap::new();
         } else if !target.spec.reports_deployments || target.spec.stacks != spec.stacks {
@@ -96,11 +96,11 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
                 .collect();
         }
         let (spec, revision) = (spec.clone(), choose_revision(state));
-        Ok(record(Target { spec, revision, failure: String::new(), failing_since: None, ..target }))
+        Ok(record(NotifyTarget { spec, revision, failure: String::new(), failing_since: None, ..target }))
     })
 }
 
-fn check_room(state: &State, spec: &TargetSpec) -> Result<(), Rejection> {
+fn check_target_limits(state: &State, spec: &TargetSpec) -> Result<(), Rejection> {
     let own = state.targets().filter(|target| target.spec.owner == spec.owner).count();
     let of_users = state.targets().filter(|target| target.spec.owner.is_some()).count();
     let (holders, limit) = match spec.owner {
@@ -177,8 +177,11 @@ fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<
     Ok(record(target))
 }
 
-fn copy_target(state: &State, name: &str) -> Result<Target, Rejection> {
-    state.target(name).map(|known| Target::clone(known)).ok_or_else(|| Rejection::missing("target", name))
+fn copy_target(state: &State, name: &str) -> Result<NotifyTarget, Rejection> {
+    state
+        .target(name)
+        .map(|known| NotifyTarget::clone(known))
+        .ok_or_else(|| Rejection::missing("target", name))
 }
 
 /// Returns an unused number. The first id is 0, which stands for no message.
@@ -186,7 +189,7 @@ fn choose_revision(state: &State) -> u64 {
     state.next_id().max(1)
 }
 
-fn record(target: Target) -> Vec<Event> {
+fn record(target: NotifyTarget) -> Vec<Event> {
     vec![Event::TargetRecorded { target: Arc::new(target) }]
 }
 

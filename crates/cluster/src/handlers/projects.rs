@@ -80,7 +80,7 @@ fn check_shared_limits(state: &State, stack: &str, added: u64) -> Result<(), Ref
     Ok(())
 }
 
-/// Checks that a stack has the files of a container. Those of other stacks cannot be named.
+/// Checks that a stack has the files of a container. A container cannot name the files of another stack.
 pub(super) fn check_files(state: &State, stack: &str, container: &ContainerSpec) -> Result<(), Rejection> {
     let is_complete =
         container.project_versions().all(|version| state.project_content(stack, version).is_some());

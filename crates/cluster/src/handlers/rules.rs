@@ -31,7 +31,7 @@ type Check<'a> = Box<dyn Fn(User) -> Result<(), Refusal> + 'a>;
 /// Conditions for proposing a command, and what others may learn about it.
 pub(super) struct Rules<'a> {
     level: Level,
-    /// Check for callers who are no admins.
+    /// Check for non-admin callers.
     check: Check<'a>,
     /// Check for all callers.
     guard: Check<'a>,

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     access::{Action, Refusal, User},
-    command::{Command, DeploymentStep, Look, SourceChange},
+    command::{Command, DeploymentStep, PollResult, SourceChange},
     event::Event,
     level::Level,
     model::{
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// Largest number of sources. The leader polls all of them.
 const MAX_SOURCES: usize = 500;
-/// Largest number of sources of one user who is no admin.
+/// Largest number of sources of one non-admin user.
 const MAX_OWN_SOURCES: usize = 50;
 /// Largest number of former previews that a source records. The data of further ones stays.
 const MAX_FORMER_PREVIEWS: usize = 500;
@@ -143,7 +143,7 @@ pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
     match change {
         SourceChange::Set { source } => set(source),
         SourceChange::Remove { name } => remove(name),
-        SourceChange::RecordLook { name, version, look } => record_look(name, *version, look),
+        SourceChange::RecordLook { name, version, look } => record_poll(name, *version, look),
         SourceChange::TrustHosts { name, keys } => trust_hosts(name, keys),
         SourceChange::Request { stack } => deployments::request(stack),
         SourceChange::Approve { stack, number } => deployments::approve(stack, *number),
@@ -246,8 +246,8 @@ fn remove(name: &str) -> Handler<'_> {
     })
 }
 
-/// Records a look at a repository, unless the source has changed since it began. So a slow look brings no old commit back.
-fn record_look<'a>(name: &'a str, version: u64, look: &'a Look) -> Handler<'a> {
+/// Records a poll of a repository, unless the source has changed meanwhile. So a slow poll cannot bring an old commit back.
+fn record_poll<'a>(name: &'a str, version: u64, look: &'a PollResult) -> Handler<'a> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
         let known = find_source(state, name)?;
         if known.version != version {
@@ -255,8 +255,8 @@ fn record_look<'a>(name: &'a str, version: u64, look: &'a Look) -> Handler<'a> {
         }
         let mut draft = Draft::new(state, known);
         let (wanted, skipped_branches) = match look {
-            Look::Found { stacks, skipped_branches } => (stacks, skipped_branches),
-            Look::Failed(message) => {
+            PollResult::Found { stacks, skipped_branches } => (stacks, skipped_branches),
+            PollResult::Failed(message) => {
                 let since = known.error.as_ref().map_or(state.now(), |error| error.since);
                 draft.source.error = Some(SourceError { message: message.clone(), since });
                 return Ok(draft.finish());

@@ -165,7 +165,7 @@ pub(crate) fn explain<'a>(
     })
 }
 
-/// Accepts reports of a task's own node, if they advance the task's state or contain other news.
+/// Accepts reports of a task's own node, if they advance the task's state or contain other changes.
 pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
     let level = reports.iter().map(TaskReport::level).max().unwrap_or_default();
     Rules::for_controllers(level).with_events(move |state| {
@@ -176,14 +176,14 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
             let from = reached.get(&report.task).copied().unwrap_or(task.status.state);
             // Only controllers set the other states.
             let is_agent_state = report.state > TaskState::Assigned && report.state != TaskState::Orphaned;
-            // `has_news` compares a report with the state before the command. After another report of the same command, a
+            // `has_status_changes` compares a report with the state before the command. After another report of the same command, a
             // report that restores that state is news too: for example, a container was paused and then resumed.
             let repeats_earlier_report = state.level() >= Level::FOURTH
                 && !from.is_final()
                 && reached.get(&report.task) == Some(&report.state);
             let is_forward = from.may_become(report.state)
                 || repeats_earlier_report
-                || has_news(state, task, report)
+                || has_status_changes(state, task, report)
                 || planted_bugs::is_active(Bug::ReportsGoBack);
             if task.node == Some(report.node) && is_agent_state && is_forward {
                 reached.insert(report.task, report.state);
@@ -206,7 +206,7 @@ impl State {
         self.task(report.task).is_some_and(|task| {
             task.node == Some(report.node)
                 && task.status.state == report.state
-                && !has_news(self, task, report)
+                && !has_status_changes(self, task, report)
         })
     }
 }
@@ -214,7 +214,7 @@ impl State {
 /// Returns whether a report that repeats the state of `task` contains other changes: the progress of preparing, the
 /// reason for waiting, or a running task's pause, addresses or message. Below feature level 3, such reports are
 /// ignored, and below feature level 4 new reasons for waiting are.
-fn has_news(state: &State, task: &Task, report: &TaskReport) -> bool {
+fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
     let has_changes = match report.state {
         TaskState::Preparing => task.status.message != report.message,
         TaskState::Ready => state.level() >= Level::FOURTH && task.status.message != report.message,
@@ -227,7 +227,7 @@ fn has_news(state: &State, task: &Task, report: &TaskReport) -> bool {
                 || has_arrived
                 || task.status.paused != report.paused
                 || task.status.message != report.message
-                || has_container_news(task, report)
+                || has_container_changes(task, report)
         }
         _ => false,
     };
@@ -235,7 +235,7 @@ fn has_news(state: &State, task: &Task, report: &TaskReport) -> bool {
 }
 
 /// Returns whether a report differs from the last one about a standalone container.
-fn has_container_news(task: &Task, report: &TaskReport) -> bool {
+fn has_container_changes(task: &Task, report: &TaskReport) -> bool {
     let status = &task.status;
     report.container.is_some()
         && (status.container != report.container

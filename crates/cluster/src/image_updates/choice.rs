@@ -7,7 +7,7 @@ use super::{is_new_image, list_names_to_check, policy::find_restraining_label};
 use crate::{
     ids::Timestamp,
     level::Level,
-    model::{ExcludedImage, Exclusion, ImageFindings, ImageNews, ImageParts, ImagePolicy, Service},
+    model::{ExcludedImage, Exclusion, ImageCheckResult, ImageFindings, ImageParts, ImagePolicy, Service},
     state::State,
     versions::Version,
 };
@@ -40,7 +40,7 @@ pub struct ImageVariant {
     pub labels: BTreeMap<String, String>,
 }
 
-/// Images behind one digest, by the platforms for which there is one.
+/// Images behind one digest, by platform.
 pub type Variants = BTreeMap<String, ImageVariant>;
 
 /// Knowledge of a check about a registry.
@@ -238,10 +238,10 @@ fn is_same(first: &Variants, second: &Variants) -> bool {
 
 /// Returns the findings in a form that all controllers of the cluster can store.
 #[must_use]
-pub fn create_news(state: &State, findings: ImageFindings) -> ImageNews {
+pub fn create_check_result(state: &State, findings: ImageFindings) -> ImageCheckResult {
     match state.level() >= Level::SEVENTH {
-        true => ImageNews::Examined(Box::new(findings)),
-        false if findings.restraining_label.is_empty() => ImageNews::Found(findings.images),
-        false => ImageNews::Found(Vec::new()),
+        true => ImageCheckResult::Examined(Box::new(findings)),
+        false if findings.restraining_label.is_empty() => ImageCheckResult::Found(findings.images),
+        false => ImageCheckResult::Found(Vec::new()),
     }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
     let (mut notes, jobs) = (Vec::new(), list_following_jobs(state, spec));
     // Services that keep their image, by this image and by that of the file.
-    let mut keepers: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
+    let mut wake_reasons: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
     for (name, wanted) in &mut spec.services {
         let Some(policy) = find_policy(state, wanted) else { continue };
         let unset =
@@ -32,20 +32,21 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
             "it keeps its image, because {reason}; to take that of the file: wharf update {name} --image {image}"
         );
         notes.push((name.clone(), note));
-        keepers.entry((current.clone(), image.clone())).or_default().push(service);
+        wake_reasons.entry((current.clone(), image.clone())).or_default().push(service);
         image.clone_from(current);
     }
     for (name, wanted) in spec.services.iter_mut().filter(|(name, _)| !jobs.contains_key(*name)) {
         let found = state.service_named(&ServiceName::new(&spec.name, name));
         let Some(service) = found.filter(|_| find_policy(state, wanted).is_some()) else { continue };
         let (current, image) = (&service.spec.template.container.image, &mut wanted.template.container.image);
-        let Some(keepers) = keepers.get(&(current.clone(), image.clone())) else { continue };
-        let is_leader =
-            |keeper: &&&Service| list_companions(state, keeper).iter().any(|other| other.id == service.id);
-        let Some(keeper) = keepers.iter().find(is_leader) else { continue };
+        let Some(wake_reasons) = wake_reasons.get(&(current.clone(), image.clone())) else { continue };
+        let is_leader = |wake_reason: &&&Service| {
+            list_companions(state, wake_reason).iter().any(|other| other.id == service.id)
+        };
+        let Some(wake_reason) = wake_reasons.iter().find(is_leader) else { continue };
         notes.push((
             service.name.clone(),
-            format!("it keeps its image, because it changes together with {}", keeper.name),
+            format!("it keeps its image, because it changes together with {}", wake_reason.name),
         ));
         image.clone_from(current);
     }

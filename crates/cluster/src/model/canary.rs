@@ -98,8 +98,7 @@ impl Service {
         self.rollout.as_ref().is_some_and(|rollout| rollout.canary_versions.contains(&version))
     }
 
-    /// Returns the percentage of the requests for the canaries with the version of `task`. Those of an update that has failed or
-    /// was replaced get none.
+    /// Returns the percentage of the requests for the canaries with the version of `task`. Canaries of a failed or replaced update get no requests.
     #[must_use]
     pub fn find_canary_share(&self, task: &Task) -> u32 {
         let is_current = self.runs_canary()

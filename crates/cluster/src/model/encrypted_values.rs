@@ -4,7 +4,7 @@
 use super::file::{FileKind, FileUse};
 use std::collections::BTreeMap;
 
-/// Target of the secret that has the values for the marks. It is no path, so agents that do not know it reject the task
+/// Target of the secret that has the values for the marks. It is not a path, so agents that do not know it reject the task
 /// instead of starting it with the marks.
 pub const ENVIRONMENT_TARGET: &str = "environment";
 

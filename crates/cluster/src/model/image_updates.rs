@@ -78,7 +78,7 @@ pub struct ImageHistory {
     pub declared: String,
     /// Last update by the cluster since then. It may have been rolled back.
     pub installed: Option<InstalledImage>,
-    /// Higher tag or new image that is no candidate. (Since feature level 7.)
+    /// Higher tag or new image that is not a candidate. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub excluded: Option<ExcludedImage>,
     /// Label of an image because of which candidates are only reported; may be empty. (Since feature level 7.)
@@ -95,7 +95,7 @@ pub struct ExcludedImage {
     pub reason: Exclusion,
 }
 
-/// Reason why an image is no candidate.
+/// Reason why an image is not a candidate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exclusion {
     /// It lacks this platform, which may still be built.
@@ -155,9 +155,9 @@ pub struct InstalledImage {
     pub at: Timestamp,
 }
 
-/// Result of a step of the leader.
+/// Result of the leader's check for new images, or of its preparation of an update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ImageNews {
+pub enum ImageCheckResult {
     /// The registry offers these new images, the best first.
     Found(Vec<String>),
     /// The check has failed for this reason.

@@ -5,8 +5,8 @@ use super::{
     Condition, ContainerHealth, ContainerPhase, ContainerRestart, CopyMode, CsiRole, CsiScope, CsiSharing,
     DeploymentState, DesiredState, Distance, EndpointMode, ExecutionState, FailureAction, FileKind,
     HolderRole, IpcMode, JoinRole, LogDriver, MessageKind, NetworkDriver, NetworkMode, NodeState, Order,
-    Overlap, PluginScope, PortMode, Propagation, Protocol, PullPolicy, RebalanceGoal, RestartCondition,
-    RolloutState, Strategy, Submounts, TaskState, TroubleCause, Way,
+    Overlap, PeerPath, PluginScope, PortMode, Propagation, Protocol, PullPolicy, RebalanceGoal,
+    RestartCondition, RolloutState, Strategy, Submounts, TaskState, TroubleCause,
 };
 use std::fmt;
 
@@ -82,9 +82,9 @@ keywords!(
     NetworkDriver::Overlay => "overlay", NetworkDriver::Bridge => "bridge", NetworkDriver::Cni => "cni",
 );
 keywords!(
-    Way, Some(Way::Plain),
-    Way::Plain => "plain", Way::Direct => "direct", Way::Outward => "outward", Way::Inward => "inward",
-    Way::Relayed => "relayed", Way::Relay => "relay", Way::Client => "client",
+    PeerPath, Some(PeerPath::Plain),
+    PeerPath::Plain => "plain", PeerPath::Direct => "direct", PeerPath::Outward => "outward", PeerPath::Inward => "inward",
+    PeerPath::Relayed => "relayed", PeerPath::Relay => "relay", PeerPath::Client => "client",
 );
 keywords!(CopyMode, None, CopyMode::Pause => "pause", CopyMode::Stop => "stop", CopyMode::Run => "run");
 keywords!(

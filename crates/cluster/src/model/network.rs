@@ -50,7 +50,7 @@ const MIN_MTU: u16 = 576;
 /// Parses the MTU of a network. As in Docker, 0 means that it has none.
 ///
 /// # Errors
-/// If the text is no number, or no valid MTU.
+/// If the text is not a number, or no valid MTU.
 pub fn parse_mtu(text: &str) -> Result<Option<u16>, InvalidValue> {
     match text.parse() {
         Ok(0) => Ok(None),

@@ -49,7 +49,7 @@ impl TargetSpec {
 /// Receiver of messages, with all that a new leader needs to continue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Target {
+pub struct NotifyTarget {
     /// Settings.
     pub spec: Arc<TargetSpec>,
     /// Number of the last decision about its messages. No number is used twice.
@@ -188,9 +188,9 @@ pub enum MessageKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TargetUpdate {
-    /// Changes of [`Target::reported`]. `None` removes an entry.
+    /// Changes of [`NotifyTarget::reported`]. `None` removes an entry.
     pub reported: Vec<(String, Option<ReportedProblem>)>,
-    /// Changes of [`Target::deployed`]. `None` removes an entry.
+    /// Changes of [`NotifyTarget::deployed`]. `None` removes an entry.
     pub deployed: Vec<(ChangeSubject, Option<Timestamp>)>,
     /// Message about these changes.
     pub message: Option<Message>,

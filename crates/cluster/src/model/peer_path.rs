@@ -2,36 +2,36 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Way in which a node reaches another one. All but the first use WireGuard in every network.
+/// Path on which this node reaches a peer. All paths except `Plain` use WireGuard in every network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Way {
-    /// Both are in one site, so only encrypted networks use WireGuard.
+pub enum PeerPath {
+    /// Both nodes are in one site, so only encrypted networks use WireGuard.
     #[default]
     Plain,
-    /// Each reaches the address of the other.
+    /// Each node reaches the address of the other.
     Direct,
-    /// Only this node reaches the address of the other. It keeps the way through its router open.
+    /// Only this node reaches the address of the peer. This node keeps the mapping in its NAT gateway alive.
     Outward,
-    /// Only the other node reaches this one. Its packets show where it is.
+    /// Only the peer reaches this node, which learns the peer's endpoint from its packets.
     Inward,
-    /// Neither reaches the other for sure. They use a relay until they find a direct way.
+    /// Neither node reaches the other for sure. They use a relay until they find a direct path.
     Relayed,
-    /// As `Outward`, and the other node passes packets on for this one.
+    /// As `Outward`, and the peer is a relay for this node.
     Relay,
-    /// As `Inward`, and this node passes packets on for the other one.
+    /// As `Inward`, and this node is a relay for the peer.
     Client,
 }
 
-impl Way {
-    /// Returns whether a router with NAT may be between the nodes.
+impl PeerPath {
+    /// Returns whether a NAT gateway may be between the nodes.
     #[must_use]
     pub fn passes_nat(self) -> bool {
-        !matches!(self, Way::Plain | Way::Direct)
+        !matches!(self, PeerPath::Plain | PeerPath::Direct)
     }
 
     /// Returns whether the other node is known to receive packets at its own address.
     #[must_use]
     pub fn has_fixed_endpoint(self) -> bool {
-        matches!(self, Way::Plain | Way::Direct | Way::Outward | Way::Relay)
+        matches!(self, PeerPath::Plain | PeerPath::Direct | PeerPath::Outward | PeerPath::Relay)
     }
 }

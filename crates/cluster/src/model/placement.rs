@@ -13,7 +13,7 @@ pub const PRIORITY_LABEL: &str = "wharf.priority";
 /// Parses a priority.
 ///
 /// # Errors
-/// When the text is no number within the limits.
+/// When the text is not a number within the limits.
 pub fn parse_priority(text: &str) -> Result<i32, InvalidValue> {
     text.parse().ok().filter(|priority| (-MAX_PRIORITY..=MAX_PRIORITY).contains(priority)).ok_or_else(|| {
         InvalidValue(format!(
@@ -36,7 +36,7 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
     /// Choice among suitable nodes.
     pub strategy: Strategy,
-    /// Importance. Tasks without room displace those with a lower priority. (Since feature level 6.)
+    /// Importance. Tasks without room preempt those with a lower priority. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub priority: i32,
     /// Rules about the nodes of other services. (Since feature level 6.)
@@ -157,7 +157,7 @@ impl FromStr for Constraint {
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let equal = text.split_once("==").map(|(key, value)| (key, Comparison::Equal, value));
         let different = text.split_once("!=").map(|(key, value)| (key, Comparison::NotEqual, value));
-        // The first operator counts, because the value may contain the other one.
+        // Split at the first operator, because the value may contain an operator too.
         let Some((key, comparison, value)) =
             equal.into_iter().chain(different).min_by_key(|(key, ..)| key.len())
         else {

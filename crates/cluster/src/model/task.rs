@@ -43,7 +43,7 @@ pub struct Task {
     /// its agent does not stop it. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub lost: bool,
-    /// Node on which tasks were displaced for this one, until it has a node. (Since feature level 6.)
+    /// Node on which tasks were preempted for this task. Cleared when this task is placed. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub claimed_node: Option<NodeId>,
     /// Devices and shared namespaces that the task got on its node. (Since feature level 4.)
@@ -71,7 +71,7 @@ pub struct Task {
     /// Move to another node that has not ended. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub moving: Option<Arc<TaskMove>>,
-    /// Those of `status.addresses` that the task has brought from another node. (Since feature level 5.)
+    /// Entries of `status.addresses` that the task has brought from another node. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept_addresses: Vec<(u32, Ipv4Addr)>,
 }
@@ -112,10 +112,11 @@ pub enum StopReason {
     VolumeMoved,
     /// A volume of the task is copied or restored.
     VolumeHeld,
-    /// The task used namespaces of another one that has stopped.
+    /// The task used namespaces of another task, which has stopped.
     NamespacesLost,
     /// A task of this service has a higher priority, and needs the room. (Since feature level 6.)
-    Displaced(ServiceId),
+    #[serde(rename = "Displaced")]
+    Preempted(ServiceId),
     /// Another task has the slot.
     Surplus,
     /// The task was to replace a lost one, whose node has returned. (Since feature level 6.)

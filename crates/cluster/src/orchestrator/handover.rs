@@ -15,16 +15,16 @@ use std::sync::Arc;
 
 /// Continues to replace a task that stays until its successor runs. Returns `None` if the slot has no such task, or if it has
 /// to stop now: its successor runs, or cannot run on any node, or has failed as often as the restart policy allows.
-/// `displaced` are the tasks of the slot that have to leave their nodes, and `remaining` the others.
+/// `leaving` are the tasks of the slot that have to leave their nodes, and `remaining` the others.
 pub(super) fn replace_successor_first(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
-    displaced: &[&Arc<Task>],
+    leaving: &[&Arc<Task>],
     remaining: &[&Arc<Task>],
     changes: &mut ReconciliationBuilder,
 ) -> Option<SlotResult> {
     let (staying, leaving): (Vec<_>, Vec<_>) =
-        displaced.iter().copied().partition(|task| awaits_successor(context, task));
+        leaving.iter().copied().partition(|task| awaits_successor(context, task));
     let previous = staying.first()?;
     // Tasks that do not run yet are of no use until then.
     leaving.into_iter().for_each(|task| lost_tasks::release_slot(context, task, changes));

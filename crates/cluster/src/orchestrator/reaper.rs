@@ -77,7 +77,7 @@ fn find_max_kept_tasks(context: &Context<'_>) -> usize {
     // A larger maximum counts as unlimited.
     let max_restarts =
         policy.and_then(|policy| policy.max_attempts).filter(|max| *max <= MAX_COUNTED_RESTARTS);
-    // The first task of a slot is no restart, so there is one more task than restarts.
+    // The first task of a slot is not a restart, so there is one more task than restarts.
     let counted_tasks = max_restarts.map_or(0, |max| max as usize + 1);
     context.limits.max_ended_tasks.max(counted_tasks).max(2)
 }

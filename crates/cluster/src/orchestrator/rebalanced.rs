@@ -1,5 +1,16 @@
-//! Slots that a rebalancing moves to another node. The previous task stops as in an update: when its successor can take over. It
-//! continues if the successor fails before.
+//! Completes the moves of a rebalancing. The move's command (`handlers/balance.rs`) creates a successor on
+//! the new node. The slot then has two tasks, until one of these things happens:
+//!
+//! ```text
+//!  previous task and successor
+//!    +-- the successor can take over ------> stop the previous task: the slot has moved
+//!    +-- the successor fails --------------> do not restart it: the previous task continues
+//!    +-- MOVE_TIMEOUT passes --------------> stop the successor: the previous task continues
+//!    +-- either task must leave its node --> stop neither here: `restart` takes that task away
+//!    +-- the template changes -------------> the rollout takes over
+//! ```
+//!
+//! Only the successor's flag `rebalances` records the move, so a new leader needs no plan to complete it.
 
 use super::{
     context::{Context, SlotTasks},

@@ -40,23 +40,23 @@ pub(super) fn reconcile_slot(
     if lost_tasks::resolve_returned_tasks(context, slot, changes) {
         return SlotResult::Replacing;
     }
-    let is_displaced = |task: &Task| context.cannot_stay(task) || node_trouble::is_stuck(context, task);
-    let (displaced, remaining): (Vec<_>, Vec<_>) = slot.wanted().partition(|task| is_displaced(task));
+    let must_leave = |task: &Task| context.cannot_stay(task) || node_trouble::is_stuck(context, task);
+    let (leaving, remaining): (Vec<_>, Vec<_>) = slot.wanted().partition(|task| must_leave(task));
     // On a drained node, tasks that depend on these stop first.
-    if let Some(delay) = displaced.iter().find_map(|task| stop_order::find_drain_delay(context, task)) {
+    if let Some(delay) = leaving.iter().find_map(|task| stop_order::find_drain_delay(context, task)) {
         delay.reconcile_afterwards(context, changes);
         return SlotResult::Replacing;
     }
-    if let Some(result) = handover::replace_successor_first(context, slot, &displaced, &remaining, changes) {
+    if let Some(result) = handover::replace_successor_first(context, slot, &leaving, &remaining, changes) {
         return result;
     }
-    if let Some(first) = displaced.first() {
+    if let Some(first) = leaving.first() {
         // Only a limited number of tasks moves to other nodes in each interval.
         if !changes.take_move(|| context.count_remaining_moves()) {
             changes.reconcile_at(context.service.id, context.now.plus(context.limits.move_interval));
             return SlotResult::Replacing;
         }
-        for task in &displaced {
+        for task in &leaving {
             lost_tasks::release_slot(context, task, changes);
         }
         let version = context.successor_version(first.template_version);
@@ -150,8 +150,7 @@ pub(super) fn run_waiting_tasks(
             changes.reconcile_at(context.service.id, until);
             continue;
         }
-        // A task without a node may never get one, so it does not keep a task of the slot that has a node
-        // from running.
+        // An unplaced task may never be placed, so it must not block a placed task of its slot.
         let may_wait = task.node.is_none() && slot.wanted().any(|other| other.node.is_some());
         if !may_wait && context.state.find_blocking_task((&**task).into()).is_none() {
             changes.set_desired(task, DesiredState::Running);

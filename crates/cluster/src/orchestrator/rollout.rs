@@ -3,6 +3,26 @@
 //!
 //! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by themselves. The desired
 //! state `Shutdown` stops a task, or marks an ended one as replaced.
+//!
+//! # States
+//!
+//! ```text
+//!  new template --> Updating -- all slots are updated --> Completed
+//!                      |
+//!                      +-- too many failures, and no rollback --> Paused
+//!                      | too many failures, with `failure_action: rollback`
+//!                      v
+//!  undo ---------> RollingBack -- all slots are restored --> RolledBack
+//!                      |
+//!                      +-- too many failures --> RollbackPaused
+//! ```
+//!
+//! A new template or an undo starts a new rollout from any state. An update also pauses if its rollback is
+//! impossible: its author may not run the previous template, or a port or network of that template is gone.
+//!
+//! This module proposes the transitions, and `handlers/services.rs` applies them. The progress of each slot
+//! is not stored. `progress` derives it from the slot's tasks, so a new leader continues where the last
+//! leader stopped.
 
 mod progress;
 

@@ -37,8 +37,8 @@ pub struct DrainImpact {
 pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Rejection> {
     let mut after = state.clone();
     let mut services = simulate_drain(&mut after, node)?;
-    let displaced = super::list_displaced(state, &after).into_iter().filter(|task| task.new_node.is_none());
-    services.extend(displaced.filter_map(|task| Some(after.service_named(&task.service)?.id)));
+    let preempted = super::list_preempted(state, &after).into_iter().filter(|task| task.new_node.is_none());
+    services.extend(preempted.filter_map(|task| Some(after.service_named(&task.service)?.id)));
     let impacts = services.iter().filter_map(|id| {
         // A run is a service whose only task is never replaced. It may have been removed after the end of this task.
         let service = after.service(*id).or_else(|| state.service(*id))?;

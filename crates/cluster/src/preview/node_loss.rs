@@ -1,10 +1,10 @@
 //! Predicts what happens to the tasks of nodes that are lost without warning.
 
 use super::{
-    DisplacedTask,
+    PreemptedTask,
     drain::NO_SECOND_START,
     drain_plan::{Fate, find_fate},
-    list_displaced,
+    list_preempted,
     simulation::{SimulatedServices, execute, run_until_stable},
     sleepers::{Sleeper, list_sleepers},
 };
@@ -22,7 +22,7 @@ pub struct NodeLoss {
     /// Tasks of these nodes.
     pub tasks: Vec<LostTask>,
     /// Tasks of other nodes that stop for more important ones.
-    pub displaced: Vec<DisplacedTask>,
+    pub preempted: Vec<PreemptedTask>,
     /// Sleeping services that could no longer wake, or whose data would be used from another node.
     pub sleepers: Vec<Sleeper>,
 }
@@ -70,7 +70,7 @@ pub fn plan_node_loss(state: &State, nodes: &BTreeSet<NodeId>) -> Result<NodeLos
     });
     Ok(NodeLoss {
         tasks: tasks.collect(),
-        displaced: list_displaced(state, &after),
+        preempted: list_preempted(state, &after),
         sleepers: list_sleepers(state, &after, nodes)?,
     })
 }

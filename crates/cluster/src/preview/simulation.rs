@@ -90,7 +90,7 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
             execute(copy, now, command)?;
         }
         // Tasks of any service may have to make room, and then need successors.
-        let others = decisions.displacements.keys().flat_map(|node| copy.list_live_tasks(*node));
+        let others = decisions.preemptions.keys().flat_map(|node| copy.list_live_tasks(*node));
         for stopping in others.filter(|task| task.desired > DesiredState::Running) {
             is_idle &= !reconciled.insert(stopping.service);
         }

@@ -17,9 +17,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of these intervals for which a node has to be short of memory.
 const SHORTAGE_INTERVALS: u32 = 2;
 /// Time for which a node gets no tasks after it was short of memory. They may only have been small because they were new.
-const SHORTAGE_MEMORY: Duration = Duration::from_secs(3600);
+const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(3600);
 /// Time for which a node gets no task of a service after one has failed there within [`EARLY_FAILURE`] of its start.
-const FAILURE_MEMORY: Duration = Duration::from_secs(24 * 3600);
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(24 * 3600);
 const EARLY_FAILURE: Duration = Duration::from_secs(60);
 
 /// Observations of the nodes by one leader. The next leader waits for the whole stable time again.
@@ -76,7 +76,7 @@ impl Rebalancer {
         planner.sources.retain(|node| find_stable(node).is_some());
         planner.targets.retain(|node| {
             find_stable(node)
-                .is_some_and(|seen| seen.last_shortage.is_none_or(|time| has_lasted(time, SHORTAGE_MEMORY)))
+                .is_some_and(|seen| seen.last_shortage.is_none_or(|time| has_lasted(time, SHORTAGE_COOLDOWN)))
         });
         planner.short.retain(|node| {
             let since = find_stable(node).and_then(|seen| seen.short_since);
@@ -87,7 +87,7 @@ impl Rebalancer {
             for task in state.tasks_of(*id) {
                 // A service that is being scaled or restarted may soon be even without help.
                 movable.is_spread &= task.rebalances || has_lasted(task.created, stable_time);
-                if has_failed_early(task) && !has_lasted(task.status.since, FAILURE_MEMORY) {
+                if has_failed_early(task) && !has_lasted(task.status.since, FAILURE_COOLDOWN) {
                     movable.avoided.extend(task.node);
                 }
             }

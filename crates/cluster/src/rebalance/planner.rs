@@ -12,7 +12,7 @@ use crate::{
     ids::{NodeId, ServiceId, TaskId},
     model::{Distance, Node, RebalanceGoal, RebalanceMove, Reservation, Service, Strategy, TaskState},
     planted_bugs::{self, Bug},
-    sleep::{KeptRoom, list_kept_rooms},
+    sleep::{ReservedCapacity, list_reserved_capacity},
     state::{NodeLoad, State, apply},
 };
 use std::{
@@ -32,7 +32,7 @@ pub(super) struct Movable {
     pub(super) service: Arc<Service>,
     /// Number of its tasks on each node that has some.
     counts: BTreeMap<NodeId, usize>,
-    /// Those that may move.
+    /// Tasks that may move, by node.
     tasks: BTreeMap<NodeId, Vec<TaskId>>,
     /// Bytes that its largest task uses.
     memory: u64,
@@ -110,7 +110,7 @@ pub(super) struct Planner {
     /// Moves so far, each with the old node.
     pub(super) moves: Vec<(RebalanceMove, NodeId)>,
     max_moves: usize,
-    kept_rooms: Vec<KeptRoom>,
+    reserved_capacity: Vec<ReservedCapacity>,
 }
 
 impl Planner {
@@ -139,7 +139,7 @@ impl Planner {
         let (short, mut targets): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
             sources.iter().copied().partition(is_short);
         list_claimed_nodes(state).for_each(|node| _ = targets.remove(&node));
-        let kept_rooms = list_kept_rooms(state);
+        let reserved_capacity = list_reserved_capacity(state);
         let (state, reports) = (state.clone(), reports.clone());
         Planner {
             state,
@@ -151,7 +151,7 @@ impl Planner {
             short,
             moves: Vec::new(),
             max_moves,
-            kept_rooms,
+            reserved_capacity,
         }
     }
 
@@ -167,7 +167,7 @@ impl Planner {
         let mut order: Vec<ServiceId> =
             self.services.iter().filter(|(_, movable)| movable.is_spread).map(|(id, _)| *id).collect();
         order.sort_by_cached_key(|id| self.services.get(id).is_some_and(Movable::is_interrupted));
-        // A move can free the room that one of an earlier pass lacked.
+        // A move can free capacity that a move of an earlier pass lacked.
         let passes = [
             Pass::Spread,
             Pass::OtherTarget,
@@ -327,7 +327,7 @@ impl Planner {
         let template = &movable.service.spec.template;
         // The scheduler keeps processors and memory free for the tasks that need a node's devices.
         let mut load = self.state.load(to);
-        self.kept_rooms.iter().filter(|room| room.node == to).for_each(|room| room.add_to(&mut load));
+        self.reserved_capacity.iter().filter(|room| room.node == to).for_each(|room| room.add_to(&mut load));
         let strands_devices = template.resources.reservations != Reservation::default()
             && node.description.devices.iter().any(|device| load.find_free_part(device) > 0);
         let candidate = Candidate { template, service: task.service, slot: task.slot };

@@ -1,7 +1,7 @@
 //! Follows the moves of a plan. Their progress is in the tasks alone, so any leader can answer.
 
 use crate::{
-    feasibility::{Locations, check_move, count_free_turns, is_moving},
+    feasibility::{Locations, check_move, count_allowed_moves, is_moving},
     ids::{ServiceId, Timestamp},
     model::{FailureAction, RebalanceMove, TaskState},
     state::State,
@@ -47,7 +47,7 @@ pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> V
                 continue;
             }
         };
-        let free = turns.entry(service.id).or_insert_with(|| count_free_turns(state, service, now));
+        let free = turns.entry(service.id).or_insert_with(|| count_allowed_moves(state, service, now));
         let goes_on = service.active_update_config().failure_action == FailureAction::Continue;
         all.push(if failed.contains(&service.id) && !goes_on {
             MoveProgress::Skipped("another move of its service has failed".to_owned())

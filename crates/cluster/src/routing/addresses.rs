@@ -154,7 +154,7 @@ impl NodeAddresses {
         result
     }
 
-    /// Returns the addresses for a name that has the `present` ones. These stay as long as they serve.
+    /// Returns the addresses for a host name. Its `present` addresses are kept as long as they serve requests.
     ///
     /// # Errors
     /// Returns the reason if there is no address.

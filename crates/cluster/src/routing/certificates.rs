@@ -286,7 +286,7 @@ pub fn record_failure(
     }
 }
 
-/// Returns the certificates to remove. Those of ACME stay until they expire, because their routes may return, and authorities limit
+/// Returns the certificates to remove. ACME certificates stay until they expire, because their routes may return, and authorities limit
 /// the number of certificates and of failures.
 pub fn list_obsolete<'a>(
     state: &'a State,

@@ -35,7 +35,7 @@ pub(super) struct Search<'a> {
     pub(super) needed: &'a mut Needed,
 }
 
-/// Returns whether the routes of a service may depend on the settings of another one in its stack. An admin's routes need no permits,
+/// Returns whether the routes of a service may depend on the settings of another service in its stack. An admin's routes need no permits,
 /// so a user must not decide about them.
 pub(super) fn may_rely_on(service: &Service, other: &Service) -> bool {
     has_limited_routes(&service.spec) || is_of_admin(other)

@@ -35,7 +35,7 @@ pub(super) struct Middlewares<'a> {
     backends: &'a Backends<'a>,
     /// Services that define each name, by their stacks.
     owners: BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a Labelled<'a>>>>,
-    /// Middlewares that routes have used. Finding their helpers may take a look at all services.
+    /// Middlewares that routes have used. Finding their helpers may scan all services.
     completed: RefCell<BTreeMap<Use<'a>, Completed>>,
 }
 

@@ -3,7 +3,7 @@
 //! The calculation divides the load of the whole service by the target for one task. Unlike an average, this sum does not depend on
 //! the number of tasks, so tasks that are still starting cause no further ones.
 
-use super::{Loads, TaskLoad, keepers::Keeper};
+use super::{Loads, TaskLoad, wake_reasons::WakeReason};
 use crate::{
     ids::Timestamp,
     model::{ScalePolicy, ScalingObstacle, Service, Slot, TaskState, count_replicas},
@@ -37,7 +37,7 @@ pub(super) fn find_need(
     service: &Service,
     policy: &ScalePolicy,
     loads: &Loads,
-    keeper: Option<&Keeper>,
+    wake_reason: Option<&WakeReason>,
     now: Timestamp,
 ) -> Need {
     let replicas = count_replicas(&service.spec);
@@ -59,10 +59,10 @@ pub(super) fn find_need(
     let lacks_route =
         route.is_none() && (policy.milli_requests > 0 || policy.min == 0 && !has_users(state, service));
     if policy.min == 0 && tasks <= 1 {
-        tasks = u32::from(keeper.is_some());
+        tasks = u32::from(wake_reason.is_some());
         // The figures explain best why several tasks become one.
-        if let Some(keeper) = keeper.filter(|_| replicas == 0 || reason.is_empty()) {
-            reason = keeper.to_string();
+        if let Some(wake_reason) = wake_reason.filter(|_| replicas == 0 || reason.is_empty()) {
+            reason = wake_reason.to_string();
         }
     }
     let counts_requests = route.is_some() && (policy.milli_requests > 0 || policy.min == 0);

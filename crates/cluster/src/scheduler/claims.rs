@@ -1,8 +1,8 @@
-//! Keeps room for the tasks that it was made for. Displaced tasks need time to stop, and end one after the other. If another
-//! task took their room meanwhile, they would have stopped in vain.
+//! Reserves the capacity that a preemption frees for the preempting tasks. Preempted tasks need time to stop, and end one after the other. If another
+//! task took their capacity meanwhile, they would have stopped in vain.
 //!
 //! A claim adds a task to the load of a node in the view, beside the tasks that still have to leave. So no other task gets
-//! the room, neither now nor by a later claim.
+//! the capacity, neither now nor by a later claim.
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     ids::{ServiceId, TaskId},
     model::{DesiredState, Mode, NodeState, RestartCondition, Task, TaskState},
     orchestrator::find_unreplaced_tasks,
-    sleep::KeptRoom,
+    sleep::ReservedCapacity,
     state::NodeLoad,
 };
 use std::collections::BTreeSet;
@@ -20,10 +20,10 @@ use std::collections::BTreeSet;
 pub(super) struct Claims {
     /// Tasks that will stop because of these decisions.
     pub(super) leaving: BTreeSet<TaskId>,
-    /// Tasks whose room is for their own successors.
+    /// Tasks whose capacity is for their own successors.
     pub(super) promised: BTreeSet<TaskId>,
-    /// Room of sleeping services that is part of the loads.
-    pub(super) kept_rooms: Vec<KeptRoom>,
+    /// Capacity of sleeping services that is part of the loads.
+    pub(super) reserved_capacity: Vec<ReservedCapacity>,
 }
 
 /// Returns the load that the node at `position` has once the tasks have ended that are leaving it.
@@ -33,13 +33,13 @@ pub(super) fn predict_load(view: &ClusterView<'_>, position: usize) -> NodeLoad 
     for task in state.list_live_tasks(entry.node.id) {
         let is_leaving = task.desired > DesiredState::Running || view.claims.leaving.contains(&task.id);
         if is_leaving && !view.claims.promised.contains(&task.id) {
-            state.release_room(&mut load, task);
+            state.release_capacity(&mut load, task);
         }
     }
     load
 }
 
-/// Returns the previous tasks of the slot of `task` that stop on the node at `position` if that makes enough room for it.
+/// Returns the previous tasks of the slot of `task` that stop on the node at `position` if that makes enough capacity for it.
 pub(super) fn list_replaced<'a>(
     group: &Group<'a>,
     view: &ClusterView<'_>,
@@ -57,7 +57,7 @@ pub(super) fn list_replaced<'a>(
 pub(super) fn claim(group: &Group<'_>, view: &mut ClusterView<'_>, position: usize, task: &Task) {
     let (mut load, candidate) = (predict_load(view, position), group.candidate(task.slot));
     for previous in list_replaced(group, view, position, task) {
-        group.state.release_room(&mut load, previous);
+        group.state.release_capacity(&mut load, previous);
     }
     if let Ok(allocation) =
         compute_allocation(candidate, view.entries()[position].node, &load, view.locations())
@@ -68,15 +68,15 @@ pub(super) fn claim(group: &Group<'_>, view: &mut ClusterView<'_>, position: usi
     }
 }
 
-/// Keeps the room that earlier displacements have made, before any of the `groups` is placed.
-pub(super) fn hold_room(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
+/// Keeps the capacity that earlier preemptions have freed, before any of the `groups` is placed.
+pub(super) fn hold_capacity(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
     let state = view.state();
     if !state.has_priorities() {
         return;
     }
     for group in groups {
         let claimed = list_claimed(group, view);
-        // The service that a task waits for may need the room.
+        // The service that a task waits for may need the capacity.
         if !claimed.is_empty() && group.find_wait().is_none() {
             claimed.into_iter().for_each(|(task, position)| claim(group, view, position, task));
         }
@@ -85,13 +85,13 @@ pub(super) fn hold_room(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
         .iter()
         .filter(|group| group.has_replacements)
         .flat_map(|group| group.tasks().take(MAX_PLACEMENTS));
-    let displacers: BTreeSet<ServiceId> = successors.filter_map(|task| state.find_displacer(task)).collect();
-    displacers.into_iter().for_each(|service| hold_room_of_restarts(view, service));
+    let preemptors: BTreeSet<ServiceId> = successors.filter_map(|task| state.find_preemptor(task)).collect();
+    preemptors.into_iter().for_each(|service| hold_capacity_for_restarts(view, service));
 }
 
-/// Keeps the room of a service's tasks that have failed and will be restarted. Otherwise the tasks that it has displaced would
-/// return after each failure, only to be displaced again.
-fn hold_room_of_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
+/// Keeps the capacity of a service's tasks that have failed and will be restarted. Otherwise the tasks that it has preempted would
+/// return after each failure, only to be preempted again.
+fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     let state = view.state();
     let Some(service) = state.service(id) else { return };
     if service.removing || !matches!(service.spec.mode, Mode::Replicated { .. }) {
@@ -126,15 +126,15 @@ fn hold_room_of_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     }
 }
 
-/// Ends the claims of a group, and places the tasks whose claimed room is free. Returns these tasks.
-pub(super) fn take_claimed_room(
+/// Ends the claims of a group, and places the tasks whose claimed capacity is free. Returns these tasks.
+pub(super) fn take_claimed_capacity(
     group: &Group<'_>,
     view: &mut ClusterView<'_>,
     decisions: &mut Decisions,
 ) -> BTreeSet<TaskId> {
     let claimed = list_claimed(group, view);
     for (task, position) in &claimed {
-        group.state.release_room(view.load_mut(*position), task);
+        group.state.release_capacity(view.load_mut(*position), task);
     }
     let mut placed = BTreeSet::new();
     for (task, position) in claimed {
@@ -147,7 +147,7 @@ pub(super) fn take_claimed_room(
     placed
 }
 
-/// Returns the tasks of a group for which others were displaced, each with the position of that node.
+/// Returns the tasks of a group for which others were preempted, each with the position of that node.
 fn list_claimed<'g>(group: &'g Group<'_>, view: &ClusterView<'_>) -> Vec<(&'g Task, usize)> {
     if !group.state.has_priorities() {
         return Vec::new();
@@ -159,8 +159,8 @@ fn list_claimed<'g>(group: &'g Group<'_>, view: &ClusterView<'_>) -> Vec<(&'g Ta
         .collect()
 }
 
-/// Returns whether a group continues tasks that may not be displaced. It then comes before all priorities. Otherwise an
-/// important task that waits would take the room of a database during its update.
+/// Returns whether a group continues tasks that may not be preempted. It then comes before all priorities. Otherwise an
+/// important task that waits would take the capacity of a database during its update.
 pub(super) fn keeps_room(group: &Group<'_>) -> bool {
     let state = group.state;
     let can_return = |task: &Task| {

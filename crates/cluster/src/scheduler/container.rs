@@ -34,12 +34,12 @@ pub fn choose_container_node(
     // Load of the nodes without tasks.
     let empty_load = NodeLoad::default();
     let mut view = ClusterView::new(&with_run, &empty_load);
-    // A container is never displaced, so it must not take the room that was made for an important task.
+    // A container is never preempted, so it must not take the room that was made for an important task.
     if state.has_priorities() {
         let waiting = state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version));
-        claims::hold_room(&mut view, &waiting.collect::<Vec<_>>());
+        claims::hold_capacity(&mut view, &waiting.collect::<Vec<_>>());
     }
-    sleepers::keep_all_room(&mut view);
+    sleepers::reserve_all_capacity(&mut view);
     let candidate = group.first_candidate().ok_or_else(no_node)?;
     let is_suitable =
         |node: &NodeId| view.find(*node).is_some_and(|position| view.check(position, candidate).is_ok());

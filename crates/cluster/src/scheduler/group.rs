@@ -5,7 +5,7 @@ use super::{
     cluster_view::{ChangesWhileWaiting, ClusterView},
     explain, neighbours,
     node_queue::NodeQueue,
-    room, sleepers,
+    preemption, sleepers,
 };
 use crate::{
     feasibility::Candidate,
@@ -79,7 +79,8 @@ impl<'a> Group<'a> {
             decisions.unplaced.push(UnplacedGroup { is_wait, ..unplaced });
             return GroupResult::Waiting;
         }
-        let own_room = sleepers::release_room(view, |room| room.service.id == self.service.id);
+        let own_capacity =
+            sleepers::release_capacity(view, |reserved| reserved.service.id == self.service.id);
         let mut unplaced_tasks: Vec<&Task> = Vec::new();
         let avoided = self.find_avoided_nodes();
         // Previous tasks stop soon, so they do not count when their successors are spread.
@@ -96,12 +97,12 @@ impl<'a> Group<'a> {
         let mut successors: Vec<&Task> = Vec::new();
         if self.has_replacements {
             successors.extend(
-                self.tasks().take(MAX_PLACEMENTS).filter(|task| self.state.has_displaced_predecessor(task)),
+                self.tasks().take(MAX_PLACEMENTS).filter(|task| self.state.has_yielding_predecessor(task)),
             );
         }
         let others =
             self.tasks().filter(|task| successors.binary_search_by_key(&task.id, |other| other.id).is_err());
-        let settled = claims::take_claimed_room(self, view, decisions);
+        let settled = claims::take_claimed_capacity(self, view, decisions);
         let must_take_turns = neighbours::must_take_turns(self);
         for task in successors.iter().copied().chain(others).filter(|task| !settled.contains(&task.id)) {
             if decisions.placed.len() >= MAX_PLACEMENTS {
@@ -135,13 +136,14 @@ impl<'a> Group<'a> {
                 break;
             }
         }
-        let borrowed_room = sleepers::take_room_by_priority(self, view, &mut unplaced_tasks, decisions);
+        let borrowed_capacity =
+            sleepers::take_capacity_by_priority(self, view, &mut unplaced_tasks, decisions);
         if unplaced_tasks.is_empty() {
-            sleepers::keep_room(view, borrowed_room);
+            sleepers::reserve_capacity(view, borrowed_capacity);
             return GroupResult::Placed;
         }
         let reason = self.stop_previous_tasks(view, &unplaced_tasks, decisions);
-        sleepers::keep_room(view, [own_room, borrowed_room].concat());
+        sleepers::reserve_capacity(view, [own_capacity, borrowed_capacity].concat());
         decisions.unplaced.push(self.describe_unplaced(&unplaced_tasks, reason));
         GroupResult::Unplaced
     }
@@ -163,8 +165,7 @@ impl<'a> Group<'a> {
             || view.has_namespace_users(self.service.id)
     }
 
-    /// Returns the number of nodes that can run the task with the fewest of them. Tasks without any do not count, so the
-    /// result is 0 only if no task has one.
+    /// Returns the smallest number of suitable nodes that a task has. Tasks without a suitable node are ignored; if all tasks are, the result is 0.
     pub(super) fn count_suitable_nodes(&self, view: &ClusterView<'_>) -> usize {
         let count = |task: &Task| {
             let is_suitable = |position: &usize| view.check(*position, self.candidate(task.slot)).is_ok();
@@ -245,7 +246,7 @@ impl<'a> Group<'a> {
     }
 
     /// Stops the previous task of a slot if its new task has no node and lacks only the resources of the previous one.
-    /// The other tasks displace less important ones if they can. Returns the reason why tasks have no node yet.
+    /// The other tasks preempt less important ones if they can. Returns the reason why tasks have no node yet.
     fn stop_previous_tasks(
         &self,
         view: &mut ClusterView<'_>,
@@ -267,12 +268,12 @@ impl<'a> Group<'a> {
         if blocked.is_empty() {
             return "waits until the previous task has ended and released its resources".into();
         }
-        room::make_room(self, view, &mut blocked, decisions);
+        preemption::preempt_for_group(self, view, &mut blocked, decisions);
         if blocked.is_empty() {
             return "waits until other tasks have stopped to make room for it".into();
         }
         let reason = self.find_reason(view, &blocked);
-        room::add_to_reason(self, &blocked, sleepers::add_to_reason(self, view, blocked[0], reason))
+        preemption::add_to_reason(self, &blocked, sleepers::add_to_reason(self, view, blocked[0], reason))
     }
 
     /// Returns whether `previous` may stop so that its successor `task` can use its resources. In this case,

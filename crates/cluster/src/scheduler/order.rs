@@ -32,7 +32,7 @@ struct Attempt<'a, 'g> {
 /// Places the tasks of `groups` on the nodes of `view`.
 pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> Decisions {
     let mut first = Attempt::run(view, groups.iter(), WaitingTasks::Rank);
-    if first.decisions.placed.is_empty() || first.results.len() < 2 || !first.has_displaced_group(view) {
+    if first.decisions.placed.is_empty() || first.results.len() < 2 || !first.has_starved_group(view) {
         return first.decisions;
     }
     let mut counted: Vec<_> = first
@@ -91,7 +91,7 @@ impl<'a, 'g> Attempt<'a, 'g> {
     }
 
     /// Returns whether a group lacks a node now, or will after its wait, although it had a suitable one in `before`.
-    fn has_displaced_group(&mut self, before: &ClusterView<'_>) -> bool {
+    fn has_starved_group(&mut self, before: &ClusterView<'_>) -> bool {
         self.results.iter().any(|(group, result)| {
             let lacks_node = match result {
                 GroupResult::Unplaced => true,

@@ -3,7 +3,7 @@
 use super::{previews::name_preview, settings::is_reference};
 use crate::{
     access::Action,
-    command::{Look, SourceChange},
+    command::{PollResult, SourceChange},
     model::{Revision, Source, SourceSpec},
     state::State,
     versions::VersionRange,
@@ -66,7 +66,7 @@ impl Listing {
 /// Returns the arguments of `git` that list the references which a source needs. Only `--heads` and `--tags` keep the server from
 /// sending those of all pull requests, because `git` applies patterns itself. But these options also hide `HEAD`.
 #[must_use]
-pub fn list_look_arguments(spec: &SourceSpec) -> Vec<String> {
+pub fn list_poll_arguments(spec: &SourceSpec) -> Vec<String> {
     let (needs_tags, needs_previews) = (!spec.tags.is_empty(), !spec.previews.is_empty());
     let arguments = match (needs_tags, needs_previews) {
         (true, true) => "--heads --tags origin".to_owned(),
@@ -79,14 +79,14 @@ pub fn list_look_arguments(spec: &SourceSpec) -> Vec<String> {
     ["ls-remote"].into_iter().chain(arguments.split(' ')).map(str::to_owned).collect()
 }
 
-/// Returns the change that records a look at a repository, or `None` if it has shown nothing new.
+/// Returns the change that records a poll of a repository, or `None` if it has shown nothing new.
 #[must_use]
-pub fn plan_look(state: &State, source: &Source, listed: Result<Listing, String>) -> Option<SourceChange> {
+pub fn plan_poll(state: &State, source: &Source, listed: Result<Listing, String>) -> Option<SourceChange> {
     let look =
-        listed.and_then(|listing| select_commits(state, source, &listing)).unwrap_or_else(Look::Failed);
+        listed.and_then(|listing| select_commits(state, source, &listing)).unwrap_or_else(PollResult::Failed);
     let is_known = match &look {
-        Look::Failed(message) => source.error.as_ref().is_some_and(|error| error.message == *message),
-        Look::Found { stacks, skipped_branches } => {
+        PollResult::Failed(message) => source.error.as_ref().is_some_and(|error| error.message == *message),
+        PollResult::Found { stacks, skipped_branches } => {
             let known = source.stacks.iter().map(|(name, stack)| (&**name, stack.wanted.as_ref()));
             source.error.is_none()
                 && source.skipped_branches == *skipped_branches
@@ -100,7 +100,7 @@ pub fn plan_look(state: &State, source: &Source, listed: Result<Listing, String>
     })
 }
 
-fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<Look, String> {
+fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<PollResult, String> {
     let main = find_main_commit(source, listing)?;
     let pattern = &source.spec.previews;
     let is_preview = |branch: &&str| {
@@ -133,11 +133,11 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<L
     }
     skipped_branches.sort();
     skipped_branches.truncate(MAX_SKIPPED_BRANCHES);
-    Ok(Look::Found { stacks, skipped_branches })
+    Ok(PollResult::Found { stacks, skipped_branches })
 }
 
 /// Returns the branches with the names of their stacks, in the order in which they get a place. A new branch takes neither the place nor
-/// the name of another one.
+/// the name of an existing preview.
 fn name_stacks<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a str)> {
     let previews = source.stacks.iter().filter(|(name, _)| **name != source.name);
     let known: BTreeMap<&str, &str> = previews

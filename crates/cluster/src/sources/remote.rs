@@ -122,7 +122,7 @@ impl Remote {
     /// Returns the address of a submodule. As in Git, one that begins with `./` or `../` is relative to this one.
     ///
     /// # Errors
-    /// If the result is no valid address.
+    /// If the result is not a valid address.
     pub fn join(&self, submodule: &str) -> Result<Self, InvalidValue> {
         if !submodule.starts_with("./") && !submodule.starts_with("../") {
             return Remote::parse(&remove_http_user(submodule));

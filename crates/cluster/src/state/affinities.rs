@@ -19,7 +19,7 @@ impl State {
             || self.affinity_owners.contains_key(&service.name)
     }
 
-    /// Returns the services of all stacks that have an affinity about this one.
+    /// Returns the services of all stacks that have an affinity about this service.
     pub(crate) fn list_affinity_owners<'a>(
         &'a self,
         service: &'a Service,
@@ -27,7 +27,7 @@ impl State {
         self.affinity_owners.get(&service.name).into_iter().flatten().copied()
     }
 
-    /// Returns the affinities that other services of the stack have about this one, each with its owner.
+    /// Returns the affinities that other services of the stack have about this service, each with its owner.
     pub(crate) fn list_affinities_about<'a>(
         &'a self,
         service: &'a Service,

@@ -130,8 +130,8 @@ impl Event {
             | Event::TaskMoving { .. }
             | Event::TaskMoved { .. }
             | Event::TaskDesired { .. }
-            | Event::TaskDisplaced { .. }
-            | Event::RoomClaimed { .. }
+            | Event::TaskPreempted { .. }
+            | Event::CapacityClaimed { .. }
             | Event::TaskLost { .. }
             | Event::TaskReported { .. }
             | Event::TaskEnded { .. }

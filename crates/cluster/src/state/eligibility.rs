@@ -133,7 +133,7 @@ pub struct Candidate<'a> {
 }
 
 /// Checks whether `candidate` could run on `node` if the node had no other tasks: the part of
-/// [`check_feasibility`] that does not depend on the node's load. A global service has a task on each
+/// [`crate::feasibility::check_feasibility`] that does not depend on the node's load. A global service has a task on each
 /// eligible node.
 ///
 /// # Errors
@@ -171,7 +171,7 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
         return Err(Reason::AllowedSources);
     }
     check_placement_rules(candidate, node)?;
-    // This is no placement rule, because those also stop tasks that run.
+    // This is not a placement rule, because those also stop tasks that run.
     state.check_socket_node(candidate, node)
 }
 

@@ -8,19 +8,19 @@ use super::{
 };
 use crate::{
     event::Event,
-    model::{Silence, Target, TargetSpec},
+    model::{NotifyTarget, Silence, TargetSpec},
 };
 use std::sync::Arc;
 
 impl State {
     /// Returns the targets of messages, by name.
-    pub fn targets(&self) -> impl Iterator<Item = &Arc<Target>> {
+    pub fn targets(&self) -> impl Iterator<Item = &Arc<NotifyTarget>> {
         self.targets.values()
     }
 
     /// Returns a target of messages.
     #[must_use]
-    pub fn target(&self, name: &str) -> Option<&Arc<Target>> {
+    pub fn target(&self, name: &str) -> Option<&Arc<NotifyTarget>> {
         self.targets.get(name)
     }
 

@@ -56,7 +56,7 @@ impl State {
     #[must_use]
     pub fn count_preempted_slots(&self, service: &Service) -> u32 {
         let is_preempted = |task: &Task| {
-            let by = self.find_displacer(task).and_then(|id| self.service(id));
+            let by = self.find_preemptor(task).and_then(|id| self.service(id));
             task.status.state == TaskState::Pending
                 && by.is_some_and(|by| by.name.stack == service.name.stack)
         };
@@ -71,9 +71,9 @@ impl State {
         self.priorities.get_min().is_some_and(|(lowest, _)| self.find_priority(service) > (*lowest).min(0))
     }
 
-    /// Returns the service that has displaced the previous task of the slot.
-    pub(crate) fn find_displacer(&self, task: &Task) -> Option<ServiceId> {
-        let Some(StopReason::Displaced(by)) = self.find_last_placed(task)?.stop_reason else { return None };
+    /// Returns the service that has preempted the previous task of the slot.
+    pub(crate) fn find_preemptor(&self, task: &Task) -> Option<ServiceId> {
+        let Some(StopReason::Preempted(by)) = self.find_last_placed(task)?.stop_reason else { return None };
         Some(by)
     }
 
@@ -83,8 +83,8 @@ impl State {
         earlier.filter(|other| other.node.is_some()).last().map(|other| &**other)
     }
 
-    /// Returns the name of a service that has displaced a task, for users.
-    pub(crate) fn name_displacer(&self, id: ServiceId) -> String {
+    /// Returns the name of a service that has preempted a task, for users.
+    pub(crate) fn name_preemptor(&self, id: ServiceId) -> String {
         self.service(id).map_or_else(|| "a removed service".to_owned(), |service| service.name.to_string())
     }
 
@@ -95,7 +95,7 @@ impl State {
     }
 
     /// Removes a task from a copy of its node's load.
-    pub(crate) fn release_room(&self, load: &mut NodeLoad, task: &Task) {
+    pub(crate) fn release_capacity(&self, load: &mut NodeLoad, task: &Task) {
         if let Some(template) = self.template_of(task) {
             load.remove_task(task.id, task.service, template);
         }

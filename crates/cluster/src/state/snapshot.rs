@@ -87,7 +87,7 @@ pub enum SnapshotItem {
     /// Server for the audit log. (Since feature level 5.)
     AuditServer(Arc<AuditServer>),
     /// Target of messages. (Since feature level 6.)
-    Target(Arc<crate::model::Target>),
+    Target(Arc<crate::model::NotifyTarget>),
     /// Silence of problems. (Since feature level 6.)
     Silence(Arc<crate::model::Silence>),
     /// Login of a browser. (Since feature level 6.)

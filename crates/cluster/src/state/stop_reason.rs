@@ -121,14 +121,14 @@ impl State {
 
     /// Returns whether the previous task of the slot was stopped so that `task` can take its place.
     #[must_use]
-    pub fn has_displaced_predecessor(&self, task: &Task) -> bool {
+    pub fn has_yielding_predecessor(&self, task: &Task) -> bool {
         let earlier = self.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
         earlier.filter(|other| other.node.is_some()).last().is_some_and(|previous| {
             let is_node_gone = matches!(
                 previous.stop_reason,
                 Some(StopReason::NodeLost | StopReason::NodeDrained | StopReason::NodeShutDown)
             );
-            let has_lost_room = matches!(previous.stop_reason, Some(StopReason::Displaced(_)));
+            let has_lost_room = matches!(previous.stop_reason, Some(StopReason::Preempted(_)));
             previous.stopping >= task.created && !is_node_gone && !has_lost_room
         })
     }
@@ -158,8 +158,8 @@ impl State {
             StopReason::VolumeMoved => format!("its volume was moved away from node {}", node()),
             StopReason::VolumeHeld => "its volume was copied or restored".to_owned(),
             StopReason::NamespacesLost => "the task whose namespaces it used has stopped".to_owned(),
-            StopReason::Displaced(by) => {
-                format!("displaced by {}, which has a higher priority", self.name_displacer(by))
+            StopReason::Preempted(by) => {
+                format!("displaced by {}, which has a higher priority", self.name_preemptor(by))
             }
             StopReason::Rebalanced => format!("a rebalancing has moved it away from node {}", node()),
             StopReason::Surplus => "another task has its slot".to_owned(),

@@ -8,8 +8,8 @@ use super::{SnapshotItem, State};
 use crate::{
     ids::Timestamp,
     model::{
-        AccessValue, BackupHistory, ClusterInfo, Deployment, FormerPreview, ProxyRecord, Service, Source,
-        Target, Task, Volume,
+        AccessValue, BackupHistory, ClusterInfo, Deployment, FormerPreview, NotifyTarget, ProxyRecord,
+        Service, Source, Task, Volume,
     },
 };
 use std::{
@@ -202,7 +202,7 @@ fn visit_source(source: &mut Source, visit: Visit<'_>) {
     }
 }
 
-fn visit_target(target: &mut Target, visit: Visit<'_>) {
+fn visit_target(target: &mut NotifyTarget, visit: Visit<'_>) {
     visit_all(&mut target.failing_since, visit);
     for (id, mut problem) in target.reported.clone() {
         visit_all([&mut problem.since].into_iter().chain(&mut problem.ended), visit);

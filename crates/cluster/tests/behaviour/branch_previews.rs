@@ -18,7 +18,7 @@ use wharf_cluster::{
     },
     routing::Routing,
     sources::{
-        DEFAULT_KEEP_TIME, Listing, adapt_for_preview, list_expired_previews, plan_cleanups, plan_look,
+        DEFAULT_KEEP_TIME, Listing, adapt_for_preview, list_expired_previews, plan_cleanups, plan_poll,
         separate_networks,
     },
 };
@@ -52,7 +52,7 @@ fn look(world: &mut World, source: &str, branches: &[&str]) {
     let lines =
         branches.iter().chain(&["main"]).map(|name| format!("{}\trefs/heads/{name}\n", "1".repeat(40)));
     let listing = Listing::parse(&format!("ref: refs/heads/main\tHEAD\n{}", lines.collect::<String>()));
-    if let Some(change) = plan_look(&world.state, world.state.source(source).unwrap(), Ok(listing)) {
+    if let Some(change) = plan_poll(&world.state, world.state.source(source).unwrap(), Ok(listing)) {
         world.propose(change.into()).unwrap();
     }
 }

@@ -8,10 +8,10 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     image_updates::{
-        Assessment, ImageVariant, Question, RegistryAnswers, Stage, assess, choose_images, create_news,
-        find_policy, is_check_due,
+        Assessment, ImageVariant, Question, RegistryAnswers, Stage, assess, choose_images,
+        create_check_result, find_policy, is_check_due,
     },
-    model::{ImageLabels, ImageNews, ImageParts, ImagePolicy, ServiceSpec},
+    model::{ImageCheckResult, ImageLabels, ImageParts, ImagePolicy, ServiceSpec},
     versions::VersionRange,
 };
 
@@ -36,7 +36,7 @@ fn start(image: &str, settings: &[(&str, &str)]) -> World {
     world
 }
 
-fn record(world: &mut World, news: ImageNews) {
+fn record(world: &mut World, news: ImageCheckResult) {
     let service = world.service(WEB);
     world.propose(Command::RecordImageNews { service: service.id, version: service.version, news }).unwrap();
 }
@@ -70,7 +70,7 @@ fn check(world: &mut World, offers: &[Offer]) -> Assessment {
             }
         }
     };
-    let news = create_news(&world.state, findings);
+    let news = create_check_result(&world.state, findings);
     record(world, news);
     world.recreate_replica();
     assess(&world.state, world.service(WEB), world.now).unwrap()
@@ -193,9 +193,9 @@ fn watchtowers_cooldown_and_its_labels_in_an_image_count() {
 #[test]
 fn a_registry_that_keeps_refusing_is_asked_less_often() {
     let mut world = start("web:1@a", &[]);
-    record(&mut world, ImageNews::Unanswered("too many requests".to_owned()));
+    record(&mut world, ImageCheckResult::Unanswered("too many requests".to_owned()));
     world.run_for(HOUR / 2);
-    record(&mut world, ImageNews::Unanswered("too many requests".to_owned()));
+    record(&mut world, ImageCheckResult::Unanswered("too many requests".to_owned()));
     let is_due = |delay| is_check_due(&world.state, world.service(WEB), world.now.plus_millis(delay));
     assert_eq!([HOUR / 4, HOUR].map(is_due), [false, true]);
 }

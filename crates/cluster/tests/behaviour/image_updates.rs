@@ -16,7 +16,7 @@ use wharf_cluster::{
         keep_followed_images, list_names_to_check, list_volumes_to_back_up,
     },
     level::Level,
-    model::{ImageLabels, ImageNews, ImagePolicy, RolloutState, ServiceSpec, StackSpec},
+    model::{ImageCheckResult, ImageLabels, ImagePolicy, RolloutState, ServiceSpec, StackSpec},
     versions::VersionRange,
 };
 
@@ -123,7 +123,7 @@ fn start(spec: ServiceSpec) -> World {
     world
 }
 
-fn record(world: &mut World, news: ImageNews) {
+fn record(world: &mut World, news: ImageCheckResult) {
     let service = world.service(WEB);
     world.propose(Command::RecordImageNews { service: service.id, version: service.version, news }).unwrap();
 }
@@ -137,7 +137,7 @@ fn check(world: &mut World, images: &[&str]) -> String {
     let found = names.iter().filter_map(|name| images.iter().find(|image| split(image) == *name));
     let found =
         found.filter(|image| is_new_image(service, &policy, image)).map(ToString::to_string).collect();
-    record(world, ImageNews::Found(found));
+    record(world, ImageCheckResult::Found(found));
     if let Some(image) = find_due_image(&world.state, world.service(WEB), world.now) {
         world.propose(create_update(&world.state, world.service(WEB), &image).unwrap()).unwrap();
         assert_eq!(read_state(world).stage, Stage::Updating);
@@ -296,14 +296,14 @@ fn reports_change_nothing_and_are_recorded_once() {
 #[test]
 fn failed_checks_and_backups_are_repeated_later() {
     let mut world = start(follow("web:1@a", &[]));
-    record(&mut world, ImageNews::Unanswered("no route".to_owned()));
+    record(&mut world, ImageCheckResult::Unanswered("no route".to_owned()));
     assert_eq!(read_state(&world).stage, Stage::Unchecked);
     let is_due =
         |world: &World, delay| is_check_due(&world.state, world.service(WEB), world.now.plus_millis(delay));
     assert_eq!((is_due(&world, 299_999), is_due(&world, 300_000)), (false, true));
 
-    record(&mut world, ImageNews::Found(vec!["web:1@b".to_owned()]));
-    record(&mut world, ImageNews::Postponed("no backup".to_owned()));
+    record(&mut world, ImageCheckResult::Found(vec!["web:1@b".to_owned()]));
+    record(&mut world, ImageCheckResult::Postponed("no backup".to_owned()));
     assert_eq!(
         (check(&mut world, &["web:1@b"]), read_state(&world).stage),
         ("web:1@a".to_owned(), Stage::Blocked)

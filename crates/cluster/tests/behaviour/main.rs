@@ -81,6 +81,7 @@ mod state_invariants;
 mod stop_order;
 mod stop_reasons;
 mod storage_and_jobs;
+mod stored_names;
 mod subnets;
 mod successors;
 mod task_moves;

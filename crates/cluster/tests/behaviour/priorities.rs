@@ -42,7 +42,7 @@ fn deploy(world: &mut World, stack: &str, spec: ServiceSpec) {
 /// Returns the names of all tasks that were ever displaced.
 fn list_victims(world: &World) -> Vec<String> {
     let victims =
-        world.state.tasks().filter(|task| matches!(task.stop_reason, Some(StopReason::Displaced(_))));
+        world.state.tasks().filter(|task| matches!(task.stop_reason, Some(StopReason::Preempted(_))));
     victims.map(|task| world.state.task_name(task)).collect()
 }
 
@@ -361,7 +361,7 @@ fn a_decision_that_is_out_of_date_stops_nothing() {
         world.apply("shop", vec![("app", sized(1, 600, 10))]).unwrap();
         world.orchestrate(&Scope::All);
         let commands = schedule(&world.state).commands();
-        assert!(matches!(commands[0], Command::DisplaceTasks { .. }), "{commands:?}");
+        assert!(matches!(commands[0], Command::PreemptTasks { .. }), "{commands:?}");
         change(&mut world);
         world.propose(commands[0].clone()).unwrap();
         assert_eq!(world.tasks("batch/app")[0].status.state, TaskState::Running);
@@ -376,9 +376,9 @@ fn plans_name_the_victims_and_their_new_nodes() {
     deploy(&mut world, "other", sized(1, 700, 10));
     deploy(&mut world, "small", sized(1, 300, 0));
     let planned = preview(&world.state, &create_stack("shop", sized(1, 1_000, 10))).unwrap();
-    let displaced: Vec<_> =
-        planned.displaced.iter().map(|task| (&*task.task, &*task.node, task.new_node.as_deref())).collect();
-    assert_eq!(displaced, [("large/app.1", "node-1", None), ("small/app.1", "node-1", Some("node-2"))]);
+    let preempted: Vec<_> =
+        planned.preempted.iter().map(|task| (&*task.task, &*task.node, task.new_node.as_deref())).collect();
+    assert_eq!(preempted, [("large/app.1", "node-1", None), ("small/app.1", "node-1", Some("node-2"))]);
     assert_eq!((planned.placements.len(), planned.unplaced.len()), (1, 0));
 
     let impacts = preview_drain(&world.state, world.node(1)).unwrap();

@@ -476,7 +476,7 @@ fn the_plan_without_a_node_is_what_happens_after_its_loss() {
     );
     assert!(matches!(find("shop/db"), Fate::Stranded(reason) if reason.contains("shop_data")));
     assert_eq!(
-        (loss.displaced.len(), &*loss.displaced[0].task, &loss.displaced[0].new_node),
+        (loss.preempted.len(), &*loss.preempted[0].task, &loss.preempted[0].new_node),
         (1, "batch/filler.1", &None)
     );
     world.lose_node(lost);

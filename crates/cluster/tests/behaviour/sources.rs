@@ -21,7 +21,7 @@ use wharf_cluster::{
     },
     sources::{
         Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand,
-        list_look_arguments, plan_look, plan_skip,
+        list_poll_arguments, plan_poll, plan_skip,
     },
     state::{Outcome, SnapshotItem},
 };
@@ -45,7 +45,7 @@ fn list(references: &[(&str, char)]) -> Listing {
 
 /// Looks at a repository, and returns whether that has shown something new.
 fn look(world: &mut World, references: &[(&str, char)]) -> bool {
-    let change = plan_look(&world.state, world.state.source("shop").unwrap(), Ok(list(references)));
+    let change = plan_poll(&world.state, world.state.source("shop").unwrap(), Ok(list(references)));
     change.map(|change| world.propose(change.into()).unwrap()).is_some()
 }
 
@@ -355,7 +355,7 @@ fn a_rollback_stays_within_the_rights_of_the_author() {
 #[test]
 fn late_looks_steps_and_approvals_change_nothing() {
     let mut world = start(SourceSpec::default());
-    let slow = plan_look(&world.state, world.state.source("shop").unwrap(), Ok(list(&[("heads/main", '1')])))
+    let slow = plan_poll(&world.state, world.state.source("shop").unwrap(), Ok(list(&[("heads/main", '1')])))
         .unwrap();
     look(&mut world, &[("heads/main", '2')]);
     assert!(world.propose(slow.into()).is_err());
@@ -411,7 +411,7 @@ fn previews_come_and_go_with_their_branches() {
 
     // An empty or unreadable repository removes nothing.
     look(&mut world, &[]);
-    let failed = plan_look(&world.state, world.state.source("shop").unwrap(), Err("no route".to_owned()));
+    let failed = plan_poll(&world.state, world.state.source("shop").unwrap(), Err("no route".to_owned()));
     world.propose(failed.unwrap().into()).unwrap();
     assert!(world.state.stack(preview).is_some());
     look(&mut world, &[("heads/main", '1')]);
@@ -473,7 +473,7 @@ fn a_look_asks_for_all_references_only_to_find_the_default_branch() {
     ] {
         let [branch, tags, previews] = [branch, tags, previews].map(str::to_owned);
         let spec = SourceSpec { branch, tags, previews, ..SourceSpec::default() };
-        assert_eq!(list_look_arguments(&spec)[1..].join(" "), expected);
+        assert_eq!(list_poll_arguments(&spec)[1..].join(" "), expected);
     }
 }
 

@@ -10,10 +10,10 @@ use wharf_cluster::{
     ids::NodeId,
     level::Level,
     model::{Node, NodeDescription},
+    peer_paths::Relays,
     routing::runs_proxy,
     state::Reply,
     trust::{TRUST_LABEL, choose_trusted_nodes},
-    ways::Relays,
 };
 
 fn set_label(world: &mut World, node: NodeId, name: &str, value: &str) {

@@ -6,7 +6,7 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     model::{
-        Commit, Deployment, DeploymentState, ImageNews, ImagePolicy, Mode, NotifyChange, ProxyRecord,
+        Commit, Deployment, DeploymentState, ImageCheckResult, ImagePolicy, Mode, NotifyChange, ProxyRecord,
         ProxySettings, RolloutState, ServiceName, ServiceSpec, Silence, Source, SourceStack, StackSpec,
         TargetSpec,
     },
@@ -301,7 +301,7 @@ fn an_image_that_is_not_installed_is_reported_once() {
     for (image, count) in [("web:1@b", 1), ("web:1@b", 0), ("web:1@c", 1)] {
         let service = leader.state.service_named(&ServiceName::new("shop", "web")).unwrap();
         let (service, version, news) =
-            (service.id, service.version, ImageNews::Found(vec![image.to_owned()]));
+            (service.id, service.version, ImageCheckResult::Found(vec![image.to_owned()]));
         leader.execute(Command::RecordImageNews { service, version, news }).unwrap();
         leader.run(MINUTE);
         leader.fail_over();

@@ -1,7 +1,7 @@
 //! Problems that have ended.
 
 use wharf_cluster::ids::Timestamp;
-use wharf_problems::{Ledger, MAX_PAST_PROBLEMS, PastProblems};
+use wharf_problems::{MAX_PAST_PROBLEMS, PastProblems, ProblemTracker};
 use wharf_proto::v1::Problem;
 
 fn observe(past: &mut PastProblems, nodes: &[&str], is_complete: bool, now: u64) {
@@ -10,9 +10,9 @@ fn observe(past: &mut PastProblems, nodes: &[&str], is_complete: bool, now: u64)
         details: vec!["a line of a log".to_owned()],
         ..Problem::default()
     };
-    let mut ledger = Ledger::default();
-    ledger.record((), nodes.iter().map(describe).collect());
-    let mut list = ledger.compile(Timestamp(now));
+    let mut tracker = ProblemTracker::default();
+    tracker.record((), nodes.iter().map(describe).collect());
+    let mut list = tracker.compile(Timestamp(now));
     list.is_complete = is_complete;
     past.observe(&list, now);
 }

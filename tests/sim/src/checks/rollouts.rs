@@ -108,7 +108,7 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
                     state.find_blocking_task(task.into()).and_then(|other| state.node(other.node?));
                 let is_waiting =
                     task.node.is_none() || blocking.is_some_and(|node| node.status.state == NodeState::Down);
-                is_empty && is_waiting && !state.has_displaced_predecessor(task)
+                is_empty && is_waiting && !state.has_yielding_predecessor(task)
             };
             new.iter().any(|task| task.is_wanted() && !stopped.contains(&task.id) && !awaits_node(task))
                 && !new.iter().any(|task| task.is_final())

@@ -16,11 +16,11 @@ use wharf_cluster::{
     image_updates::{
         create_update, find_due_image, find_policy, is_check_due, is_new_image, keep_followed_images,
     },
-    model::{BackupResult, Blob, CanaryVerdict, CopyMode, Deployment, ImageNews, NodeState, Source},
+    model::{BackupResult, Blob, CanaryVerdict, CopyMode, Deployment, ImageCheckResult, NodeState, Source},
     routing::Routing,
     scaling::{Loads, Purpose, Scaler},
     sleep::is_about_to_run,
-    sources::{adapt_for_preview, judge_trial, plan_cleanups, plan_look, separate_networks},
+    sources::{adapt_for_preview, judge_trial, plan_cleanups, plan_poll, separate_networks},
     state::State,
 };
 use wharf_controller::{
@@ -222,7 +222,7 @@ impl Round<'_> {
                 continue;
             }
             let image = find_due_image(state, service, now).filter(|image| found.contains(image));
-            let news = ImageNews::Found(found);
+            let news = ImageCheckResult::Found(found);
             self.loops.commands.push(Command::RecordImageNews {
                 service: service.id,
                 version: service.version,
@@ -234,7 +234,7 @@ impl Round<'_> {
 
     fn follow_source(&mut self, source: &Source, project: &Project) {
         let state = self.state;
-        let mut changes = Vec::from_iter(plan_look(state, source, Ok(project.listing.clone())));
+        let mut changes = Vec::from_iter(plan_poll(state, source, Ok(project.listing.clone())));
         changes.extend(plan_cleanups(state, source, self.now));
         for (name, stack) in &source.stacks {
             changes.extend(judge_trial(state, source, name, self.now, self.loops.leading_since));

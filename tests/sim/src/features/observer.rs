@@ -84,9 +84,9 @@ impl Observer {
             if let Some(release) = release.filter(|_| task.status.state == TaskState::Complete) {
                 self.completed.entry(service.id).or_default().insert(release.number);
             }
-            if let Some(StopReason::Displaced(by)) = task.stop_reason.filter(|_| is_new_end) {
-                findings.count("displacements");
-                self.check_displacement(state, task, by, findings);
+            if let Some(StopReason::Preempted(by)) = task.stop_reason.filter(|_| is_new_end) {
+                findings.count("preemptions");
+                self.check_preemption(state, task, by, findings);
             }
         }
         for (service, task, release) in starts {
@@ -217,11 +217,11 @@ impl Observer {
     }
 
     /// Checks that a preview displaces no other stack, and that no task loses its required neighbour to a less important one.
-    fn check_displacement(&self, state: &State, victim: &Task, by: ServiceId, findings: &mut Findings) {
+    fn check_preemption(&self, state: &State, victim: &Task, by: ServiceId, findings: &mut Findings) {
         let Some((service, by)) = state.service(victim.service).zip(state.service(by)) else { return };
         let detail = format!("{} displaces {}", by.name, state.task_name(victim));
         if by.name.stack.contains(PREVIEW_MARK) && by.name.stack != service.name.stack {
-            findings.add(Check::DisplacedInVain, &by.name.stack, format!("the preview {detail}"));
+            findings.add(Check::PreemptedInVain, &by.name.stack, format!("the preview {detail}"));
         }
         let is_beside = |state: &State, other: ServiceId| {
             let mut tasks = state.tasks_of(other);
@@ -240,7 +240,7 @@ impl Observer {
         });
         if let Some(other) = bereaved {
             findings.add(
-                Check::DisplacedInVain,
+                Check::PreemptedInVain,
                 &other.name.stack,
                 format!("{detail}, which {} needs", other.name),
             );

@@ -3,7 +3,7 @@
 
 use super::LeaderState;
 use crate::{
-    checks::{check_batches, check_displacements, check_replacements},
+    checks::{check_batches, check_preemptions, check_replacements},
     controller::{ControllerEvent, Process, Proposer},
     net::{Machine, Net},
     node::NodeMachine,
@@ -87,7 +87,7 @@ impl World {
         if leader_state.pending_scheduler_commands == 0 && leader_state.scheduler.is_due() {
             let commands = leader_state.scheduler.decide(&state);
             checked = checked.and_then(|()| check_replacements(&state, &commands));
-            checked = checked.and_then(|()| check_displacements(&state, &commands));
+            checked = checked.and_then(|()| check_preemptions(&state, &commands));
             leader_state.pending_scheduler_commands = commands.len();
             proposals.push((Proposer::Scheduler(number), commands));
         }

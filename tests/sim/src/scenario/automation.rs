@@ -73,7 +73,7 @@ pub struct Changes {
     /// Moves that were proposed because of a shortage of memory.
     pub reliefs: u32,
     /// Tasks that stopped for more important ones.
-    pub displacements: u32,
+    pub preemptions: u32,
 }
 
 struct Scenario {
@@ -268,7 +268,7 @@ impl Scenario {
                     self.changes.moves += 1;
                     check_takeover(state, task)?;
                 }
-                Some(StopReason::Displaced(_)) => self.changes.displacements += 1,
+                Some(StopReason::Preempted(_)) => self.changes.preemptions += 1,
                 _ => {}
             }
         }

@@ -20,7 +20,7 @@ use wharf_cluster::{
     ids::Timestamp,
     level::Level,
     model::{Commit, Deployment, DeploymentState, Mode, ServiceName, ServiceSpec, Source, StackSpec},
-    sources::{Listing, judge_trial, plan_look},
+    sources::{Listing, judge_trial, plan_poll},
     state::State,
 };
 
@@ -129,7 +129,7 @@ impl Scenario {
         });
         let mut changes = Vec::from_iter(judge_trial(&state, source, STACK, time, work.leading_since));
         if let Some((_, seen, listing)) = work.look.take_if(|(end, ..)| *end <= now) {
-            changes.extend(plan_look(&state, &seen, Ok(listing)));
+            changes.extend(plan_poll(&state, &seen, Ok(listing)));
         } else if work.look.is_none() {
             let commits = BTreeMap::from([(BRANCH.to_owned(), name_commit(self.pushes))]);
             let listing = Listing { head: Some(BRANCH.to_owned()), commits };

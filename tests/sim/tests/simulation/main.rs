@@ -80,7 +80,7 @@ fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
 #[test]
 fn scaling_rebalancing_and_displacing_come_to_rest() {
     let (first, none) = (read_number("WHARF_SIM_FIRST").unwrap_or(1), Automation::default());
-    let (mut scalings, mut moves, mut reliefs, mut displacements) = (0, 0, 0, 0);
+    let (mut scalings, mut moves, mut reliefs, mut preemptions) = (0, 0, 0, 0);
     for seed in first..first + count_scenario_seeds(6) {
         let automation = match seed % 6 {
             1 => Automation { scales: true, ..none },
@@ -93,10 +93,10 @@ fn scaling_rebalancing_and_displacing_come_to_rest() {
         scalings += changes.scalings;
         moves += changes.moves;
         reliefs += changes.reliefs;
-        displacements += changes.displacements;
+        preemptions += changes.preemptions;
     }
-    println!("{scalings} scalings, {moves} moves ({reliefs} for memory), {displacements} displaced tasks");
-    assert!(scalings > 0 && moves > 0 && displacements > 0);
+    println!("{scalings} scalings, {moves} moves ({reliefs} for memory), {preemptions} displaced tasks");
+    assert!(scalings > 0 && moves > 0 && preemptions > 0);
 }
 
 #[test]

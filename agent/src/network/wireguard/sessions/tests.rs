@@ -39,7 +39,7 @@ impl Lan {
             tunnel_address: address(other),
             endpoint: endpoint(other),
             keys: self.0[other].public_key().unwrap().into(),
-            way: Way::Plain,
+            way: PeerPath::Plain,
             router_endpoint: None,
         };
         let peers: Vec<Peer> = others.map(peer).collect();

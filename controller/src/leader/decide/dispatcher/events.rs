@@ -163,8 +163,8 @@ impl DispatcherState {
             | Event::StateBackupRecorded { .. }
             | Event::TaskCreated { .. }
             | Event::TaskPending { .. }
-            | Event::TaskDisplaced { .. }
-            | Event::RoomClaimed { .. } => {}
+            | Event::TaskPreempted { .. }
+            | Event::CapacityClaimed { .. } => {}
         }
     }
 

@@ -238,7 +238,7 @@ impl NetworkUpdates {
                 },
                 // Addresses of the peer's containers outside `subnet`, to which this node needs routes.
                 fixed_addresses: routed_addresses.get(id).cloned().unwrap_or_default(),
-                ..describe_peer(peer, source.networks.peers.relays.choose_way(own, peer), encrypted)
+                ..describe_peer(peer, source.networks.peers.relays.choose_path(own, peer), encrypted)
             })
         });
         Some(peers.collect())

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     ids::NodeId,
     model::Node,
+    peer_paths::{PeerPath, Relays, SITE_LABEL, may_need_relay},
     state::State,
-    ways::{Relays, SITE_LABEL, Way, may_need_relay},
 };
 use wharf_proto::v1::NetworkPeer;
 
@@ -94,14 +94,14 @@ impl PeerIndex {
 }
 
 /// Describes a node as the end of a tunnel. Its key is left out if nothing needs it.
-pub(super) fn describe_peer(node: &Node, way: Way, is_in_encrypted_network: bool) -> NetworkPeer {
+pub(super) fn describe_peer(node: &Node, way: PeerPath, is_in_encrypted_network: bool) -> NetworkPeer {
     let machine = &node.description;
     let text_if = |is_needed: bool, text: &str| if is_needed { text.to_owned() } else { String::new() };
     NetworkPeer {
         node: node.id.to_string(),
         address: machine.address.clone(),
-        wireguard_key: text_if(is_in_encrypted_network || way != Way::Plain, &machine.wireguard_key),
-        way: text_if(way != Way::Plain, &way.to_string()),
+        wireguard_key: text_if(is_in_encrypted_network || way != PeerPath::Plain, &machine.wireguard_key),
+        way: text_if(way != PeerPath::Plain, &way.to_string()),
         translated_address: text_if(!way.has_fixed_endpoint(), &machine.translated_address),
         ..NetworkPeer::default()
     }

@@ -1,4 +1,20 @@
 //! Brings a volume to the nodes with admitted tasks, and takes it from the others.
+//!
+//! # States of an attachment
+//!
+//! ```text
+//!  a task is admitted --> recorded -- Attach --> attached -- Mount --> mounted
+//!                                                                         | the last task ends
+//!                                                                         v
+//!             no record <-- Detach -- unmounted <------ Unmount ------- idle
+//! ```
+//!
+//! An idle volume stays mounted for [`LINGER_TIME`], in case the node gets the next task. Drivers that cannot
+//! attach skip `Attach` and `Detach`. A call can take effect although its response is lost, so `needs_detach`
+//! and `needs_unmount` record that it was requested, not that it succeeded.
+//!
+//! `Unmount` comes before `Detach`, because a node that does not respond may still write. Only a user who
+//! declares the machine off (`is_given_up`) lets the volume skip that step.
 
 use super::Planner;
 use crate::{

@@ -8,7 +8,7 @@ use crate::{
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
-        AuditEntry, ImageCandidate, ImageFindings, ImageHistory, ImageLabels, ImageNews, ImageSetback,
+        AuditEntry, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels, ImageSetback,
         InstalledImage, Service, ServiceSpec, is_default,
     },
     state::{Rejection, State},
@@ -27,8 +27,8 @@ pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
 }
 
 /// Records the result of a check or a backup, unless the service has changed since it began.
-pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'_> {
-    let level = if matches!(news, ImageNews::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
+pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Handler<'_> {
+    let level = if matches!(news, ImageCheckResult::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
     Rules::for_controllers(level).with_events(move |state| {
         let Ok(service) = find_unchanged(state, id, version) else { return Vec::new() };
         let (known, now) = (&*service.image_history, state.now());
@@ -38,18 +38,18 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageNews) -> Handler<'
         };
         let mut history = known.clone();
         match news {
-            ImageNews::Found(images) => {
+            ImageCheckResult::Found(images) => {
                 note_findings(
                     &mut history,
                     &ImageFindings { images: images.clone(), ..Default::default() },
                     now,
                 );
             }
-            ImageNews::Examined(findings) => note_findings(&mut history, findings, now),
-            ImageNews::Unanswered(reason) => {
+            ImageCheckResult::Examined(findings) => note_findings(&mut history, findings, now),
+            ImageCheckResult::Unanswered(reason) => {
                 (history.checked, history.unanswered) = (now, repeat(&known.unanswered, reason));
             }
-            ImageNews::Postponed(reason) => history.postponed = repeat(&known.postponed, reason),
+            ImageCheckResult::Postponed(reason) => history.postponed = repeat(&known.postponed, reason),
         }
         vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]
     })
@@ -112,7 +112,7 @@ pub(crate) fn update<'a>(
     })
 }
 
-/// Returns the event that replaces what [`note_change`] records for an update, which is no user's.
+/// Returns the event that replaces what `note_change` records for an update, which is no user's.
 fn record_installation(state: &State, service: &Service, image: &str, template_version: u64) -> Event {
     let (mut history, replaced) = ((*service.image_history).clone(), &service.spec.template.container.image);
     if history.declared.is_empty() {

@@ -44,7 +44,7 @@ pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a
     })
 }
 
-/// Ends executions that wait or run. The orchestrator then stops their tasks. Those that have ended already stay as they are.
+/// Ends executions that wait or run. The orchestrator then stops their tasks. Ended executions are unchanged.
 pub(crate) fn cancel<'a>(name: &'a ServiceName, numbers: &'a BTreeSet<u64>) -> Handler<'a> {
     let check = move |user: User| user.check_service(Action::Restart, name);
     let audit = move |state: &State| {
@@ -93,7 +93,7 @@ pub(crate) fn start_waiting(id: ServiceId) -> Handler<'static> {
                 hold_until: None,
             });
         }
-        // Free slots have no wanted task, so each execution gets one.
+        // Free slots have no wanted task, so a task is created for each execution.
         for (run, created) in started.into_iter().zip(tasks::derive_creation(state, &new_tasks)) {
             if let Event::TaskCreated { id: task, .. } = created {
                 let execution = Execution { first_task: Some(task), ..run };
@@ -114,7 +114,7 @@ fn find_job<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>
     Ok(job)
 }
 
-/// Returns why values do not suit a job. A parameter needs a value unless the job's environment has one. Other variables are
+/// Returns why values do not suit a job. A parameter needs a value unless the job's environment has a default. Other variables are
 /// refused, because they could change which program runs.
 fn explain_mismatch(job: &Service, values: &Values) -> Option<String> {
     let (name, parameters) = (&job.name, &job.spec.parameters);

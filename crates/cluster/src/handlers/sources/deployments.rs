@@ -1,4 +1,28 @@
 //! Steps of deployments. A step that changes a stack records that in the same command, so no leader repeats or loses it.
+//!
+//! # States
+//!
+//! ```text
+//!                      Waiting
+//!                 Wait  ^   |  Approve
+//!                       |   v
+//!  new commit -----> Preparing --+-- Skip ----> Unchanged
+//!                       |        +-- Refuse --> Failed
+//!        Apply, Recheck |        +-- Delay ---> Preparing
+//!                       v
+//!                    Deploying, in a phase of its trial:
+//!
+//!    Applied (after Apply) --+-- Succeed -------------------> Deployed
+//!                            +-- Conclude ------------------> Deployed, or Failed after an outage
+//!                            +-- Fail, cannot roll back ----> Failed
+//!                            +-- Fail ----------------------> phase RollingBack
+//!    RollingBack --------------- Conclude ------------------> RolledBack, or Failed after an outage
+//!    Unchanged (after Recheck) - Conclude ------------------> Unchanged, or Failed after an outage
+//! ```
+//!
+//! A user approves; the other arrows are the leader's [`DeploymentStep`]s. A new commit makes a deployment
+//! `Superseded` at once if it is `Preparing` or `Waiting`. A deployment that is `Deploying` continues until
+//! the new commit is applied. Below feature level 7, `Fail` leads directly to `RolledBack`.
 
 use super::{Draft, redact_command};
 use crate::{
@@ -134,7 +158,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
                 if next.plan.replace(plan.clone()).is_some() {
                     "the plan has changed since it was approved".clone_into(&mut next.message);
                 }
-                // An approval of the earlier plan does not count for this one.
+                // An approval of the earlier plan must not approve the new plan.
                 next.number = draft.take_number();
                 record_preparation(&mut next, prepared, DeploymentState::Waiting);
             }

@@ -85,7 +85,7 @@ pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static
     })
 }
 
-/// Stops a task, and places its successor on `node`. The orchestrator starts that one when the slot is free.
+/// Stops a task, and places its successor on `node`. The orchestrator starts the successor when the slot is free.
 pub(crate) fn restart_on(id: TaskId, node: NodeId) -> Handler<'static> {
     let check = move |user: User| user.check_task(Action::Deploy, id);
     let audit = move |state: &State| {

@@ -195,7 +195,7 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
     })
 }
 
-/// Lets the backups of a volume go on with the data on a node. A volume without a node in the cluster gets this one.
+/// Lets the backups of a volume go on with the data on a node. A volume without a node in the cluster is assigned to this node.
 pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
         let (volume, node) = (find_volume(state, name)?, find_node(state, id)?);

@@ -128,7 +128,7 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
     let is_waiting = task.status.state == TaskState::Pending
         || task.desired == DesiredState::Ready && task.node.is_some() && is_blocked_by_lost_node();
     // Below feature level 4, tasks do not have the time of their stop.
-    is_waiting && context.state.level() >= Level::FOURTH && !context.state.has_displaced_predecessor(task)
+    is_waiting && context.state.level() >= Level::FOURTH && !context.state.has_yielding_predecessor(task)
 }
 
 /// Returns why the rollout has failed, or `None` if no more slots failed than the update settings tolerate.

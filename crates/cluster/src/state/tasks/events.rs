@@ -58,12 +58,12 @@ impl Domain for Tasks {
             }
             Event::TaskMoved { id, node } => move_task(state, *id, *node),
             Event::TaskDesired { id, desired } => set_desired_state(state, *id, *desired),
-            Event::TaskDisplaced { id, by } => {
+            Event::TaskPreempted { id, by } => {
                 if let Some(task) = get_mut(&mut state.tasks, id) {
-                    task.stop_reason = Some(StopReason::Displaced(*by));
+                    task.stop_reason = Some(StopReason::Preempted(*by));
                 }
             }
-            Event::RoomClaimed { id, node } => {
+            Event::CapacityClaimed { id, node } => {
                 if let Some(task) = get_mut(&mut state.tasks, id) {
                     task.claimed_node = Some(*node);
                 }
@@ -132,8 +132,8 @@ impl Domain for Tasks {
             Event::TaskDisconnected { id, network } => {
                 Content::new("task", task(*id), "disconnected", network)
             }
-            Event::TaskDisplaced { id, by } => {
-                Content::new("task", task(*id), "displaced", &format!("by {}", state.name_displacer(*by)))
+            Event::TaskPreempted { id, by } => {
+                Content::new("task", task(*id), "displaced", &format!("by {}", state.name_preemptor(*by)))
             }
             Event::TaskLost { id, lost: false } => {
                 Content::new("task", task(*id), "kept", "its node is back")

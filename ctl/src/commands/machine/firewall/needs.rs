@@ -8,7 +8,7 @@ use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
 };
-use wharf_cluster::ways::SITE_LABEL;
+use wharf_cluster::peer_paths::SITE_LABEL;
 use wharf_proto::v1::Node;
 
 pub const CONTROLLER_PORT: Port = Port::tcp(7400);

@@ -3,7 +3,7 @@
 
 use super::{LeaderView, NODES, Platform};
 use crate::{
-    checks::{Checked, Runs, check_batches, check_displacements, check_replacements},
+    checks::{Checked, Runs, check_batches, check_preemptions, check_replacements},
     features::Climate,
     program::Program,
     rng::Rng,
@@ -266,7 +266,7 @@ impl QuickCluster {
             if self.scheduler.is_due() {
                 let commands = self.scheduler.decide(&self.state);
                 self.record_check(check_replacements(&self.state, &commands));
-                self.record_check(check_displacements(&self.state, &commands));
+                self.record_check(check_preemptions(&self.state, &commands));
                 self.execute_all(commands);
             }
         }

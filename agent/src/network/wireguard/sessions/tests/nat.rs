@@ -30,10 +30,10 @@ impl World {
         for (own, sessions) in nodes.iter_mut().enumerate() {
             let describe = |other: usize| {
                 let way = match (HOMES.contains(&own), HOMES.contains(&other)) {
-                    (true, true) => Way::Relayed,
-                    (true, false) => Way::Relay,
-                    (false, true) => Way::Client,
-                    (false, false) => Way::Direct,
+                    (true, true) => PeerPath::Relayed,
+                    (true, false) => PeerPath::Relay,
+                    (false, true) => PeerPath::Client,
+                    (false, false) => PeerPath::Direct,
                 };
                 let router_endpoint = HOMES.contains(&other).then(|| router(other, 7482));
                 Peer {

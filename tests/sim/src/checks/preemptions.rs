@@ -3,7 +3,7 @@
 
 use super::{Check, Checked, ensure};
 use wharf_cluster::{
-    command::{Command, Displacement},
+    command::{Command, Preemption},
     feasibility::{Candidate, Locations, check_feasibility, compute_allocation},
     ids::{NodeId, TaskId},
     model::{DesiredState, Node, RestartCondition, Service, Slot, Task, TaskTemplate},
@@ -14,34 +14,34 @@ use wharf_cluster::{
 struct Proposal<'a> {
     state: &'a State,
     placements: &'a [(TaskId, NodeId)],
-    displacements: &'a [Displacement],
+    preemptions: &'a [Preemption],
 }
 
 /// Checks commands that the scheduler proposes together, based on `state`.
 ///
 /// # Errors
 /// If a task is displaced although it is protected, or although its room is not needed or not enough.
-pub fn check_displacements(state: &State, commands: &[Command]) -> Checked {
-    let mut proposal = Proposal { state, placements: &[], displacements: &[] };
+pub fn check_preemptions(state: &State, commands: &[Command]) -> Checked {
+    let mut proposal = Proposal { state, placements: &[], preemptions: &[] };
     for command in commands {
         match command {
             Command::PlaceTasks { placements } => proposal.placements = placements,
-            Command::DisplaceTasks { displacements } => proposal.displacements = displacements,
+            Command::PreemptTasks { preemptions } => proposal.preemptions = preemptions,
             _ => {}
         }
     }
-    proposal.displacements.iter().try_for_each(|displacement| proposal.check(displacement))
+    proposal.preemptions.iter().try_for_each(|preemption| proposal.check(preemption))
 }
 
 impl Proposal<'_> {
-    fn check(&self, displacement: &Displacement) -> Checked {
-        let (state, node) = (self.state, displacement.node);
+    fn check(&self, preemption: &Preemption) -> Checked {
+        let (state, node) = (self.state, preemption.node);
         let expect = |holds: bool, fault: &str| {
-            ensure(holds, Check::DisplacedInVain, || format!("{displacement:?}: {fault}"))
+            ensure(holds, Check::PreemptedInVain, || format!("{preemption:?}: {fault}"))
         };
-        let is_victim = |task: &Task| displacement.victims.iter().any(|(id, _)| *id == task.id);
+        let is_victim = |task: &Task| preemption.victims.iter().any(|(id, _)| *id == task.id);
         let is_replaced = |task: &Task| {
-            state.slot_tasks(task.service, task.slot).any(|other| displacement.tasks.contains(&other.id))
+            state.slot_tasks(task.service, task.slot).any(|other| preemption.tasks.contains(&other.id))
         };
         let mut emptiest = state.load(node);
         self.remove_tasks(&mut emptiest, |task| {
@@ -49,10 +49,10 @@ impl Proposal<'_> {
         });
         // A task of a global service can bring a volume to the node, before or after the scheduler has looked for room.
         let before = Locations::new(state);
-        let is_enough = fit(&before, state, &displacement.tasks, node, emptiest.clone())
-            || fit(&self.predict_locations(), state, &displacement.tasks, node, emptiest);
+        let is_enough = fit(&before, state, &preemption.tasks, node, emptiest.clone())
+            || fit(&self.predict_locations(), state, &preemption.tasks, node, emptiest);
         expect(is_enough, "the room is not enough")?;
-        for (id, by) in &displacement.victims {
+        for (id, by) in &preemption.victims {
             let victim =
                 state.task(*id).and_then(|task| state.service(task.service).zip(state.template_of(task)));
             let is_allowed = victim.zip(state.service(*by)).is_some_and(|((service, template), by)| {
@@ -61,11 +61,11 @@ impl Proposal<'_> {
                     && (state.find_priority(service) < 0 || !template.container.writes_data())
             });
             expect(is_allowed, "a victim is protected")?;
-            let mut load = self.find_fullest_load(node, &displacement.tasks);
+            let mut load = self.find_fullest_load(node, &preemption.tasks);
             self.remove_tasks(&mut load, |task| is_victim(task) && task.id != *id);
-            expect(!fit(&before, state, &displacement.tasks, node, load), "a victim could stay")?;
+            expect(!fit(&before, state, &preemption.tasks, node, load), "a victim could stay")?;
         }
-        for task in displacement.tasks.iter().filter_map(|id| state.task(*id)) {
+        for task in preemption.tasks.iter().filter_map(|id| state.task(*id)) {
             // The same decisions may bind a new volume or directory to a node.
             if state.template_of(task).is_some_and(|template| !template.container.mounts.is_empty()) {
                 continue;
@@ -94,10 +94,7 @@ impl Proposal<'_> {
                 task.is_final() && task.desired <= DesiredState::Running && task.node == Some(node);
             let has_claim = task.claimed_node == Some(node)
                 || self.placements.contains(&(task.id, node))
-                || self
-                    .displacements
-                    .iter()
-                    .any(|other| other.node == node && other.tasks.contains(&task.id));
+                || self.preemptions.iter().any(|other| other.node == node && other.tasks.contains(&task.id));
             if let Some(template) =
                 self.state.template_of(task).filter(|_| is_successor || awaits_restart || has_claim)
             {

@@ -44,17 +44,17 @@ impl ProblemList {
 
 /// Latest problems of each part of a cluster. `Part` names the parts that are examined separately.
 #[derive(Debug)]
-pub struct Ledger<Part> {
+pub struct ProblemTracker<Part> {
     found: BTreeMap<Part, Vec<Problem>>,
     /// By the id of the problem.
-    memories: BTreeMap<String, Memory>,
+    tracked: BTreeMap<String, Tracked>,
     /// Time from which the list may differ from the last one.
     next_change: Option<Timestamp>,
 }
 
-/// Past of one problem.
+/// What is known about a problem from earlier lists.
 #[derive(Debug)]
-struct Memory {
+struct Tracked {
     since: Timestamp,
     /// Time from which it is listed.
     listed: Timestamp,
@@ -64,13 +64,13 @@ struct Memory {
     cause_ended: Option<Timestamp>,
 }
 
-impl<Part> Default for Ledger<Part> {
+impl<Part> Default for ProblemTracker<Part> {
     fn default() -> Self {
-        Ledger { found: BTreeMap::new(), memories: BTreeMap::new(), next_change: Some(Timestamp(0)) }
+        ProblemTracker { found: BTreeMap::new(), tracked: BTreeMap::new(), next_change: Some(Timestamp(0)) }
     }
 }
 
-impl<Part: Ord> Ledger<Part> {
+impl<Part: Ord> ProblemTracker<Part> {
     /// Replaces the problems of a part.
     pub fn record(&mut self, part: Part, problems: Vec<Problem>) {
         if self.found.get(&part).map(Vec::as_slice).unwrap_or_default() == problems {
@@ -92,11 +92,11 @@ impl<Part: Ord> Ledger<Part> {
     /// Returns whether the last list had the problem of this kind and object, and not only as a consequence.
     #[must_use]
     pub fn is_listed_alone(&self, kind: Kind, name: &str, now: Timestamp) -> bool {
-        let memory = self.memories.get(&kind.create_id(name));
-        memory.is_some_and(|memory| memory.listed <= now && memory.cause.is_none())
+        let tracked = self.tracked.get(&kind.create_id(name));
+        tracked.is_some_and(|tracked| tracked.listed <= now && tracked.cause.is_none())
     }
 
-    /// Returns whether [`Ledger::compile`] may return another list than the last time.
+    /// Returns whether [`ProblemTracker::compile`] may return another list than the last time.
     #[must_use]
     pub fn has_changed(&self, now: Timestamp) -> bool {
         self.next_change.is_some_and(|time| time <= now)
@@ -112,26 +112,26 @@ impl<Part: Ord> Ledger<Part> {
                 *known = problem;
             }
         }
-        self.memories.retain(|id, _| by_id.contains_key(id.as_str()));
+        self.tracked.retain(|id, _| by_id.contains_key(id.as_str()));
         let (causes, mut deadlines) = (CauseFinder::new(&by_id), Vec::new());
         let mut problems = Vec::new();
         for found in by_id.values().copied() {
             let (root, mut problem) = (causes.find_root(found), found.clone());
-            let memory = self.memories.entry(found.id.clone()).or_insert_with(|| Memory::begin(found, now));
-            memory.follow_cause(root, now);
+            let tracked = self.tracked.entry(found.id.clone()).or_insert_with(|| Tracked::begin(found, now));
+            tracked.follow_cause(root, now);
             if let Some(root) = root {
                 explain_failed_pull(&mut problem, root);
             }
-            (problem.since, problem.cause) = (memory.since.0, memory.cause.clone().unwrap_or_default());
-            if memory.since.plus(PLANNED_TIME) <= now {
+            (problem.since, problem.cause) = (tracked.since.0, tracked.cause.clone().unwrap_or_default());
+            if tracked.since.plus(PLANNED_TIME) <= now {
                 problem.planned.clear();
             }
-            deadlines.extend([memory.listed, memory.since.plus(PLANNED_TIME)]);
-            deadlines.extend(memory.cause_ended.map(|end| end.plus(RECOVERY_TIME)));
+            deadlines.extend([tracked.listed, tracked.since.plus(PLANNED_TIME)]);
+            deadlines.extend(tracked.cause_ended.map(|end| end.plus(RECOVERY_TIME)));
             problems.push(problem);
         }
         self.next_change = deadlines.into_iter().filter(|time| *time > now).min();
-        let present = self.memories.keys().cloned().collect();
+        let present = self.tracked.keys().cloned().collect();
         let problems = self.keep_listed(problems, now);
         ProblemList { problems: sort_problems(&problems), present, ..ProblemList::default() }
     }
@@ -139,22 +139,22 @@ impl<Part: Ord> Ledger<Part> {
     /// Removes the problems that have not lasted long enough. A consequence is listed as soon as its cause is, and not before.
     fn keep_listed(&mut self, mut problems: Vec<Problem>, now: Timestamp) -> Vec<Problem> {
         problems.retain(|problem| {
-            let cause_listed = self.memories.get(&problem.cause).map(|cause| cause.listed);
-            let Some(memory) = self.memories.get_mut(&problem.id) else { return false };
+            let cause_listed = self.tracked.get(&problem.cause).map(|cause| cause.listed);
+            let Some(tracked) = self.tracked.get_mut(&problem.id) else { return false };
             match cause_listed {
-                Some(time) if time <= now => memory.listed = memory.listed.min(now),
-                Some(time) if memory.listed >= now => memory.listed = memory.listed.max(time),
+                Some(time) if time <= now => tracked.listed = tracked.listed.min(now),
+                Some(time) if tracked.listed >= now => tracked.listed = tracked.listed.max(time),
                 _ => {}
             }
-            memory.listed <= now
+            tracked.listed <= now
         });
         problems
     }
 }
 
-impl Memory {
+impl Tracked {
     fn begin(problem: &Problem, now: Timestamp) -> Self {
-        Memory {
+        Tracked {
             since: if problem.since == 0 { now } else { Timestamp(problem.since).min(now) },
             listed: now.plus(problem.kind().map_or(Duration::ZERO, Kind::delay)),
             cause: None,
@@ -171,7 +171,7 @@ impl Memory {
     }
 }
 
-/// Returns the list for a caller that looks only once, and so knows neither beginnings nor durations.
+/// Returns the list for a caller that polls only once, and so does not know how long problems have lasted.
 #[must_use]
 pub fn list_at_once(found: &[Problem]) -> Vec<Problem> {
     let by_id: ProblemsById<'_> = found.iter().map(|problem| (problem.id.as_str(), problem)).collect();
@@ -183,7 +183,7 @@ pub fn list_at_once(found: &[Problem]) -> Vec<Problem> {
     sort_problems(&Vec::from_iter(by_id.values().copied().map(link)))
 }
 
-/// Sorts by severity, and then by kind. Consequences follow their cause. They get its planned work, and it gets their severity.
+/// Sorts by severity, and then by kind. Consequences follow their cause. They inherit `planned` from the cause, and a critical consequence makes the cause critical.
 fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
     let mut groups: Vec<Vec<Problem>> = Vec::new();
     for (root, consequences) in crate::split_consequences(problems) {
@@ -191,7 +191,7 @@ fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
         if consequences.iter().any(|problem| problem.severity() == Severity::Critical) {
             Severity::Critical.name().clone_into(&mut first.severity);
         }
-        // Only the cause gets a message, so that has to name the volumes of a full disk.
+        // Only the cause gets a message, so the cause has to name the volumes of a full disk.
         let of_disk = consequences.iter().filter(|problem| problem.kind() == Some(Kind::DiskFilling));
         first.details.extend(of_disk.flat_map(|problem| problem.details.iter().cloned()));
         let inherit = |problem: &Problem| Problem { planned: root.planned.clone(), ..problem.clone() };

@@ -1,4 +1,4 @@
-//! Finds the nodes on which a service that can sleep would wake. If only one node can run it, it keeps its room there.
+//! Finds the nodes on which a service that can sleep would wake. If only one node can run it, it keeps its capacity there.
 
 use crate::{
     feasibility::{
@@ -16,13 +16,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// Resources of a node that stay free for the first task of a service that sleeps or wakes.
 #[derive(Clone)]
-pub(crate) struct KeptRoom {
+pub(crate) struct ReservedCapacity {
     pub(crate) service: Arc<Service>,
     pub(crate) node: NodeId,
     allocation: Option<Arc<Allocation>>,
 }
 
-impl KeptRoom {
+impl ReservedCapacity {
     /// Returns the id of the future task in a load. No task has it, because one counter numbers services and tasks.
     fn task(&self) -> TaskId {
         TaskId(self.service.id.0)
@@ -34,7 +34,7 @@ impl KeptRoom {
         load.assign_devices(self.task(), self.allocation.as_ref());
     }
 
-    /// Reverts [`KeptRoom::add_to`].
+    /// Reverts [`ReservedCapacity::add_to`].
     pub(crate) fn remove_from(&self, load: &mut NodeLoad) {
         load.remove_task(self.task(), self.service.id, &self.service.spec.template);
     }
@@ -44,32 +44,32 @@ fn create_candidate(service: &Service) -> Candidate<'_> {
     Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) }
 }
 
-/// Returns the room that services keep. Room that other tasks have taken already is not kept, because their successors need it.
-pub(crate) fn list_kept_rooms(state: &State) -> Vec<KeptRoom> {
+/// Returns the capacity that services keep. Capacity that other tasks have taken already is not kept, because their successors need it.
+pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
     let needs_room = |service: &Service| {
         let template = &service.spec.template;
         template.resources.reservations != Reservation::default()
             || !template.container.devices.requests.is_empty()
     };
     let sleepers = state.services().filter(|service| service.spec.can_sleep() && !service.removing);
-    let (locations, mut rooms) = (Locations::new(state), Vec::new());
+    let (locations, mut reservations) = (Locations::new(state), Vec::new());
     let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();
     for service in sleepers.filter(|service| needs_room(service) && !state.has_placed_task(service)) {
         let Some(node) = find_only_node(&locations, service) else { continue };
         let load = loads.entry(node.id).or_insert_with(|| state.load(node.id));
         let mut free = load.clone();
-        state.tasks_of(service.id).for_each(|stopping| state.release_room(&mut free, stopping));
+        state.tasks_of(service.id).for_each(|stopping| state.release_capacity(&mut free, stopping));
         let allocation = match compute_allocation(create_candidate(service), node, &free, &locations) {
             Ok(allocation) => allocation,
             Err(Reason::Cpus | Reason::Memory | Reason::Devices(_)) => continue,
             // These reasons pass: a volume is being copied, or a neighbour sleeps too.
             Err(_) => None,
         };
-        let room = KeptRoom { service: service.clone(), node: node.id, allocation };
-        room.add_to(load);
-        rooms.push(room);
+        let reserved = ReservedCapacity { service: service.clone(), node: node.id, allocation };
+        reserved.add_to(load);
+        reservations.push(reserved);
     }
-    rooms
+    reservations
 }
 
 /// Returns the only node that can run a service. Nodes that are down or drained count, because they usually return.
@@ -109,7 +109,7 @@ fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
     })
 }
 
-/// Returns whether a node would accept a new task of a service, if it had room.
+/// Returns whether a node would accept a new task of a service, if it had capacity.
 pub(crate) fn has_usable_node(state: &State, service: &Service) -> bool {
     let candidate = create_candidate(service);
     // A node whose state is not known yet usually becomes ready.

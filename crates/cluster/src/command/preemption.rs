@@ -1,15 +1,15 @@
-//! Room that the scheduler makes on a node.
+//! Preemption of tasks on one node.
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
 
 /// Tasks that stop on a node, so that tasks with a higher priority fit there. (Since feature level 6.)
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Displacement {
+pub struct Preemption {
     /// Node.
     pub node: NodeId,
-    /// Tasks without a node that need the room.
+    /// Tasks without a node that need the capacity.
     pub tasks: Vec<TaskId>,
-    /// Tasks that stop, each with the service that displaces it.
+    /// Tasks that stop, each with the service that preempts it.
     pub victims: Vec<(TaskId, ServiceId)>,
 }

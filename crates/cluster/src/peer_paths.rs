@@ -1,7 +1,7 @@
 //! Decides how the packets of containers travel between two nodes: plainly within a site, and otherwise encrypted, through NAT
 //! or through a third node (docs/adr/0031-nodes-of-different-sites-use-wireguard.md).
 
-pub use crate::model::Way;
+pub use crate::model::PeerPath;
 
 use crate::{
     ids::NodeId,
@@ -10,15 +10,15 @@ use crate::{
 };
 use std::{cmp::Reverse, collections::BTreeSet, net::Ipv4Addr};
 
-/// Label of nodes that names their site. If both nodes of a pair have it, their addresses do not count.
+/// Label of nodes that names their site. If both nodes of a pair have it, their addresses are ignored.
 pub const SITE_LABEL: &str = "wharf.site";
-/// Number of relays. With the second one, traffic continues while the first one and the controllers are lost.
+/// Number of relays. With a second relay, traffic continues while the first relay and the controllers are lost.
 const RELAYS: usize = 2;
 
 /// Tells from where a node's address can be reached. Each kind of node reaches those of the later kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reach {
-    /// A private address, which a router replaces on the way to the controllers.
+    /// A private address, which a NAT gateway replaces on the way to the controllers.
     Translated,
     /// A private address in the network of the controllers.
     Private,
@@ -43,13 +43,13 @@ fn share_site(a: &Node, b: &Node) -> bool {
     if let (Some(a), Some(b)) = (a.labels.get(SITE_LABEL), b.labels.get(SITE_LABEL)) {
         return a == b;
     }
-    // A firewall between such nodes may admit plain packets only, so an upgrade must not change their way.
+    // A firewall between such nodes may admit plain packets only, so an upgrade must not change their path.
     if !a.encrypts_outside_site && !b.encrypts_outside_site {
         return true;
     }
     match (find_reach(a), find_reach(b)) {
         (None, _) | (_, None) | (Some(Reach::Private), Some(Reach::Private)) => true,
-        // Two machines behind one router do not have the same address, unless another router is between them.
+        // Two machines behind one NAT gateway do not have the same address, unless another gateway is between them.
         (Some(Reach::Translated), Some(Reach::Translated)) => {
             a.description.translated_address == b.description.translated_address
                 && a.description.address != b.description.address
@@ -78,12 +78,12 @@ pub fn find_remedy(a: &Node, b: &Node) -> &'static str {
     }
 }
 
-/// Nodes that pass packets on, and the nodes for which they do it. Both are empty if no pair of nodes needs that.
+/// Relays and their clients. Both sets are empty if no pair of nodes needs a relay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Relays {
     /// Nodes that all clients reach.
     pub nodes: BTreeSet<NodeId>,
-    /// Nodes that keep a way to each relay open.
+    /// Nodes that keep a path to each relay open.
     pub clients: BTreeSet<NodeId>,
 }
 
@@ -110,7 +110,7 @@ impl Relays {
         }
         let mut relays: Vec<&Node> =
             candidates().filter(|(_, reach)| *reach == best).map(|(node, _)| node).collect();
-        // A node that is down comes last, and not out of the question: it may only have lost its agent.
+        // A node that is down comes last, but remains a candidate: it may only have lost its agent.
         relays.sort_by_key(|node| {
             (node.status.state == NodeState::Down, Reverse(node.encrypts_outside_site), node.id)
         });
@@ -120,29 +120,29 @@ impl Relays {
         }
     }
 
-    /// Returns the way in which `from` reaches `to`.
+    /// Returns the path on which `from` reaches `to`.
     #[must_use]
-    pub fn choose_way(&self, from: &Node, to: &Node) -> Way {
+    pub fn choose_path(&self, from: &Node, to: &Node) -> PeerPath {
         let (own, other) = (find_reach(from), find_reach(to));
         if share_site(from, to) {
-            Way::Plain
+            PeerPath::Plain
         } else if own.max(other) == Some(Reach::Translated)
             || self.clients.contains(&from.id) && self.clients.contains(&to.id)
         {
-            Way::Relayed
+            PeerPath::Relayed
         } else if own == other {
-            Way::Direct
+            PeerPath::Direct
         } else if own < other {
-            Way::Outward
+            PeerPath::Outward
         } else {
-            Way::Inward
+            PeerPath::Inward
         }
     }
 
     /// Returns the relays of a client, or the clients of a relay.
-    pub fn list_partners(&self, node: NodeId) -> impl Iterator<Item = (NodeId, Way)> {
+    pub fn list_partners(&self, node: NodeId) -> impl Iterator<Item = (NodeId, PeerPath)> {
         let relays = self.clients.contains(&node).then_some(&self.nodes).into_iter().flatten();
         let clients = self.nodes.contains(&node).then_some(&self.clients).into_iter().flatten();
-        relays.map(|relay| (*relay, Way::Relay)).chain(clients.map(|client| (*client, Way::Client)))
+        relays.map(|relay| (*relay, PeerPath::Relay)).chain(clients.map(|client| (*client, PeerPath::Client)))
     }
 }

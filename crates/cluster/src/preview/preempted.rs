@@ -1,4 +1,4 @@
-//! Finds the tasks that a change would displace, by comparing the states before and after its simulation.
+//! Finds the tasks that a change would preempt, by comparing the states before and after its simulation.
 
 use crate::{
     model::{ServiceName, StopReason, Task},
@@ -7,30 +7,30 @@ use crate::{
 
 /// Task that would stop for one with a higher priority.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DisplacedTask {
+pub struct PreemptedTask {
     /// Its service.
     pub service: ServiceName,
     /// Full name of the task.
     pub task: String,
     /// Name of its node.
     pub node: String,
-    /// Service that displaces it.
+    /// Service that preempts it.
     pub by: ServiceName,
     /// Name of its successor's node; `None` if there is no room for it.
     pub new_node: Option<String>,
 }
 
-/// Returns the tasks that are wanted in `before` and displaced in `after`, by service.
+/// Returns the tasks that are wanted in `before` and preempted in `after`, by service.
 #[must_use]
-pub fn list_displaced(before: &State, after: &State) -> Vec<DisplacedTask> {
+pub fn list_preempted(before: &State, after: &State) -> Vec<PreemptedTask> {
     if !after.has_priorities() {
         return Vec::new();
     }
     let describe = |task: &Task| {
-        let Some(StopReason::Displaced(by)) = task.stop_reason else { return None };
+        let Some(StopReason::Preempted(by)) = task.stop_reason else { return None };
         let node = before.task(task.id).filter(|task| task.is_wanted())?.node?;
         let successors = after.slot_tasks(task.service, task.slot).filter(|other| other.is_wanted());
-        Some(DisplacedTask {
+        Some(PreemptedTask {
             service: after.service(task.service)?.name.clone(),
             task: after.task_name(task),
             node: after.node_name(node),
@@ -38,7 +38,7 @@ pub fn list_displaced(before: &State, after: &State) -> Vec<DisplacedTask> {
             new_node: successors.filter_map(|other| other.node).last().map(|node| after.node_name(node)),
         })
     };
-    let mut displaced: Vec<DisplacedTask> = after.tasks().filter_map(|task| describe(task)).collect();
-    displaced.sort_by(|left, right| left.service.cmp(&right.service));
-    displaced
+    let mut preempted: Vec<PreemptedTask> = after.tasks().filter_map(|task| describe(task)).collect();
+    preempted.sort_by(|left, right| left.service.cmp(&right.service));
+    preempted
 }

@@ -1,15 +1,15 @@
-//! Makes room for tasks that no node can take now, by displacing tasks with a lower priority.
+//! Makes room for tasks that no node can take now, by preempting tasks with a lower priority.
 //!
-//! On each node, all tasks that may be displaced are left out first. If the task then fits, they are put back one by one, the
+//! On each node, all tasks that may be preempted are left out first. If the task then fits, they are put back one by one, the
 //! most valuable first, unless their room is needed. Tasks that are stopping anyway count as gone. So a later call finds the
-//! same room again, and displaces nothing more.
+//! same room again, and preempts nothing more.
 
 use super::{
     Decisions, MAX_PLACEMENTS, claims, cluster_view::ClusterView, group::Group, neighbours::Neighbours,
 };
 use crate::{
-    command::Displacement,
-    feasibility::{Displacer, add_if_feasible, check_feasibility},
+    command::Preemption,
+    feasibility::{Preemptor, add_if_feasible, check_feasibility},
     ids::TaskId,
     model::{Slot, Task, TaskState},
     planted_bugs::{self, Bug},
@@ -21,11 +21,11 @@ use std::{
     sync::Arc,
 };
 
-/// Largest number of nodes with possible room that are compared. Examining a node costs as much as it has tasks.
+/// Largest number of nodes whose plans are compared. Examining a node costs as much as it has tasks.
 const MAX_COMPARED_NODES: usize = 100;
 
-/// Way to make room for a task on one node.
-struct Room<'a> {
+/// Victims whose preemption would let a task fit on one node.
+struct NodePlan<'a> {
     position: usize,
     victims: Vec<&'a Task>,
     /// The lowest is the best: the highest priority of a victim; the numbers of victims with data, of started victims, of all
@@ -33,38 +33,38 @@ struct Room<'a> {
     cost: (Option<i32>, [usize; 6]),
 }
 
-/// Search for the cheapest room. Tasks that need the same can share one.
+/// Search for the cheapest plan. Tasks with the same needs share a search.
 struct Search<'a> {
     /// Positions of nodes, the most promising first.
     unexamined: VecDeque<usize>,
-    rooms: Vec<Room<'a>>,
+    plans: Vec<NodePlan<'a>>,
 }
 
 impl<'a> Search<'a> {
     fn new(unexamined: VecDeque<usize>) -> Self {
-        Search { unexamined, rooms: Vec::new() }
+        Search { unexamined, plans: Vec::new() }
     }
 
-    fn take_best(&mut self, find_room: impl Fn(usize) -> Option<Room<'a>>) -> Option<Room<'a>> {
+    fn take_best(&mut self, plan_on_node: impl Fn(usize) -> Option<NodePlan<'a>>) -> Option<NodePlan<'a>> {
         loop {
-            while self.rooms.len() < MAX_COMPARED_NODES
+            while self.plans.len() < MAX_COMPARED_NODES
                 && let Some(position) = self.unexamined.pop_front()
             {
-                self.rooms.extend(find_room(position));
+                self.plans.extend(plan_on_node(position));
             }
-            let best = (0..self.rooms.len()).min_by_key(|index| self.rooms[*index].cost)?;
-            let position = self.rooms.swap_remove(best).position;
+            let best = (0..self.plans.len()).min_by_key(|index| self.plans[*index].cost)?;
+            let position = self.plans.swap_remove(best).position;
             // The room was found for an earlier task, whose claim may have put a volume on another node.
-            if let Some(room) = find_room(position) {
+            if let Some(plan) = plan_on_node(position) {
                 self.unexamined.push_front(position);
-                return Some(room);
+                return Some(plan);
             }
         }
     }
 }
 
-/// Claims room for tasks of `group` that have no node. Those that get room are removed from `blocked`.
-pub(super) fn make_room(
+/// Claims capacity for tasks of `group` that have no node. Tasks that get a claim are removed from `blocked`.
+pub(super) fn preempt_for_group(
     group: &Group<'_>,
     view: &mut ClusterView<'_>,
     blocked: &mut Vec<&Task>,
@@ -74,28 +74,28 @@ pub(super) fn make_room(
     if !state.outranks_any(group.service) {
         return;
     }
-    let displacer = Displacer::new(state, group.service);
+    let preemptor = Preemptor::new(state, group.service);
     let promising = list_promising_nodes(group, view);
     let mut shared = Search::new(promising.clone());
     let is_bound_by_slot = group.is_bound_by_slot(view);
     blocked.retain(|task| {
-        if view.claims.leaving.len() >= MAX_PLACEMENTS || !displacer.is_entitled(task) {
+        if view.claims.leaving.len() >= MAX_PLACEMENTS || !preemptor.is_entitled(task) {
             return true;
         }
-        let find = |position: usize| find_room(group, &displacer, view, position, task);
+        let find = |position: usize| plan_on_node(group, &preemptor, view, position, task);
         let claimed = task.claimed_node.and_then(|node| view.find(node)).and_then(find);
-        let room = claimed.filter(|room| room.victims.is_empty()).or_else(|| match task.slot {
+        let plan = claimed.filter(|plan| plan.victims.is_empty()).or_else(|| match task.slot {
             Slot::Node(node) => view.find(node).and_then(find),
             Slot::Replica(_) if is_bound_by_slot => Search::new(promising.clone()).take_best(find),
             // The tasks differ only on the nodes of their previous tasks, whose room they can have too.
             Slot::Replica(_) => {
                 let own_nodes = group.previous_tasks(task).filter_map(|previous| view.find(previous.node?));
-                own_nodes.filter_map(find).chain(shared.take_best(find)).min_by_key(|room| room.cost)
+                own_nodes.filter_map(find).chain(shared.take_best(find)).min_by_key(|plan| plan.cost)
             }
         });
-        match room {
-            Some(room) if !state.is_blocked_by_lost_node(task, view.entries()[room.position].node.id) => {
-                take_room(group, view, &room, task, decisions);
+        match plan {
+            Some(plan) if !state.is_blocked_by_lost_node(task, view.entries()[plan.position].node.id) => {
+                commit_plan(group, view, &plan, task, decisions);
                 false
             }
             _ => true,
@@ -103,7 +103,7 @@ pub(super) fn make_room(
     });
 }
 
-/// Returns the nodes that have stopping or less important tasks. Those with stopping tasks come first, then those with the
+/// Returns the nodes that have stopping or less important tasks. Nodes with stopping tasks come first, then nodes with the
 /// lowest priorities.
 fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<usize> {
     let priority = group.state.find_priority(group.service);
@@ -121,37 +121,37 @@ fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<u
 }
 
 /// Returns the tasks that have to stop on the node at `position` for `task`; `None` if it would not fit even then.
-fn find_room<'a>(
+fn plan_on_node<'a>(
     group: &Group<'a>,
-    displacer: &Displacer<'a>,
+    preemptor: &Preemptor<'a>,
     view: &ClusterView<'_>,
     position: usize,
     task: &Task,
-) -> Option<Room<'a>> {
+) -> Option<NodePlan<'a>> {
     let (state, entry, candidate) = (group.state, &view.entries()[position], group.candidate(task.slot));
     let fits = |load: &NodeLoad| check_feasibility(candidate, entry.node, load, view.locations()).is_ok();
-    // This rejects most nodes without a look at their tasks.
+    // This rejects most nodes without reading their tasks.
     if !fits(&NodeLoad::default()) {
         return None;
     }
     let mut load = claims::predict_load(view, position);
     for previous in claims::list_replaced(group, view, position, task) {
-        state.release_room(&mut load, previous);
+        state.release_capacity(&mut load, previous);
     }
     let mut victims = Vec::new();
     if !fits(&load) {
-        victims = displacer.list_victims(entry.node.id);
+        victims = preemptor.list_victims(entry.node.id);
         victims
             .retain(|victim| load.tasks.contains(&victim.id) && !view.claims.promised.contains(&victim.id));
         for victim in &victims {
-            state.release_room(&mut load, victim);
+            state.release_capacity(&mut load, victim);
         }
         if !fits(&load) {
             return None;
         }
         spare_victims(state, &mut victims, load, fits);
     }
-    let values: Vec<Value> = victims.iter().map(|victim| Value::of(state, victim)).collect();
+    let values: Vec<VictimCost> = victims.iter().map(|victim| VictimCost::of(state, victim)).collect();
     let numbers = [
         values.iter().filter(|value| value.has_data).count(),
         values.iter().filter(|value| value.has_started).count(),
@@ -160,12 +160,12 @@ fn find_room<'a>(
         entry.load.count_wanted_tasks(task.service) as usize,
         position,
     ];
-    Some(Room { position, victims, cost: (values.iter().map(|value| value.priority).max(), numbers) })
+    Some(NodePlan { position, victims, cost: (values.iter().map(|value| value.priority).max(), numbers) })
 }
 
-/// Cost of displacing a task. Tasks with a higher value are spared first.
+/// Cost of preempting a task. Tasks with a higher cost are spared first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Value {
+struct VictimCost {
     priority: i32,
     has_data: bool,
     has_started: bool,
@@ -175,12 +175,12 @@ struct Value {
     id: Reverse<TaskId>,
 }
 
-impl Value {
+impl VictimCost {
     fn of(state: &State, task: &Task) -> Self {
         let service = state.service(task.service);
         let reserved =
             state.template_of(task).map(|template| template.resources.reservations).unwrap_or_default();
-        Value {
+        VictimCost {
             priority: service.map_or(0, |service| state.find_priority(service)),
             has_data: service.is_some_and(|service| service.writes_data(task.template_version)),
             has_started: task.status.state >= TaskState::Starting,
@@ -190,7 +190,7 @@ impl Value {
     }
 }
 
-/// Removes the tasks from `victims` whose room is not needed. `load` is that of their node without all of them.
+/// Removes the tasks from `victims` whose capacity is not needed. `load` is that of their node without all of them.
 fn spare_victims(
     state: &State,
     victims: &mut Vec<&Task>,
@@ -201,7 +201,7 @@ fn spare_victims(
     if planted_bugs::is_active(Bug::VictimsNotSpared) {
         return;
     }
-    victims.sort_by_cached_key(|victim| Reverse(Value::of(state, victim)));
+    victims.sort_by_cached_key(|victim| Reverse(VictimCost::of(state, victim)));
     victims.retain(|victim| {
         let Some(template) = state.template_of(victim) else { return true };
         load.add_task(victim.id, victim.service, template);
@@ -214,60 +214,58 @@ fn spare_victims(
     });
 }
 
-/// Gives `room` to `task`.
-fn take_room(
+/// Records the victims of `plan`, and claims their capacity for `task`.
+fn commit_plan(
     group: &Group<'_>,
     view: &mut ClusterView<'_>,
-    room: &Room<'_>,
+    plan: &NodePlan<'_>,
     task: &Task,
     decisions: &mut Decisions,
 ) {
-    let (position, node) = (room.position, view.entries()[room.position].node.id);
+    let (position, node) = (plan.position, view.entries()[plan.position].node.id);
     let replaced = claims::list_replaced(group, view, position, task);
-    view.claims.leaving.extend(room.victims.iter().chain(&replaced).map(|leaving| leaving.id));
+    view.claims.leaving.extend(plan.victims.iter().chain(&replaced).map(|leaving| leaving.id));
     claims::claim(group, view, position, task);
     view.reserve_locations(position, group.candidate(task.slot));
-    let displacement = decisions
-        .displacements
-        .entry(node)
-        .or_insert_with(|| Displacement { node, ..Displacement::default() });
-    let has_earlier_victims = !displacement.victims.is_empty();
-    displacement.tasks.push(task.id);
-    displacement.victims.extend(room.victims.iter().map(|victim| (victim.id, task.service)));
-    if has_earlier_victims && !room.victims.is_empty() {
-        spare_earlier_victims(view, position, displacement);
+    let preemption =
+        decisions.preemptions.entry(node).or_insert_with(|| Preemption { node, ..Preemption::default() });
+    let has_earlier_victims = !preemption.victims.is_empty();
+    preemption.tasks.push(task.id);
+    preemption.victims.extend(plan.victims.iter().map(|victim| (victim.id, task.service)));
+    if has_earlier_victims && !plan.victims.is_empty() {
+        spare_earlier_victims(view, position, preemption);
     }
 }
 
 /// Spares the victims that are no longer needed, because the victims of a later task make enough room for all.
-fn spare_earlier_victims(view: &mut ClusterView<'_>, position: usize, displacement: &mut Displacement) {
+fn spare_earlier_victims(view: &mut ClusterView<'_>, position: usize, preemption: &mut Preemption) {
     let state = view.state();
     let find_task = |id: TaskId| state.task(id).map(|task| &**task);
-    let tasks: Vec<&Task> = displacement.tasks.iter().filter_map(|id| find_task(*id)).collect();
-    let mut victims: Vec<&Task> = displacement.victims.iter().filter_map(|(id, _)| find_task(*id)).collect();
+    let tasks: Vec<&Task> = preemption.tasks.iter().filter_map(|id| find_task(*id)).collect();
+    let mut victims: Vec<&Task> = preemption.victims.iter().filter_map(|(id, _)| find_task(*id)).collect();
     let mut load = claims::predict_load(view, position);
     for task in &tasks {
-        state.release_room(&mut load, task);
+        state.release_capacity(&mut load, task);
     }
     let node = view.entries()[position].node;
     spare_victims(state, &mut victims, load, |load| {
         add_if_feasible(&tasks, node, &mut load.clone(), view.locations())
     });
     let needed: BTreeSet<TaskId> = victims.iter().map(|victim| victim.id).collect();
-    for (spared, _) in displacement.victims.iter().filter(|(id, _)| !needed.contains(id)) {
+    for (spared, _) in preemption.victims.iter().filter(|(id, _)| !needed.contains(id)) {
         view.claims.leaving.remove(spared);
     }
-    displacement.victims.retain(|(id, _)| needed.contains(id));
+    preemption.victims.retain(|(id, _)| needed.contains(id));
 }
 
-/// Adds what priorities have to do with it to the reason why the tasks `blocked` have no node.
+/// Adds the effect of preemption to the reason why the tasks `blocked` have no node.
 pub(super) fn add_to_reason(group: &Group<'_>, blocked: &[&Task], reason: Arc<str>) -> Arc<str> {
     let state = group.state;
     if !state.has_priorities() {
         return reason;
     }
-    match blocked.iter().take(MAX_PLACEMENTS).find_map(|task| state.find_displacer(task)) {
-        Some(by) => format!("{reason}; displaced by {}", state.name_displacer(by)).into(),
+    match blocked.iter().take(MAX_PLACEMENTS).find_map(|task| state.find_preemptor(task)) {
+        Some(by) => format!("{reason}; displaced by {}", state.name_preemptor(by)).into(),
         None if state.find_priority(group.service) > 0 => {
             format!("{reason}; displacing other tasks would not help").into()
         }

@@ -10,7 +10,7 @@ use std::fmt;
 
 /// Reason why a service with `min: 0` needs a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Keeper {
+pub(super) enum WakeReason {
     /// Another service needs it, as this text says.
     Service(String),
     Lease(Purpose),
@@ -21,49 +21,51 @@ pub(super) enum Keeper {
     Start,
 }
 
-impl fmt::Display for Keeper {
+impl fmt::Display for WakeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Keeper::Service(text) => text,
-            Keeper::Lease(Purpose::Command) => "a user has a command or a connection in it",
-            Keeper::Lease(Purpose::Backup) => "a copy of its volume needs it",
-            Keeper::NoNode => "no node would accept its next task",
-            Keeper::Request => "it has a request",
-            Keeper::Start => "its task is starting",
+            WakeReason::Service(text) => text,
+            WakeReason::Lease(Purpose::Command) => "a user has a command or a connection in it",
+            WakeReason::Lease(Purpose::Backup) => "a copy of its volume needs it",
+            WakeReason::NoNode => "no node would accept its next task",
+            WakeReason::Request => "it has a request",
+            WakeReason::Start => "its task is starting",
         })
     }
 }
 
 /// Returns what needs a service now. `user` describes another service that does.
-pub(super) fn find_keeper(
+pub(super) fn find_wake_reason(
     state: &State,
     service: &Service,
     loads: &Loads,
     user: Option<String>,
-) -> Option<Keeper> {
+) -> Option<WakeReason> {
     let traffic = loads.traffic.get(&service.id).copied().unwrap_or_default();
     let states = state.tasks_of(service.id).filter(|task| task.is_wanted()).map(|task| task.status.state);
     let is_starting =
         !service.spec.is_asleep() && states.max().is_some_and(|furthest| furthest < TaskState::Running);
-    user.map(Keeper::Service)
-        .or_else(|| loads.leases.get(&service.id).copied().map(Keeper::Lease))
-        .or_else(|| (!has_usable_node(state, service)).then_some(Keeper::NoNode))
-        .or_else(|| (traffic.milli_requests > 0 || traffic.open > 0).then_some(Keeper::Request))
-        .or_else(|| is_starting.then_some(Keeper::Start))
+    user.map(WakeReason::Service)
+        .or_else(|| loads.leases.get(&service.id).copied().map(WakeReason::Lease))
+        .or_else(|| (!has_usable_node(state, service)).then_some(WakeReason::NoNode))
+        .or_else(|| (traffic.milli_requests > 0 || traffic.open > 0).then_some(WakeReason::Request))
+        .or_else(|| is_starting.then_some(WakeReason::Start))
 }
 
 /// Tells users why a service is awake. The text stays the same between the requests of a cooldown, because each change is stored.
 pub(super) fn describe_wakefulness(
     service: &Service,
-    keeper: Option<&Keeper>,
+    wake_reason: Option<&WakeReason>,
     has_recent_request: bool,
 ) -> String {
-    match keeper {
-        Some(keeper @ (Keeper::Service(_) | Keeper::Lease(_) | Keeper::NoNode)) => keeper.to_string(),
+    match wake_reason {
+        Some(wake_reason @ (WakeReason::Service(_) | WakeReason::Lease(_) | WakeReason::NoNode)) => {
+            wake_reason.to_string()
+        }
         _ if has_recent_request => {
             "it has had requests within the cooldown; to see them: wharf proxy logs".to_owned()
         }
-        Some(keeper) => keeper.to_string(),
+        Some(wake_reason) => wake_reason.to_string(),
         None if is_updating(service) || service.is_paused() => "its update has not ended".to_owned(),
         None => "nothing needs it, but its cooldown has not ended".to_owned(),
     }
