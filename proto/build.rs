@@ -25,7 +25,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".wharf.v1")
         .btree_map(".")
-        // By far the largest of all objects. Without a box, a list of any objects would copy as many bytes for each of them.
+        // By far the largest of all objects. Without a box, a list of any objects would copy as many bytes
+        // for each of them.
         .boxed(".wharf.v1.Object.object.service")
         .boxed(".wharf.v1.Task.listed")
         .boxed(".wharf.v1.Volume.standby")

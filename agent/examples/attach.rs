@@ -1,5 +1,5 @@
-//! Measures how long it takes to connect containers to a network and to disconnect them, one by one and in parallel.
-//! Run it as root: `cargo run --release -p wharf-agent --example attach -- [CONTAINERS]`.
+//! Measures how long it takes to connect containers to a network and to disconnect them, one by one and in
+//! parallel. Run it as root: `cargo run --release -p wharf-agent --example attach -- [CONTAINERS]`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
-//! Measures the response times of the DNS server while several containers send queries. Each container is simulated by
-//! a loopback address:
-//! `cargo run --release -p wharf-agent --example dns -- SECONDS [CONTAINERS]`.
+//! Measures the response times of the DNS server while several containers send queries. Each container is
+//! simulated by a loopback address: `cargo run --release -p wharf-agent --example dns -- SECONDS
+//! [CONTAINERS]`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};

@@ -1,5 +1,5 @@
-//! Runs the commands of image builds (`RUN` in a Dockerfile) in containers of the node's runtime, on the node's bridge.
-//! The crate `wharf_build` calls it through the trait [`ContainerRunner`].
+//! Runs the commands of image builds (`RUN` in a Dockerfile) in containers of the node's runtime, on the
+//! node's bridge. The crate `wharf_build` calls it through the trait [`ContainerRunner`].
 
 mod output;
 
@@ -30,8 +30,8 @@ use output::LogForwarder;
 const MAX_LOG_FILE_BYTES: u64 = 16 << 20;
 /// Timeout for removing the containers of earlier builds while the agent starts.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Smallest task id of a build command. The node's network identifies containers by task ids, so each command gets a
-/// random task id that is larger than every id that the cluster assigns.
+/// Smallest task id of a build command. The node's network identifies containers by task ids, so each command
+/// gets a random task id that is larger than every id that the cluster assigns.
 const MIN_BUILD_TASK_ID: u64 = 1 << 62;
 
 /// Runs the commands of image builds.
@@ -52,7 +52,8 @@ impl NodeContainers {
         NodeContainers { runtime, network, node_config }
     }
 
-    /// Removes the containers of an earlier agent's builds. The agent continues after a timeout if a removal hangs.
+    /// Removes the containers of an earlier agent's builds. The agent continues after a timeout if a removal
+    /// hangs.
     ///
     /// # Errors
     /// If the containers cannot be listed.
@@ -67,8 +68,8 @@ impl NodeContainers {
     }
 }
 
-/// Removes a container of an earlier build and its logs. The worker removes the container's network and files when it
-/// starts, because they belong to no assigned task.
+/// Removes a container of an earlier build and its logs. The worker removes the container's network and files
+/// when it starts, because they belong to no assigned task.
 async fn remove(runtime: Arc<dyn ContainerRuntime>, id: String) {
     let removed = async {
         runtime.delete(&id).await?;
@@ -124,8 +125,8 @@ impl NodeContainers {
         Ok(exit.code)
     }
 
-    /// Returns the spec of a command's container, after writing its files for `/etc`. `attached` is its attachment to
-    /// the node's bridge, if it has one.
+    /// Returns the spec of a command's container, after writing its files for `/etc`. `attached` is its
+    /// attachment to the node's bridge, if it has one.
     fn create_spec(
         &self,
         container: Container,
@@ -183,7 +184,8 @@ impl NodeContainers {
             )
         };
         // Commands resolve names as tasks do. The node's own name servers may be on its loopback interface.
-        let (node, dns) = (read(&self.node_config.resolv_conf), Dns::default());
+        let node = read(&self.node_config.resolv_conf);
+        let dns = Dns::default();
         let resolv_conf = match self.node_config.dns_server.filter(|_| attached.is_some()) {
             Some(server) => spec::create_network_resolv_conf(&node, server, &dns),
             None => spec::adapt_resolv_conf(&node, own_network, &dns),
@@ -235,16 +237,17 @@ impl StartedCommand {
     }
 }
 
-/// Removes a command's container and network, also when the build is cancelled. The value is `None` once the removal
-/// has started.
+/// Removes a command's container and network, also when the build is cancelled. The value is `None` once the
+/// removal has started.
 struct CleanUp(Option<StartedCommand>);
 
 impl CleanUp {
-    /// Attaches the command to the node's bridge. The attachment continues if this call is cancelled, because only a
-    /// complete attachment can be removed.
+    /// Attaches the command to the node's bridge. The attachment continues if this call is cancelled, because
+    /// only a complete attachment can be removed.
     async fn attach(&mut self, blocks_metadata: bool) -> Result<Attachment> {
         let Some(command) = &mut self.0 else { bail!("the command has been removed") };
-        let (network, task) = (command.containers.network.clone(), command.task);
+        let network = command.containers.network.clone();
+        let task = command.task;
         let options = AttachOptions { blocks_metadata, ..AttachOptions::default() };
         let attach = async move { network.attach(task, options).await };
         let attached = command.attaching.insert(tokio::spawn(attach)).await;

@@ -1,5 +1,5 @@
-//! Connection to the controllers: the [`session`], the [`reports`] and the [`description`] that it sends, and the [`streams`] that
-//! a controller requests.
+//! Connection to the controllers: the [`session`], the [`reports`] and the [`description`] that it sends, and
+//! the [`streams`] that a controller requests.
 
 pub(crate) mod address;
 mod csi_plugins;

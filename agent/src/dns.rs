@@ -1,11 +1,11 @@
-//! DNS server that each node runs for its containers. It answers queries for names in the networks of the querying
-//! container ([`answer`]), and forwards other queries to the node's own name servers.
+//! DNS server that each node runs for its containers. It answers queries for names in the networks of the
+//! querying container ([`answer`]), and forwards other queries to the node's own name servers.
 //!
-//! The server runs in a separate process ([`process`]), which keeps answering while the agent is restarted or upgraded.
-//! The agent starts this process and sends it updates (`network/dns_supervisor.rs`).
+//! The server runs in a separate process ([`process`]), which keeps answering while the agent is restarted or
+//! upgraded. The agent starts this process and sends it updates (`network/dns_supervisor.rs`).
 //!
-//! The server loops are implemented here on top of the messages of `hickory-proto`, because `hickory-server` limits
-//! neither queries nor connections, and logs each query.
+//! The server loops are implemented here on top of the messages of `hickory-proto`, because `hickory-server`
+//! limits neither queries nor connections, and logs each query.
 
 mod answer;
 mod forward;
@@ -51,9 +51,10 @@ fn bind_error((address, cause): (SocketAddr, io::Error)) -> anyhow::Error {
 }
 
 impl DnsServer {
-    /// Starts a server on these addresses of the node, over UDP and TCP. The name `host.wharf.internal` resolves to the
-    /// same addresses. Every answer is based on the latest data. Queries for external names are forwarded to the name
-    /// servers in the file `upstream` (the node's `/etc/resolv.conf`), which may change.
+    /// Starts a server on these addresses of the node, over UDP and TCP. The name `host.wharf.internal`
+    /// resolves to the same addresses. Every answer is based on the latest data. Queries for external names
+    /// are forwarded to the name servers in the file `upstream` (the node's `/etc/resolv.conf`), which may
+    /// change.
     ///
     /// # Errors
     /// If the server cannot listen on one of the addresses.

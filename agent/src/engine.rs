@@ -1,6 +1,6 @@
-//! Serves the Docker Engine API to containers on two sockets. One is for the containers of this node. The other leads
-//! to the endpoint of the cluster, which controllers serve: it is for containers that were created there and have
-//! mounted Docker's socket.
+//! Serves the Docker Engine API to containers on two sockets. One is for the containers of this node. The
+//! other leads to the endpoint of the cluster, which controllers serve: it is for containers that were
+//! created there and have mounted Docker's socket.
 
 mod peer;
 mod sockets;
@@ -41,7 +41,8 @@ pub(crate) fn serve(
         tokio::spawn(serve_socket(listener, move |stream| serve_connection(engine.clone(), stream)));
     }
     if let Some(listener) = sockets.cluster {
-        let (worker, dialer) = (worker.clone(), dialer.clone());
+        let worker = worker.clone();
+        let dialer = dialer.clone();
         let forward = move |stream| tunnel::forward(worker.clone(), dialer.clone(), stream);
         tokio::spawn(serve_socket(listener, forward));
     }

@@ -1,9 +1,12 @@
-//! Measures the node, its services and its routes all the time, and answers the leader's questions about the past.
+//! Measures the node, its services and its routes all the time, and answers the leader's questions about the
+//! past.
 //!
 //! * `reading`: the counters at one moment; `sample`: what has happened between two of them
 //! * `archive`: samples in three resolutions; `files`: their format on disk; `summary`: the answer to a query
-//! * `recent`: the last minutes, which the leader gets without asking; `names`: tells it what this node can answer
-//! * `outcomes`: the latest results of each route's requests; `largest_volumes`: the users of a disk with little space
+//! * `recent`: the last minutes, which the leader gets without asking; `names`: tells it what this node can
+//!   answer
+//! * `outcomes`: the latest results of each route's requests; `largest_volumes`: the users of a disk with
+//!   little space
 
 mod archive;
 mod files;
@@ -42,9 +45,11 @@ use recent::RecentMeter;
 use sample::{Sample, merge_samples};
 use summary::Summary;
 
-/// Interval at which the machine and the proxy are read. Containers cost much more, so they are read once a minute.
+/// Interval at which the machine and the proxy are read. Containers cost much more, so they are read once a
+/// minute.
 const RECENT_INTERVAL: Duration = Duration::from_secs(5);
-/// Milliseconds after the start of a minute at which its sample begins. A timer may end a little early by the machine's clock.
+/// Milliseconds after the start of a minute at which its sample begins. A timer may end a little early by the
+/// machine's clock.
 const SAMPLE_DELAY: u64 = 200;
 /// Time for which queries share a reading, so that users cannot keep the agent busy.
 const READING_LIFETIME: Duration = Duration::from_secs(2);
@@ -57,7 +62,8 @@ const PARALLEL_QUERIES: usize = 2;
 pub struct History {
     worker: Arc<Worker>,
     archive: Archive,
-    /// Locked until a sample is stored, so that queries find each moment exactly once. `None` before the first reading.
+    /// Locked until a sample is stored, so that queries find each moment exactly once. `None` before the
+    /// first reading.
     minute: tokio::sync::Mutex<Option<CurrentMinute>>,
     recent: Mutex<RecentMeter>,
     /// `None` until the archive has been read.

@@ -1,4 +1,5 @@
-//! The machine that the agent runs on: its addresses, disk, directories, mounts, devices, user ids, processes and shutdown.
+//! The machine that the agent runs on: its addresses, disk, directories, mounts, devices, user ids, processes
+//! and shutdown.
 
 pub mod cdi;
 pub mod cloud;

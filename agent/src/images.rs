@@ -1,5 +1,5 @@
-//! Access to images: for the worker, which pulls them and creates root filesystems, and for users of the Docker Engine
-//! API.
+//! Access to images: for the worker, which pulls them and creates root filesystems, and for users of the
+//! Docker Engine API.
 
 mod details;
 mod error;
@@ -130,7 +130,8 @@ fn describe_login(cause: &PullError) -> String {
 /// Pulls images and creates root filesystems.
 #[async_trait]
 pub trait ImageSource: Send + Sync + 'static {
-    /// Pulls an image according to `policy`, and updates `progress` meanwhile. Dropping the future cancels the pull.
+    /// Pulls an image according to `policy`, and updates `progress` meanwhile. Dropping the future cancels
+    /// the pull.
     async fn pull(
         &self,
         name: &str,
@@ -164,8 +165,8 @@ pub trait ImageSource: Send + Sync + 'static {
         platform: &Platform,
     ) -> Result<Option<ImageVariant>, ImageError>;
 
-    /// Mounts the root filesystem of a task, unless it is mounted already. With `user_namespace`, its files belong to
-    /// the users of that user namespace.
+    /// Mounts the root filesystem of a task, unless it is mounted already. With `user_namespace`, its files
+    /// belong to the users of that user namespace.
     async fn prepare(
         &self,
         task: TaskId,
@@ -182,14 +183,15 @@ pub trait ImageSource: Send + Sync + 'static {
     /// Lists the tasks that have a root filesystem, and whether it is mounted.
     async fn prepared(&self) -> Result<Vec<(TaskId, bool)>, ImageError>;
 
-    /// Returns the digest of the stored manifest for an image name, or `None` if this node does not have the image.
+    /// Returns the digest of the stored manifest for an image name, or `None` if this node does not have the
+    /// image.
     fn digest(&self, name: &ImageName) -> Option<Digest>;
 
     /// Lists the stored images, with the time of their last use.
     async fn list_images(&self) -> Result<Vec<StoredImage>, ImageError>;
 
-    /// Deletes images that no task uses and that have not been used for the time `unused_for`. Without `all`, only
-    /// images without a tag are deleted.
+    /// Deletes images that no task uses and that have not been used for the time `unused_for`. Without `all`,
+    /// only images without a tag are deleted.
     async fn prune(&self, all: bool, unused_for: Duration) -> Result<PruneResult, ImageError>;
 }
 

@@ -1,5 +1,5 @@
-//! Interactions of users with tasks, such as `wharf exec`, and with the node. A controller requests a stream from the
-//! agent for each of them, and the node's Docker socket starts them directly.
+//! Interactions of users with tasks, such as `wharf exec`, and with the node. A controller requests a stream
+//! from the agent for each of them, and the node's Docker socket starts them directly.
 //!
 //! * `frames`, `stdio`: messages of an interaction, and input and output of a process
 //! * `containers`: starts and stops standalone containers; `layers`: lists, commits and exports changed files
@@ -49,7 +49,8 @@ use crate::worker::{MOVED_AWAY, Worker};
 use frames::{ClientFrames, FrameSender};
 use limits::Limits;
 
-/// Time for the task to be assigned. The leader may request the stream a moment before it sends the assignment.
+/// Time for the task to be assigned. The leader may request the stream a moment before it sends the
+/// assignment.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Result of an interaction: how it ended, or why the request was refused.
@@ -71,8 +72,8 @@ pub(crate) async fn serve(
     serve_frames(worker, builder, request, frames, stream_sender).await;
 }
 
-/// Serves an interaction until it ends or the client disconnects: `frames` or the receiver of `stream_sender` ends
-/// then. The last message to the client is [`Frame::Ended`] or [`Frame::Refusal`].
+/// Serves an interaction until it ends or the client disconnects: `frames` or the receiver of `stream_sender`
+/// ends then. The last message to the client is [`Frame::Ended`] or [`Frame::Refusal`].
 pub async fn serve_frames(
     worker: Arc<Worker>,
     builder: Option<Builder>,
@@ -80,9 +81,10 @@ pub async fn serve_frames(
     frames: impl Stream<Item = ClientFrame> + Send + Sync + 'static,
     stream_sender: mpsc::Sender<StreamData>,
 ) {
-    let (mut client, sender) = (ClientFrames::new(frames), FrameSender::new(stream_sender));
-    // If the client disconnects, the agent stops serving this interaction, but a command that it started in a container
-    // continues.
+    let mut client = ClientFrames::new(frames);
+    let sender = FrameSender::new(stream_sender);
+    // If the client disconnects, the agent stops serving this interaction, but a command that it started in a
+    // container continues.
     let outcome = tokio::select! {
         outcome = run(&worker, builder.as_ref(), request, &mut client, &sender) => outcome,
         () = sender.closed() => return,
@@ -139,8 +141,8 @@ async fn run(
     result
 }
 
-/// Starts an interaction with a task. Its future is on the heap: on the stack, each interaction would need as much
-/// space as the largest one.
+/// Starts an interaction with a task. Its future is on the heap: on the stack, each interaction would need as
+/// much space as the largest one.
 fn interact_with_task<'a>(
     task: &'a TaskHandle<'a>,
     builder: Option<&'a Builder>,
@@ -171,8 +173,8 @@ fn interact_with_task<'a>(
         Some(What::Wait(request)) => containers::wait(task, request, sender).boxed(),
         Some(What::Update(request)) => containers::update(task, request).boxed(),
         Some(What::Resize(request)) => containers::resize(task, request).boxed(),
-        // The caller handles the interactions with the node. `Run` creates a task, so the leading controller handles
-        // it.
+        // The caller handles the interactions with the node. `Run` creates a task, so the leading controller
+        // handles it.
         Some(What::Build(_) | What::Image(_) | What::DescribeNode(_) | What::Run(_)) | None => {
             ready(Err(refusal(Code::InvalidArgument, "the request contains no interaction"))).boxed()
         }
@@ -191,8 +193,8 @@ struct TaskHandle<'a> {
 }
 
 impl TaskHandle<'_> {
-    /// Returns whether the container is standalone: created by `docker run` or `docker create`, and kept after its program
-    /// has ended.
+    /// Returns whether the container is standalone: created by `docker run` or `docker create`, and kept
+    /// after its program has ended.
     fn is_standalone(&self) -> bool {
         self.worker.assignment(self.task).is_some_and(|task| task.lifecycle().is_some())
     }

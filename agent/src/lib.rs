@@ -1,6 +1,7 @@
 //! The node agent: it connects to the controllers, runs the tasks that they assign, and reports their state.
 //!
-//! The modules are layers, and each one imports only those below it. `README.md` shows them, and says what each one does.
+//! The modules are layers, and each one imports only those below it. `README.md` shows them, and says what
+//! each one does.
 
 pub mod build;
 pub mod controllers;

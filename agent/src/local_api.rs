@@ -1,10 +1,11 @@
-//! Control API behind the node's Docker socket. The engine (crate `wharf-engine`) converts requests of Docker's API to
-//! calls of the controllers' API. This module answers these calls, limited to the containers of this node:
+//! Control API behind the node's Docker socket. The engine (crate `wharf-engine`) converts requests of
+//! Docker's API to calls of the controllers' API. This module answers these calls, limited to the containers
+//! of this node:
 //!
 //! * interactions with containers and their logs are served here, also while no controller responds
-//! * reads and writes go to the controllers, which limit them to the caller's node ([`controllers`]). Their answers are
-//!   updated with states of containers that this node has not reported yet. While no controller responds, reads are
-//!   answered from the node's own data ([`local_objects`])
+//! * reads and writes go to the controllers, which limit them to the caller's node ([`controllers`]). Their
+//!   answers are updated with states of containers that this node has not reported yet. While no controller
+//!   responds, reads are answered from the node's own data ([`local_objects`])
 
 mod controllers;
 mod interactions;
@@ -50,7 +51,8 @@ impl LocalApi {
         dialer: Dialer,
         local_objects: LocalObjects,
     ) -> Arc<Self> {
-        // Users of the node's own socket may neither push to the cluster's registry nor use the cluster's logins.
+        // Users of the node's own socket may neither push to the cluster's registry nor use the cluster's
+        // logins.
         let builder = builder.for_machine_users();
         Arc::new(LocalApi { worker, builder, controllers: Controllers::new(dialer), local_objects })
     }
@@ -101,8 +103,8 @@ impl LocalApi {
     /// Reads objects from the controllers, or from the node's own data while none responds.
     async fn get(&self, body: Bytes) -> Result<http::Response<Body>, Status> {
         let reports = self.worker.reports();
-        // The controllers may not have stored the latest states of these tasks. The tasks are determined first, because a
-        // state may be stored after the controllers have answered.
+        // The controllers may not have stored the latest states of these tasks. The tasks are determined
+        // first, because a state may be stored after the controllers have answered.
         let unstored = reports.unstored_tasks();
         match self.controllers.read(body.clone()).await {
             Ok(response) if unstored.is_empty() => Ok(response),
@@ -122,8 +124,8 @@ impl LocalApi {
     }
 }
 
-/// Answers a call of `Get` with the objects that `get` returns. `unary` both decodes the request and encodes the response,
-/// so this needs `body` even if `get` ignores the request.
+/// Answers a call of `Get` with the objects that `get` returns. `unary` both decodes the request and encodes
+/// the response, so this needs `body` even if `get` ignores the request.
 async fn answer(
     body: Bytes,
     mut get: impl FnMut(GetRequest) -> Result<GetResponse, Status>,

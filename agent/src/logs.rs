@@ -99,12 +99,12 @@ async fn read_lines(
     // Requests have times in milliseconds, logs in nanoseconds.
     let start = Start { tail: options.tail, since: options.since.saturating_mul(1_000_000) };
     let mut reader = run_blocking(move || LineReader::open(&dir, start)).await?;
-    // `tail` only selects where reading starts. Lines that the task writes later are only sent to clients that follow
-    // the log.
+    // `tail` only selects where reading starts. Lines that the task writes later are only sent to clients
+    // that follow the log.
     let mut remaining = options.tail.filter(|_| !options.follow);
     loop {
-        // This is checked before the log is read. If it were checked afterwards, lines that the task wrote in between
-        // would be lost.
+        // This is checked before the log is read. If it were checked afterwards, lines that the task wrote in
+        // between would be lost.
         let stop_at_end = !options.follow || worker.has_ended(task);
         let (mut lines, next_reader) = run_blocking(move || {
             let lines = reader.read()?;
@@ -130,8 +130,8 @@ async fn read_lines(
     }
 }
 
-/// Removes lines that the client has not requested. Returns `true` if no later line is requested. `remaining` is the
-/// number of lines that the client still gets, or `None` without a limit.
+/// Removes lines that the client has not requested. Returns `true` if no later line is requested. `remaining`
+/// is the number of lines that the client still gets, or `None` without a limit.
 fn keep_requested(lines: &mut Vec<Entry>, options: &LogsRequest, remaining: &mut Option<u64>) -> bool {
     let millis = |line: &Entry| line.at / 1_000_000;
     let mut is_complete = false;
@@ -167,8 +167,8 @@ mod tests {
     use super::*;
     use wharf_runtime::logs::Stream;
 
-    /// Returns the times of the lines that are sent, and whether reading ends before the end of the log. The log is
-    /// read in two batches.
+    /// Returns the times of the lines that are sent, and whether reading ends before the end of the log. The
+    /// log is read in two batches.
     fn requested(options: &LogsRequest, mut remaining: Option<u64>) -> (Vec<u64>, bool) {
         let mut times = Vec::new();
         for batch in [[1, 2, 3], [4, 5, 6]] {

@@ -18,9 +18,11 @@ use crate::{usage::read_usage, worker::Worker};
 
 /// Smallest length of the token, so that nobody can guess it.
 const MIN_TOKEN_LENGTH: usize = 16;
-/// Longest wait for the request of a connection. Each has only one, so that strangers cannot keep all of them.
+/// Longest wait for the request of a connection. Each has only one, so that strangers cannot keep all of
+/// them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest number of connections without the token. Strangers must not use up the files that the agent needs for its containers.
+/// Largest number of connections without the token. Strangers must not use up the files that the agent needs
+/// for its containers.
 const MAX_ANONYMOUS_CONNECTIONS: usize = 128;
 
 /// Open port.
@@ -62,7 +64,8 @@ impl MetricsPort {
             let stream = listener.accept().await;
             let shared = shared.clone();
             tokio::spawn(async move {
-                let ((token, node), admission) = (&*shared, &stream.admission().clone());
+                let (token, node) = &*shared;
+                let admission = &stream.admission().clone();
                 let service = service_fn(|request| async move {
                     Ok::<_, Infallible>(answer(node, token, admission, request).await)
                 });
@@ -107,7 +110,8 @@ async fn answer(
 
 fn write_page(node: &MeasuredNode, usage: &NodeUsage) -> String {
     let name = node.worker.node_name();
-    let (mut page, labels) = (Page::default(), Labels::default().with("instance", name));
+    let mut page = Page::default();
+    let labels = Labels::default().with("instance", name);
     add_machine(&mut page, &labels, (node.id, name), &node.description.borrow(), Some(usage));
     for (id, counters) in &usage.containers {
         let Some(task) = id.parse::<TaskId>().ok().and_then(|id| node.worker.assignment(id)) else {

@@ -1,5 +1,6 @@
-//! Networks of tasks. Attaching a task gives it a network namespace with an address in each of its networks. The
-//! [`router`] implements this with the kernel's routing, according to the controllers' reports ([`view`]).
+//! Networks of tasks. Attaching a task gives it a network namespace with an address in each of its networks.
+//! The [`router`] implements this with the kernel's routing, according to the controllers' reports
+//! ([`view`]).
 //!
 //! The modules form no import cycle. From the top:
 //!
@@ -65,14 +66,15 @@ pub struct AttachOptions<'a> {
     pub allowed_sources: Option<&'a AllowedSources>,
     /// Hardware address of the container's interface; derived from its IP address if `None`.
     pub mac_address: Option<[u8; 6]>,
-    /// Networks of the cluster to join. The task's connections to the outside use its address in the first one. If the
-    /// list is empty, the task gets only an address in the node's own subnet.
+    /// Networks of the cluster to join. The task's connections to the outside use its address in the first
+    /// one. If the list is empty, the task gets only an address in the node's own subnet.
     pub networks: &'a [RequestedNetwork<'a>],
     /// Name servers to use instead of the node's for names outside the cluster.
     pub dns: &'a [String],
     /// Domains in which external names without a dot are searched.
     pub dns_search: &'a [String],
-    /// Additional names of other services or tasks that only this task can look up, and the names that they stand for.
+    /// Additional names of other services or tasks that only this task can look up, and the names that they
+    /// stand for.
     pub links: &'a [(&'a str, &'a str)],
     /// Stack of the task. Its services take precedence when the task looks up a name.
     pub stack: &'a str,
@@ -80,8 +82,8 @@ pub struct AttachOptions<'a> {
     pub blocks_metadata: bool,
     /// Longest wait for another task to release a port or an address; a few seconds if `None`.
     pub release_timeout: Option<Duration>,
-    /// For a task that is being moved to this node: the addresses that it keeps, by VNI. Its network starts blocked
-    /// ([`moving::MovingNetwork::set_blocked`]).
+    /// For a task that is being moved to this node: the addresses that it keeps, by VNI. Its network starts
+    /// blocked ([`moving::MovingNetwork::set_blocked`]).
     pub arriving: Option<&'a BTreeMap<u32, Ipv4Addr>>,
 }
 
@@ -91,8 +93,8 @@ pub type RequestedNetwork<'a> = (&'a str, Option<Ipv4Addr>);
 /// Attaches tasks to networks.
 #[async_trait]
 pub trait Network: Send + Sync + 'static {
-    /// Creates a network namespace with an address for a task and publishes its ports. Does nothing if the task is
-    /// already attached.
+    /// Creates a network namespace with an address for a task and publishes its ports. Does nothing if the
+    /// task is already attached.
     async fn attach(&self, task: TaskId, options: AttachOptions<'_>) -> Result<Attachment, NetworkError>;
 
     /// Connects an attached task to exactly these networks. The task keeps its addresses in networks that it
@@ -103,14 +105,14 @@ pub trait Network: Send + Sync + 'static {
         networks: &[RequestedNetwork<'_>],
     ) -> Result<Attachment, NetworkError>;
 
-    /// Replaces the names that only this task can look up, as [`AttachOptions::links`] describes them. Does nothing if the
-    /// task isn't attached.
+    /// Replaces the names that only this task can look up, as [`AttachOptions::links`] describes them. Does
+    /// nothing if the task isn't attached.
     async fn set_links(&self, _task: TaskId, _links: &[(&str, &str)]) -> Result<(), NetworkError> {
         Ok(())
     }
 
-    /// Replaces the addresses that may connect to the ports which a task publishes on this node. Does nothing if the task isn't
-    /// attached.
+    /// Replaces the addresses that may connect to the ports which a task publishes on this node. Does nothing
+    /// if the task isn't attached.
     async fn set_allowed_sources(
         &self,
         _task: TaskId,
@@ -127,12 +129,12 @@ pub trait Network: Send + Sync + 'static {
     /// Removes a task's network namespace, addresses and ports. Succeeds if the task isn't attached.
     async fn detach(&self, task: TaskId) -> Result<(), NetworkError>;
 
-    /// Applies an update of networks, services and tasks from the controllers. The update is in effect when this
-    /// function returns.
+    /// Applies an update of networks, services and tasks from the controllers. The update is in effect when
+    /// this function returns.
     async fn apply_update(&self, update: NetworkNews) -> Result<(), NetworkError>;
 
-    /// Reports whether the agent is connected to a controller. Some changes, such as new encryption keys, have to wait
-    /// until other nodes can be informed.
+    /// Reports whether the agent is connected to a controller. Some changes, such as new encryption keys,
+    /// have to wait until other nodes can be informed.
     fn set_connected(&self, _is_connected: bool) {}
 
     /// Returns the interface for moves of containers, if this network supports them.
@@ -238,7 +240,8 @@ pub enum NetworkError {
     /// The node has no part of the network with this name yet.
     #[error("the controllers have not described network {0} to this node yet")]
     UnknownNetwork(String),
-    /// Any other failure, such as one of the kernel or of a program. Callers only show it, and try again later.
+    /// Any other failure, such as one of the kernel or of a program. Callers only show it, and try again
+    /// later.
     #[error("{0}")]
     Other(String),
 }
@@ -264,8 +267,8 @@ impl NetworkError {
         move |source| NetworkError::Io { action, path, source }
     }
 
-    /// Returns whether another task may have the requested port or address, or the last free one. The router then waits for
-    /// a short time, because a task that has ended releases its ports and addresses soon.
+    /// Returns whether another task may have the requested port or address, or the last free one. The router
+    /// then waits for a short time, because a task that has ended releases its ports and addresses soon.
     pub(crate) fn is_held_by_task(&self) -> bool {
         matches!(
             self,

@@ -1,7 +1,9 @@
-//! Runs the node's proxy (`wharf-proxy`) while there are routes, and keeps it up to date. The process outlives the agent.
+//! Runs the node's proxy (`wharf-proxy`) while there are routes, and keeps it up to date. The process
+//! outlives the agent.
 //!
 //! * `config`: what the controllers have sent; `servers`: the tasks that get requests
-//! * `processes`: starts processes, and sends them requests; `sockets`: the listening sockets, which the agent opens for them
+//! * `processes`: starts processes, and sends them requests; `sockets`: the listening sockets, which the
+//!   agent opens for them
 //! * `log`: reads the access log; `console`: carries the requests for the console to the controllers
 //! * `wake`: learns at once that a request waits for a sleeping service
 
@@ -61,7 +63,8 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Takes over the proxy of an earlier agent, if there is one. `networks` has the tasks that this node can reach.
+    /// Takes over the proxy of an earlier agent, if there is one. `networks` has the tasks that this node can
+    /// reach.
     pub fn start(paths: ProxyPaths, networks: watch::Receiver<Arc<DnsData>>, dialer: Dialer) -> Arc<Self> {
         let console = ConsoleRelay::new(dialer);
         let state = Mutex::new((ProxyConfig::load(&paths.config), Processes::new(paths.clone())));
@@ -88,7 +91,8 @@ impl Proxy {
         }
     }
 
-    /// Applies a message of the leader. It is in effect when this function returns, unless the status has a problem.
+    /// Applies a message of the leader. It is in effect when this function returns, unless the status has a
+    /// problem.
     pub(crate) async fn apply_update(self: &Arc<Self>, update: ProxyNews) {
         {
             let (config, _) = &mut *self.state.lock().await;
@@ -101,7 +105,8 @@ impl Proxy {
         self.update().await;
     }
 
-    /// Makes the proxy match the configuration and the networks. Afterwards, it sends no new requests to tasks that have left these.
+    /// Makes the proxy match the configuration and the networks. Afterwards, it sends no new requests to
+    /// tasks that have left these.
     pub(crate) async fn update(self: &Arc<Self>) {
         // A task of its own, so that the end of a session does not interrupt the exchange of two processes.
         let proxy = self.clone();

@@ -1,5 +1,5 @@
-//! Access to registries: mirrors and credentials from the agent's own options, which take precedence, and from the
-//! cluster.
+//! Access to registries: mirrors and credentials from the agent's own options, which take precedence, and
+//! from the cluster.
 //!
 //! The cluster's settings are stored in the same tmpfs as the secrets. An agent that restarts can read them
 //! even if no controller is reachable, and they are lost when the machine is switched off.
@@ -36,8 +36,8 @@ struct State {
 }
 
 impl RegistryAccess {
-    /// Combines the agent's own `options` with the cluster's settings, if an earlier agent process has stored these in
-    /// `directory`. This directory must be in a tmpfs.
+    /// Combines the agent's own `options` with the cluster's settings, if an earlier agent process has stored
+    /// these in `directory`. This directory must be in a tmpfs.
     pub fn open(client: RegistryClient, options: RegistrySettings, directory: &Path) -> Arc<Self> {
         let file = directory.join("registries");
         let cluster_settings = if_exists(fs::read(&file))
@@ -101,8 +101,8 @@ impl Drop for TemporaryLogins {
     }
 }
 
-/// Merges the settings. The agent's own options take precedence over temporary logins, which take precedence over the
-/// cluster's settings.
+/// Merges the settings. The agent's own options take precedence over temporary logins, which take precedence
+/// over the cluster's settings.
 fn merge_settings(options: &RegistrySettings, state: &State) -> RegistrySettings {
     let mut merged = options.clone();
     for registry in &state.cluster_settings.reaches {
@@ -184,10 +184,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let client = RegistryClient::new(RegistryOptions::default());
         let registries = RegistryAccess::open(client.clone(), RegistrySettings::default(), directory.path());
-        let (first, second) = (
-            registries.add_temporary_logins(vec![login("r.lan")]),
-            registries.add_temporary_logins(vec![login("r.lan"), login("s.lan")]),
-        );
+        let first = registries.add_temporary_logins(vec![login("r.lan")]);
+        let second = registries.add_temporary_logins(vec![login("r.lan"), login("s.lan")]);
         drop(second);
         assert!(
             client.stored_credentials("r.lan").await.is_some()

@@ -1,14 +1,15 @@
-//! Runs the agent as an ordinary user, as podman and rootlesskit do. The agent enters namespaces in which this user is
-//! root, and then works like any other agent.
+//! Runs the agent as an ordinary user, as podman and rootlesskit do. The agent enters namespaces in which
+//! this user is root, and then works like any other agent.
 //!
-//! * [`host`] detects what the machine offers this user, and [`setup`] decides how the agent can run and what it lacks
+//! * [`host`] detects what the machine offers this user, and [`setup`] decides how the agent can run and what
+//!   it lacks
 //! * [`holder`] is a process that keeps the namespaces while no agent runs, and forwards published ports;
 //!   the agent controls it through [`holder_client`]
 //! * [`uplink`] runs `pasta` or `slirp4netns`, which connect the namespaces to the machine's network
 //! * [`network`] publishes the ports of tasks through the holder
 //!
-//! [`enter`] must be called before any thread is started: a process with several threads cannot change its user
-//! namespace.
+//! [`enter`] must be called before any thread is started: a process with several threads cannot change its
+//! user namespace.
 
 pub mod holder;
 pub mod holder_client;
@@ -94,8 +95,8 @@ pub fn enter(settings: &Settings) -> Result<Namespaces> {
         )?;
         uplink.start(holder.pid(), &directory)?;
     }
-    // The machine's address must be determined now, because it is not visible inside the namespaces. It is the source
-    // address of connections to a controller, or to the outside if no controller has a route.
+    // The machine's address must be determined now, because it is not visible inside the namespaces. It is
+    // the source address of connections to a controller, or to the outside if no controller has a route.
     let destinations: Vec<String> =
         settings.join_addresses.iter().cloned().chain([OUTSIDE_ADDRESS.to_owned()]).collect();
     let (address, mtu) = find_route(&destinations).unzip();
@@ -134,7 +135,8 @@ fn enter_namespaces(pid: i32, has_own_network: bool) -> Result<()> {
     if has_own_network {
         namespaces.push(("net", CloneFlags::CLONE_NEWNET));
     }
-    // All files are opened first, because the kernel restricts access to the process from inside the new namespaces.
+    // All files are opened first, because the kernel restricts access to the process from inside the new
+    // namespaces.
     let files: Vec<_> = namespaces
         .iter()
         .map(|(name, kind)| {

@@ -39,7 +39,8 @@ pub struct Settings {
     pub default_runtime: Option<String>,
     /// Log driver of services that select none.
     pub log_driver: Option<LogDriver>,
-    /// Range of the node's ids to which the users of containers are mapped; if absent, containers use the node's ids.
+    /// Range of the node's ids to which the users of containers are mapped; if absent, containers use the
+    /// node's ids.
     pub userns_remap: Option<UsernsRemap>,
     /// Mirrors and credentials of registries.
     pub registries: RegistrySettings,

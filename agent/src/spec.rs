@@ -1,5 +1,5 @@
-//! Creates the spec of a container for the runtime, from the task that a controller has assigned and the configuration
-//! of its image. The functions are pure: the caller provides what the node has created.
+//! Creates the spec of a container for the runtime, from the task that a controller has assigned and the
+//! configuration of its image. The functions are pure: the caller provides what the node has created.
 
 mod files;
 mod health;
@@ -61,7 +61,8 @@ pub struct NodeContext<'a> {
     pub cgroup_parent: &'a str,
     /// Name of the node.
     pub node: &'a str,
-    /// Range of the node's ids to which the container's users are mapped; `None` if the container uses the node's ids.
+    /// Range of the node's ids to which the container's users are mapped; `None` if the container uses the
+    /// node's ids.
     pub users: Option<runtime::IdRange>,
 }
 
@@ -94,8 +95,8 @@ pub fn create_container_spec(
         container.user = runtime::User::Name(user.to_owned());
     }
     let host_network = spec.network_mode == NetworkMode::Host;
-    // A container in the node's network or UTS namespace has the node's host name, unless its spec contains a host
-    // name.
+    // A container in the node's network or UTS namespace has the node's host name, unless its spec contains a
+    // host name.
     let has_own_name = !host_network && !spec.isolation.host_uts;
     container.hostname = (has_own_name || spec.hostname.is_some())
         .then(|| choose_hostname(spec.hostname.as_deref(), &task.name));

@@ -1,8 +1,9 @@
-//! The agent's local database: its assignment, the states of its tasks, and the controllers' addresses. With this
-//! database, an agent that restarts while no controller is reachable continues to run its tasks.
+//! The agent's local database: its assignment, the states of its tasks, and the controllers' addresses. With
+//! this database, an agent that restarts while no controller is reachable continues to run its tasks.
 //!
-//! Changes are queued, and a thread of the store writes all that are waiting in one transaction, so that reporting a
-//! state never waits for the disk. While the disk rejects writes, changes stay in memory and are retried.
+//! Changes are queued, and a thread of the store writes all that are waiting in one transaction, so that
+//! reporting a state never waits for the disk. While the disk rejects writes, changes stay in memory and are
+//! retried.
 
 mod database;
 mod pending;
@@ -51,22 +52,22 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the database in `directory`. A damaged file is renamed: a controller sends its content again, and until
-    /// then running containers are left unchanged.
+    /// Opens the database in `directory`. A damaged file is renamed: a controller sends its content again,
+    /// and until then running containers are left unchanged.
     ///
     /// # Errors
     /// If the file cannot be read, or another process uses it.
     pub fn open(directory: &Path) -> Result<Self, StoreError> {
         std::fs::create_dir_all(directory)?;
         let path = directory.join(FILE_NAME);
-        // Only this first attempt replaces a damaged file. The writer opens the file itself, and again after each
-        // failed write.
+        // Only this first attempt replaces a damaged file. The writer opens the file itself, and again after
+        // each failed write.
         database::open_file(&path).or_else(|error| database::replace_damaged(&path, error)).map(drop)?;
         Writer::start(move || database::open_file(&path).map_err(StoreError::from)).map(Self::from)
     }
 
-    /// Opens a database on the caller's storage. `storage` is called again after each failed write. Tests use this to
-    /// simulate disks that fail.
+    /// Opens a database on the caller's storage. `storage` is called again after each failed write. Tests use
+    /// this to simulate disks that fail.
     ///
     /// # Errors
     /// If the storage cannot be read.
@@ -74,8 +75,8 @@ impl Store {
         Writer::start(move || Ok(database::new_builder().create_with_backend(storage())?)).map(Self::from)
     }
 
-    /// Returns the generation of the stored assignment, or the default if there is none. Newer assignments have higher
-    /// generations.
+    /// Returns the generation of the stored assignment, or the default if there is none. Newer assignments
+    /// have higher generations.
     ///
     /// # Errors
     /// If the database cannot be read.
@@ -84,8 +85,8 @@ impl Store {
         Ok(bytes.and_then(|bytes| Generation::decode(bytes.as_slice()).ok()).unwrap_or_default())
     }
 
-    /// Returns the assigned tasks. A record that this version cannot decode is left out: a controller sends the task
-    /// again.
+    /// Returns the assigned tasks. A record that this version cannot decode is left out: a controller sends
+    /// the task again.
     ///
     /// # Errors
     /// If the database cannot be read.

@@ -19,9 +19,11 @@ const OWN_INTERFACES: [&str; 2] = ["wh", "vx"];
 
 /// Returns the counters. Counters that cannot be read are missing.
 pub(crate) async fn read_usage(worker: &Worker) -> NodeUsage {
-    let (runtime, mut containers) = (worker.runtime(), BTreeMap::new());
+    let runtime = worker.runtime();
+    let mut containers = BTreeMap::new();
     for (task, state) in worker.states() {
-        // Containers use resources before their first health check has passed, too. The call fails if one has just ended.
+        // Containers use resources before their first health check has passed, too. The call fails if one has
+        // just ended.
         if matches!(state, Some(TaskState::Starting | TaskState::Running))
             && let Ok(stats) = runtime.stats(&task.to_string()).await
         {
@@ -42,7 +44,8 @@ pub(crate) async fn read_usage(worker: &Worker) -> NodeUsage {
 
 /// Returns the counters of the machine, without its containers. `volumes` is the directory of the volumes.
 pub(crate) fn read_machine(volumes: &Path) -> NodeUsage {
-    let (kernel, load) = (KernelStats::current().ok(), LoadAverage::current().ok());
+    let kernel = KernelStats::current().ok();
+    let load = LoadAverage::current().ok();
     let file_systems = [Path::new("/"), find_mount_point(volumes)].into_iter();
     NodeUsage {
         boot_time: kernel.as_ref().map_or(0, |kernel| kernel.btime),
@@ -84,7 +87,8 @@ fn convert_cpu(cpu: &procfs::CpuTime) -> CpuTimes {
     }
 }
 
-/// Returns the highest directory on the device of a path. The kernel's list of mounts grows with each container.
+/// Returns the highest directory on the device of a path. The kernel's list of mounts grows with each
+/// container.
 fn find_mount_point(path: &Path) -> &Path {
     let read_device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let mut existing = path.ancestors().filter_map(|path| Some((path, read_device(path)?))).peekable();

@@ -88,8 +88,8 @@ pub(crate) use storage::volume_inventory::{list_volumes, list_volumes_with_data}
 use storage::volume_sizes::VolumeSizes;
 pub(crate) use storage::volume_transfer::stream_data;
 
-/// Number of tasks for each processor that are prepared and started at the same time. More of them would only wait for
-/// processors and kernel locks.
+/// Number of tasks for each processor that are prepared and started at the same time. More of them would only
+/// wait for processors and kernel locks.
 const STARTS_PER_CPU: usize = 4;
 /// Number of tasks for each processor that are cleaned up at the same time.
 const CLEANUPS_PER_CPU: usize = 2;
@@ -209,8 +209,8 @@ pub struct Worker {
     released: Mutex<BTreeSet<TaskId>>,
     /// Notified when a task is assigned or changes its state.
     task_changed: Notify,
-    /// Limits the number of tasks that are prepared and started at the same time, because both need processors and
-    /// kernel locks.
+    /// Limits the number of tasks that are prepared and started at the same time, because both need
+    /// processors and kernel locks.
     start_permits: Arc<Semaphore>,
     /// Limits the number of clean-ups separately, so that they never delay the start of tasks.
     cleanup_permits: Semaphore,
@@ -218,8 +218,8 @@ pub struct Worker {
     stop_later: watch::Sender<Option<BTreeSet<TaskId>>>,
     /// Session with the leading controller.
     session: watch::Sender<SessionStatus>,
-    /// False after a restart of the machine, until a controller has sent the assignment. The stored tasks may have been
-    /// replaced on other nodes meanwhile.
+    /// False after a restart of the machine, until a controller has sent the assignment. The stored tasks may
+    /// have been replaced on other nodes meanwhile.
     is_assignment_confirmed: watch::Sender<bool>,
 }
 
@@ -232,7 +232,8 @@ impl Worker {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let tasks = recover::recover(&components).await?;
         let generation = components.store.generation()?;
-        // This directory is in memory. It exists if an agent has had an assignment since the start of the machine.
+        // This directory is in memory. It exists if an agent has had an assignment since the start of the
+        // machine.
         let is_confirmed = tasks.is_empty() || components.node_config.tasks_dir.exists();
         let NodeConfig { plugin_dirs, volumes_dir, .. } = &components.node_config;
         let is_active = |id| {
@@ -311,14 +312,16 @@ impl Worker {
             removed.extend(self.tasks.lock().keys().filter(|id| !assigned.contains_key(id)));
         }
         let removed: Vec<TaskId> = removed.into_iter().collect();
-        // This comes first, because the stored assignment is the only other place with the names of these tasks.
+        // This comes first, because the stored assignment is the only other place with the names of these
+        // tasks.
         self.record_removals(&removed).await;
         for (id, _) in &records {
             self.forget_removal(*id).await;
         }
         self.components.store.assign(&change.generation, &records, &removed);
-        // A container starts only if its task is stored, so that a restarted agent knows it. While the disk rejects
-        // writes, new tasks are rejected, and changes of known tasks are applied. The store repeats the write later.
+        // A container starts only if its task is stored, so that a restarted agent knows it. While the disk
+        // rejects writes, new tasks are rejected, and changes of known tasks are applied. The store repeats
+        // the write later.
         let write_error = self.components.store.flush().await.err().map(|error| error.to_string());
         {
             let mut tasks = self.tasks.lock();

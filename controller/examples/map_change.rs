@@ -115,7 +115,8 @@ impl Leader {
 
 fn main() -> Result<(), Failure> {
     let number = |at, default| std::env::args().nth(at).map_or(Ok(default), |text| text.parse::<usize>());
-    let (nodes, tasks) = (number(1, 100)?, number(2, 1000)?);
+    let nodes = number(1, 100)?;
+    let tasks = number(2, 1000)?;
     let state = State::default();
     let dispatcher = DispatcherState::new(1, 0, Timings::default(), &state, Duration::ZERO);
     let mut leader = Leader { state, dispatcher };

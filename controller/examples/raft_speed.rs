@@ -71,7 +71,8 @@ impl QueueTransport {
 
     fn open_queue(&self, to: u64) -> mpsc::Sender<Vec<Bytes>> {
         let (sender, mut receiver) = mpsc::channel::<Vec<Bytes>>(512);
-        let (replicas, from) = (self.replicas.clone(), self.own_id);
+        let replicas = self.replicas.clone();
+        let from = self.own_id;
         self.runtime.spawn(async move {
             while let Some(messages) = receiver.recv().await {
                 let peer = replicas.lock().ok().and_then(|replicas| replicas.get(&to).cloned());
@@ -107,8 +108,8 @@ impl Transport for QueueTransport {
     }
 }
 
-/// Starts a replica. The first one creates the group, the others wait to be added. Members are added with an empty
-/// `context`, because the state machine needs no data about them.
+/// Starts a replica. The first one creates the group, the others wait to be added. Members are added with an
+/// empty `context`, because the state machine needs no data about them.
 fn start_replica(directory: &Path, id: u64, replicas: &Replicas) -> anyhow::Result<(Handle, RaftThread)> {
     let store = LogStore::open(directory.join(format!("{id}.redb")))?;
     if id == 1 {

@@ -36,8 +36,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// State that is shared between the parts of a running controller.
 ///
-/// The type of the box hides the types of the fields. Otherwise, the compiler would check for each request handler whether all
-/// of them can be shared between threads, which takes a third of its time for this crate.
+/// The type of the box hides the types of the fields. Otherwise, the compiler would check for each request
+/// handler whether all of them can be shared between threads, which takes a third of its time for this crate.
 pub struct Core(Box<dyn Deref<Target = CoreFields> + Send + Sync>);
 
 impl Deref for Core {

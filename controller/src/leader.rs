@@ -1,5 +1,5 @@
-//! Work of a controller while it is the leader: loops that read the applied state, decide what to do and propose
-//! commands. Each loop waits until its last command is applied before it decides again.
+//! Work of a controller while it is the leader: loops that read the applied state, decide what to do and
+//! propose commands. Each loop waits until its last command is applied before it decides again.
 //!
 //! * [`decide`]: the decisions themselves, without clock, threads or network
 //! * [`dispatcher`]: sessions of the agents
@@ -117,7 +117,8 @@ pub(crate) async fn run(core: Arc<Core>, features: Features, stop: CancellationT
         core.proposer.stop_clock();
         drop(running);
         if has_loop_ended {
-            // Usually this controller has lost leadership, and the loop noticed it before `leadership` changed.
+            // Usually this controller has lost leadership, and the loop noticed it before `leadership`
+            // changed.
             let leadership_lost = leadership.wait_for(|next| !next.leading || next.term != current.term);
             let _ = tokio::time::timeout(RESTART_DELAY, leadership_lost).await;
         }
@@ -127,7 +128,8 @@ pub(crate) async fn run(core: Arc<Core>, features: Features, stop: CancellationT
     }
 }
 
-/// Result of a leader loop, which ends only with an error: this controller lost leadership, or its replica stopped.
+/// Result of a leader loop, which ends only with an error: this controller lost leadership, or its replica
+/// stopped.
 pub(crate) type LoopResult = Result<(), WriteError>;
 
 /// Loops of the leader. If any loop ends, all are cancelled.

@@ -1,4 +1,5 @@
-//! The replicated log: raft-rs on a `redb` database. A replica is one copy of the log, with its state machine.
+//! The replicated log: raft-rs on a `redb` database. A replica is one copy of the log, with its state
+//! machine.
 //!
 //! [`start`] runs a replica with a [`Store`] (on a real disk, [`LogStore`]), a [`StateMachine`] and a
 //! [`Transport`]. One thread runs Raft. Other threads write to the disk, and create and read snapshots.
@@ -11,17 +12,18 @@
 //! * `offline_log`: reads or replaces the log of a stopped replica
 //!
 //! Parts of a replica:
-//! * `raft_core`: all decisions, without threads, clock or I/O, so that simulations can run them ([`RaftCore`])
-//! * `driver`: the thread that runs the core; `writer`: the thread that writes the log; `helper_threads`: starts such
-//!   threads, and reports their panics
+//! * `raft_core`: all decisions, without threads, clock or I/O, so that simulations can run them
+//!   ([`RaftCore`])
+//! * `driver`: the thread that runs the core; `writer`: the thread that writes the log; `helper_threads`:
+//!   starts such threads, and reports their panics
 //! * `disk_speed`: whether the driver may write to the disk itself
 //! * `logger`: writes the log messages of raft-rs to the controller's own log
 //!
 //! Interfaces, and the data that passes through them:
 //! * `storage`: the log on the disk; `disk_space`: when the disk counts as nearly full
 //! * `state_machine`: applies the committed commands
-//! * `transport`: sends messages to other replicas; `message`: encodes and checks them; `snapshot_chunks`: snapshots in
-//!   parts; `byte_budget`: limits the size of queues
+//! * `transport`: sends messages to other replicas; `message`: encodes and checks them; `snapshot_chunks`:
+//!   snapshots in parts; `byte_budget`: limits the size of queues
 
 mod bootstrap;
 pub(crate) mod byte_budget;

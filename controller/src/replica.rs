@@ -24,8 +24,8 @@ use wharf_codec::{decode_command, decode_snapshot, encode_snapshot};
 const SUBSCRIBER_QUEUE: usize = 4096;
 /// The same for a subscriber to rare events.
 const RARE_SUBSCRIBER_QUEUE: usize = 64;
-/// Number of events that ends a batch. Few bytes of a command can cause many, and each takes up to 50 microseconds in a
-/// large cluster.
+/// Number of events that ends a batch. Few bytes of a command can cause many, and each takes up to 50
+/// microseconds in a large cluster.
 const MAX_BATCH_EVENTS: usize = 1000;
 /// Size of the entries, in bytes, that cost as much time as one task in a snapshot.
 const LOG_BYTES_PER_TASK: u64 = 128;
@@ -152,8 +152,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Creates an empty state machine that supports feature levels up to `max_feature_level`. Also returns the state
-    /// that it publishes.
+    /// Creates an empty state machine that supports feature levels up to `max_feature_level`. Also returns
+    /// the state that it publishes.
     #[must_use]
     pub fn new(max_feature_level: Level) -> (Self, Arc<PublishedState>) {
         let (changes, _) = broadcast::channel(SUBSCRIBER_QUEUE);

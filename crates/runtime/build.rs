@@ -1,6 +1,6 @@
-//! Builds the init program for containers with `init: true`, which the library embeds with `include_bytes!`. It reaps
-//! orphans and forwards signals, like tini. It is static and has no dependencies, because it must run in any root
-//! filesystem.
+//! Builds the init program for containers with `init: true`, which the library embeds with `include_bytes!`.
+//! It reaps orphans and forwards signals, like tini. It is static and has no dependencies, because it must
+//! run in any root filesystem.
 
 use std::env;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
-//! Renews the certificate of a context (the stored access to a cluster) while a command uses it. `Client` starts this once
-//! half of the certificate's lifetime is over, and when a rotation of the cluster's authority begins or ends.
-//! Copies of the context on other machines renew their own certificate.
+//! Renews the certificate of a context (the stored access to a cluster) while a command uses it. `Client`
+//! starts this once half of the certificate's lifetime is over, and when a rotation of the cluster's
+//! authority begins or ends. Copies of the context on other machines renew their own certificate.
 
 use crate::{
     contexts::Contexts,
@@ -12,7 +12,8 @@ use tonic::transport::Channel;
 use wharf_identity::{ClientContext, Credentials, CredentialsCell, confirm_authority, renew};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Remaining lifetime below which a failed renewal is reported to the user. Above it, the next command just tries again.
+/// Remaining lifetime below which a failed renewal is reported to the user. Above it, the next command just
+/// tries again.
 const NOTICE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Renewal of the certificate in the context that a client uses.
@@ -35,7 +36,8 @@ impl CertificateRenewal {
         self.needs_certificate() || self.cell.get().is_ready_for_new_authority()
     }
 
-    /// Renews the certificate if necessary. Else confirms it again, because an earlier command may have ended before it could.
+    /// Renews the certificate if necessary. Else confirms it again, because an earlier command may have ended
+    /// before it could.
     pub async fn run(self, channel: Channel) {
         if self.needs_certificate() {
             self.renew(channel).await;
@@ -44,10 +46,11 @@ impl CertificateRenewal {
         }
     }
 
-    /// Renews the certificate through a controller, and stores it in the context and in the Docker contexts with
-    /// the same certificate.
+    /// Renews the certificate through a controller, and stores it in the context and in the Docker contexts
+    /// with the same certificate.
     pub async fn renew(self, channel: Channel) {
-        let (name, current) = (&self.context, self.cell.get());
+        let name = &self.context;
+        let current = self.cell.get();
         let renewed = match renew(&current, channel.clone()).await {
             Ok(renewed) => {
                 self.cell.set(renewed.clone());
@@ -86,8 +89,8 @@ impl CertificateRenewal {
         }
     }
 
-    /// Stores the renewed credentials in the context. Returns the changed context, or `None` if another command has
-    /// replaced the credentials in the meantime.
+    /// Stores the renewed credentials in the context. Returns the changed context, or `None` if another
+    /// command has replaced the credentials in the meantime.
     fn store(&self, current: &Credentials, renewed: &Credentials) -> Result<Option<ClientContext>> {
         let context = self.contexts.load(&self.context)?;
         if context.cert_pem != current.cert_pem() {

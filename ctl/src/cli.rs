@@ -161,7 +161,8 @@ mod tests {
         fn check(command: &clap::Command, globals: &[&clap::Id]) {
             for subcommand in command.get_subcommands() {
                 for argument in subcommand.get_arguments() {
-                    let (name, id) = (subcommand.get_name(), argument.get_id());
+                    let name = subcommand.get_name();
+                    let id = argument.get_id();
                     assert!(!globals.contains(&id), "{name}: {id} is global");
                 }
                 check(subcommand, globals);

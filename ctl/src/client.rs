@@ -1,4 +1,5 @@
-//! Client of the commands: that of `wharf-client` with the context from which it comes, and with errors that have exit codes.
+//! Client of the commands: that of `wharf-client` with the context from which it comes, and with errors that
+//! have exit codes.
 
 use crate::{
     certificate_renewal::CertificateRenewal,
@@ -23,8 +24,8 @@ use wharf_proto::v1::{
     GetRequest, Object, certificate_api_client::CertificateApiClient, proxy_api_client::ProxyApiClient,
 };
 
-/// Longest time that the end of a command waits for updates of the context. Between distant controllers, the renewal of a
-/// certificate takes several round trips longer than a short command.
+/// Longest time that the end of a command waits for updates of the context. Between distant controllers, the
+/// renewal of a certificate takes several round trips longer than a short command.
 const CONTEXT_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Result of one attempt of a call.
@@ -58,8 +59,8 @@ impl Deref for Client {
 }
 
 impl Client {
-    /// Returns a client of the named context, or of the current one if `context` is `None`. If `controllers` is not
-    /// empty, the client connects to these addresses instead of those in the context.
+    /// Returns a client of the named context, or of the current one if `context` is `None`. If `controllers`
+    /// is not empty, the client connects to these addresses instead of those in the context.
     ///
     /// # Errors
     /// If the context does not exist or cannot be read.
@@ -95,8 +96,8 @@ impl Client {
     pub async fn log_in(options: GlobalOptions<'_>) -> Result<Self> {
         let login = EnvironmentLogin::read(options)?;
         let logged_in = login.log_in().await?;
-        let (addresses, registry) =
-            (list_addresses(&login.client, &logged_in), login.client.cluster.registry.clone());
+        let addresses = list_addresses(&login.client, &logged_in);
+        let registry = login.client.cluster.registry.clone();
         let updates = ContextUpdates {
             context: login.variable.to_owned(),
             origin: Origin::Environment(login),
@@ -114,10 +115,13 @@ impl Client {
     ) -> Self {
         let has_named_controllers = !options.controllers.is_empty();
         let addresses = if has_named_controllers { options.controllers.to_vec() } else { known };
-        let (context, credentials) = (updates.context.clone(), updates.credentials.clone());
-        let (updates, timeout) = (Arc::new(updates), options.timeout);
+        let context = updates.context.clone();
+        let credentials = updates.credentials.clone();
+        let updates = Arc::new(updates);
+        let timeout = options.timeout;
         let mut controllers = Controllers::new(addresses, credentials.clone());
-        (controllers.timeout, controllers.hooks) = (timeout, updates.clone());
+        controllers.timeout = timeout;
+        controllers.hooks = updates.clone();
         let controllers = Arc::new(controllers);
         let client = wharf_client::Client::from(controllers.clone());
         let tunnels = Arc::new(create_tunnels(client.clone()));
@@ -208,7 +212,8 @@ impl Client {
         self.controllers.dialer.addresses()
     }
 
-    /// Learns of the controllers that were added or removed, for ever. Does nothing if the user has named the controllers.
+    /// Learns of the controllers that were added or removed, for ever. Does nothing if the user has named the
+    /// controllers.
     pub async fn follow_addresses(&self) -> std::convert::Infallible {
         if self.has_named_controllers {
             std::future::pending().await
@@ -224,7 +229,8 @@ impl Client {
     pub async fn renew_certificate(&self) -> Result<()> {
         let connection = self.controllers.connect().await?;
         let mut tasks = self.updates.tasks.lock().await;
-        let (renewal, mut running) = (tasks.pending_renewal.take(), std::mem::take(&mut tasks.running));
+        let renewal = tasks.pending_renewal.take();
+        let mut running = std::mem::take(&mut tasks.running);
         drop(tasks);
         if let Some(renewal) = renewal {
             renewal.renew(connection.channel).await;

@@ -1,4 +1,5 @@
-//! Addresses at which clients reach the machines of a cluster. Behind NAT, the machines do not know these addresses.
+//! Addresses at which clients reach the machines of a cluster. Behind NAT, the machines do not know these
+//! addresses.
 
 use crate::{
     client::{Client, explain_unknown_call, into_controllers, list_request},
@@ -9,10 +10,12 @@ use wharf_proto::v1::{
     AddControllerNamesRequest, Controller, Kind, Node, gateway_api_client::GatewayApiClient,
 };
 
-/// Label of a node with the host name or IP address at which clients reach it, if that is not the node's own address.
+/// Label of a node with the host name or IP address at which clients reach it, if that is not the node's own
+/// address.
 pub const HOST_LABEL: &str = "wharf.host";
 
-/// Returns the host in an address, unless it is invalid or leads to this machine, as the end of a forwarded port does.
+/// Returns the host in an address, unless it is invalid or leads to this machine, as the end of a forwarded
+/// port does.
 pub fn parse_remote_host(address: &str) -> Option<String> {
     match SubjectName::from_address(address).ok()? {
         SubjectName::Ip(ip) if ip.is_loopback() => None,
@@ -32,8 +35,9 @@ pub fn shares_machine(node: &Node, controller: &Controller) -> bool {
     own.is_some() && own == parse_remote_host(&controller.address)
 }
 
-/// Gives [`HOST_LABEL`] to the node in the list whose machine has the client's controller, if the client reaches that by another
-/// address than the cluster does. An existing label stays, and the cluster is not changed.
+/// Gives [`HOST_LABEL`] to the node in the list whose machine has the client's controller, if the client
+/// reaches that by another address than the cluster does. An existing label stays, and the cluster is not
+/// changed.
 pub async fn label_connected_node(client: &Client, nodes: &mut [Node]) {
     // The address of the current connection is the first.
     let Some(address) = client.addresses().into_iter().next() else { return };

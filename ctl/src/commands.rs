@@ -1,5 +1,6 @@
-//! Implementation of the commands. The folders `stacks`, `services`, `tasks`, `queries` and `cluster` have one module for each
-//! command. `access`, `image`, `machine`, `network`, `volume`, `store` and `registry` have the subcommands of these words, and `confirm` asks the user.
+//! Implementation of the commands. The folders `stacks`, `services`, `tasks`, `queries` and `cluster` have
+//! one module for each command. `access`, `image`, `machine`, `network`, `volume`, `store` and `registry`
+//! have the subcommands of these words, and `confirm` asks the user.
 
 mod access;
 mod cluster;
@@ -39,7 +40,9 @@ use wharf_cluster::model::FileKind;
 /// # Errors
 /// If the command fails.
 pub(crate) async fn run(cli: Cli) -> Result<()> {
-    let (call_timeout, wait_timeout, given_timeout) = (cli.call_timeout(), cli.wait_timeout(), cli.timeout);
+    let call_timeout = cli.call_timeout();
+    let wait_timeout = cli.wait_timeout();
+    let given_timeout = cli.timeout;
     let options = GlobalOptions {
         context: cli.context.as_deref(),
         controllers: &cli.controller,
@@ -70,7 +73,8 @@ pub(crate) async fn run(cli: Cli) -> Result<()> {
     result
 }
 
-/// Returns whether a command may need the client. The others do not wait for a login that the environment requests.
+/// Returns whether a command may need the client. The others do not wait for a login that the environment
+/// requests.
 fn may_use_cluster(command: &Command) -> bool {
     match command {
         Command::Context(command) => matches!(command, ContextCommand::Docker { name: None, .. }),
@@ -82,8 +86,9 @@ fn may_use_cluster(command: &Command) -> bool {
     }
 }
 
-/// Runs a command. `open_client` returns the client and creates it if necessary. `given_timeout` is the value of
-/// `--timeout`, and `wait_timeout` the time for which commands wait for tasks: the same value, or a default.
+/// Runs a command. `open_client` returns the client and creates it if necessary. `given_timeout` is the value
+/// of `--timeout`, and `wait_timeout` the time for which commands wait for tasks: the same value, or a
+/// default.
 async fn execute<'a>(
     command: Command,
     open_client: impl Fn() -> Result<&'a Client> + Copy,
@@ -97,7 +102,8 @@ async fn execute<'a>(
             cluster::node_loss::plan(open_client()?, &args.without_node, args.output).await
         }
         Command::Plan(args) => stacks::plan::plan(open_client, &args).await,
-        // With a subcommand, `wharf config` manages stored configs. Without a subcommand, it prints a Compose file.
+        // With a subcommand, `wharf config` manages stored configs. Without a subcommand, it prints a Compose
+        // file.
         Command::Config(Config { stored: Some(command), .. }) => {
             store::run(open_client()?, FileKind::Config, command).await
         }

@@ -1,5 +1,5 @@
-//! Shell completion. The scripts for bash, zsh and fish run `wharf __complete`, which also finds the names of objects
-//! in the cluster. The scripts for other shells only complete commands and options.
+//! Shell completion. The scripts for bash, zsh and fish run `wharf __complete`, which also finds the names of
+//! objects in the cluster. The scripts for other shells only complete commands and options.
 
 mod line;
 mod names;
@@ -32,7 +32,8 @@ pub fn print_script(shell: Shell) -> Result<()> {
     Ok(stdout().lock().write_all(&script)?)
 }
 
-/// Prints the possible completions of the last word, one per line, each followed by a tab and its description.
+/// Prints the possible completions of the last word, one per line, each followed by a tab and its
+/// description.
 ///
 /// # Errors
 /// If standard output cannot be written.

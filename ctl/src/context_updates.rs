@@ -1,5 +1,5 @@
-//! Hooks of `wharf` for the calls of its client. It keeps the context's addresses, certificate and login up to date, tells the
-//! user of retries, and continues the command's trace.
+//! Hooks of `wharf` for the calls of its client. It keeps the context's addresses, certificate and login up
+//! to date, tells the user of retries, and continues the command's trace.
 
 use crate::{certificate_renewal::CertificateRenewal, contexts::Contexts, login::EnvironmentLogin};
 use std::{
@@ -53,9 +53,11 @@ pub struct UpdateTasks {
 
 #[tonic::async_trait]
 impl Hooks for ContextUpdates {
-    /// Repeats a login of the environment after half of its time. Fails if the certificate of an account has expired.
+    /// Repeats a login of the environment after half of its time. Fails if the certificate of an account has
+    /// expired.
     async fn refresh_credentials(&self) -> Result<bool> {
-        let (current, now) = (self.credentials.get(), SystemTime::now());
+        let current = self.credentials.get();
+        let now = SystemTime::now();
         let advice = match &self.origin {
             Origin::Environment(login) if current.is_past_half_life(now) => {
                 return match login.log_in().await {
@@ -72,7 +74,8 @@ impl Hooks for ContextUpdates {
             Origin::Context => "ask an admin for a new code (wharf user reset), and run",
             Origin::SavedLogin | Origin::Environment(_) => "run",
         };
-        let (context, end) = (&self.context, humantime::format_rfc3339_seconds(current.not_after()));
+        let context = &self.context;
+        let end = humantime::format_rfc3339_seconds(current.not_after());
         let message = format!(
             "the login of context {context} expired at {end}; {advice}: wharf auth login --context {context}"
         );
@@ -99,8 +102,8 @@ impl Hooks for ContextUpdates {
     }
 }
 
-/// Update of the addresses in a context, so that later commands still reach the cluster after its controllers have been
-/// replaced.
+/// Update of the addresses in a context, so that later commands still reach the cluster after its controllers
+/// have been replaced.
 pub struct AddressUpdate {
     /// All contexts.
     pub contexts: Contexts,
@@ -111,8 +114,8 @@ pub struct AddressUpdate {
 }
 
 impl AddressUpdate {
-    /// Fetches the addresses of all controllers, and stores them in `dialer` and in the context. Errors are ignored,
-    /// since the known addresses were sufficient to connect.
+    /// Fetches the addresses of all controllers, and stores them in `dialer` and in the context. Errors are
+    /// ignored, since the known addresses were sufficient to connect.
     async fn run(self, connection: Connected, dialer: Dialer) {
         let Some(reported) = fetch_addresses(&connection).await else { return };
         let previous = self.contexts.load_reported_addresses(&self.context);
@@ -130,8 +133,8 @@ impl AddressUpdate {
             && context.addresses == self.addresses
         {
             context.addresses = addresses;
-            // An error is ignored here, because the user did not ask for this change. The commands that change contexts
-            // report it, for example if the directory is read-only.
+            // An error is ignored here, because the user did not ask for this change. The commands that
+            // change contexts report it, for example if the directory is read-only.
             let _ = self.contexts.save(&context);
         }
     }

@@ -30,7 +30,8 @@ pub fn hash_name(context: &str) -> String {
     Digest::of(context.as_bytes()).hex()
 }
 
-/// Returns the directory with the certificates of the context with this ID. `contexts` is the directory of all contexts.
+/// Returns the directory with the certificates of the context with this ID. `contexts` is the directory of
+/// all contexts.
 pub fn certificate_directory(contexts: &Path, id: &str) -> PathBuf {
     contexts.join("tls").join(id).join("docker")
 }

@@ -75,8 +75,8 @@ impl Failure {
         Failure::new(UNREACHABLE, message.into())
     }
 
-    /// Returns the failure for Ctrl+C. `has_written` means that a change was sent to the cluster, which may still apply
-    /// it.
+    /// Returns the failure for Ctrl+C. `has_written` means that a change was sent to the cluster, which may
+    /// still apply it.
     pub fn interrupted(has_written: bool) -> Self {
         let message = if has_written {
             "interrupted; the cluster continues with the requested change (see wharf get tasks)"
@@ -91,8 +91,8 @@ impl Failure {
         Failure::new(u8::try_from(exit_code).unwrap_or(FAILED), String::new())
     }
 
-    /// Returns the failure for a standard output that its reader has closed. The process then exits without a message
-    /// and with code 0.
+    /// Returns the failure for a standard output that its reader has closed. The process then exits without a
+    /// message and with code 0.
     fn broken_pipe() -> Self {
         Failure::new(0, String::new())
     }

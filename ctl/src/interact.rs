@@ -1,5 +1,5 @@
-//! Sessions with a task: input, output and signals are forwarded between this process and a process in the cluster.
-//! Commands such as `wharf exec`, `wharf attach` and `wharf cp` use them.
+//! Sessions with a task: input, output and signals are forwarded between this process and a process in the
+//! cluster. Commands such as `wharf exec`, `wharf attach` and `wharf cp` use them.
 
 mod run_session;
 mod signals;
@@ -55,8 +55,8 @@ pub(crate) async fn open_session(client: &Client, interaction: Interaction) -> R
 /// Options for [`Session::run`].
 #[derive(Default)]
 pub struct SessionOptions {
-    /// Terminal of the user, if `--tty` was given. `wharf attach` has no such option: it uses the terminal of the user
-    /// if the task has a terminal.
+    /// Terminal of the user, if `--tty` was given. `wharf attach` has no such option: it uses the terminal of
+    /// the user if the task has a terminal.
     pub terminal: Option<Terminal>,
     /// Forward standard input.
     pub input: bool,
@@ -128,8 +128,8 @@ impl Session {
             Start::Begun(begun) => begun,
             Start::Ended(ended) => return check_exit(&ended),
         };
-        // `tty` and `input` are only set when the client attaches to a task. Then the node needs the size of the terminal,
-        // which `wharf exec` has sent with its request.
+        // `tty` and `input` are only set when the client attaches to a task. Then the node needs the size of
+        // the terminal, which `wharf exec` has sent with its request.
         let is_attached = begun.tty || begun.input;
         if begun.tty && options.terminal.is_none() {
             options.terminal = Terminal::detect(options.input);
@@ -141,9 +141,9 @@ impl Session {
         if has_terminal && is_attached {
             terminal::send_size(&self.sender).await;
         }
-        // With input, the terminal is in raw mode and sends keys such as Ctrl+C as input. Without input, Ctrl+C is a signal to
-        // this process. It interrupts the command of `wharf exec`, but in other sessions only this process, because the
-        // task continues.
+        // With input, the terminal is in raw mode and sends keys such as Ctrl+C as input. Without input,
+        // Ctrl+C is a signal to this process. It interrupts the command of `wharf exec`, but in other
+        // sessions only this process, because the task continues.
         let needs_no_signals = has_terminal && (options.input || !options.is_command);
         let signal_mode = if options.handles_signals_locally || needs_no_signals {
             SignalMode::Local
@@ -182,7 +182,8 @@ impl Session {
         }
     }
 
-    /// Sends SIGPIPE to the command after the reader of its output has exited, as the kernel does in a local pipeline.
+    /// Sends SIGPIPE to the command after the reader of its output has exited, as the kernel does in a local
+    /// pipeline.
     async fn send_broken_pipe(&mut self) {
         let signal = SignalKind::pipe().as_raw_value();
         if self.sender.send(client_frame::Frame::Signal(signal).into()).await.is_ok() {
@@ -231,8 +232,8 @@ fn check_exit(ended: &Ended) -> Result<()> {
 /// Result of a function that only returns with an error.
 type Endless = Result<std::convert::Infallible>;
 
-/// Prints output until the session ends. Publishes the number of input bytes that the remote process has consumed, for
-/// [`send_input`].
+/// Prints output until the session ends. Publishes the number of input bytes that the remote process has
+/// consumed, for [`send_input`].
 async fn print_frames(frames: &mut Frames, consumed: &watch::Sender<u64>) -> Result<Ended> {
     loop {
         match receive(frames).await? {
@@ -264,9 +265,11 @@ async fn send_input(
             let mut is_detached = false;
             if let Some(keys) = &mut detach_keys {
                 let typed = keys.filter(&bytes);
-                (bytes, is_detached) = (typed.input.into(), typed.is_detached);
+                bytes = typed.input.into();
+                is_detached = typed.is_detached;
             }
-            // Wait until the remote end can buffer the input: otherwise, signals would wait behind queued input.
+            // Wait until the remote end can buffer the input: otherwise, signals would wait behind queued
+            // input.
             sent += bytes.len() as u64;
             // This only fails without a sender, which exists as long as this function runs.
             let _ = consumed
@@ -277,7 +280,8 @@ async fn send_input(
                 break;
             }
             if is_detached {
-                // `Leave` requests to detach. This only fails if the session has ended, which `print_frames` reports.
+                // `Leave` requests to detach. This only fails if the session has ended, which `print_frames`
+                // reports.
                 let _ = sender.send(client_frame::Frame::Leave(Leave {}).into()).await;
                 return Ok(Detached);
             }

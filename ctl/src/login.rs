@@ -71,10 +71,8 @@ pub async fn find_providers(
     providers
         .retain(|provider| provider.for_jobs == for_jobs && name.is_none_or(|name| name == provider.name));
     if providers.is_empty() {
-        let (name, users) = (
-            name.map(|name| format!(" {name}")).unwrap_or_default(),
-            if for_jobs { "jobs" } else { "people" },
-        );
+        let name = name.map(|name| format!(" {name}")).unwrap_or_default();
+        let users = if for_jobs { "jobs" } else { "people" };
         return Err(Failure::not_found(format!(
             "the cluster has no provider{name} for {users}; an admin adds one with: wharf auth provider add"
         )));

@@ -1,6 +1,8 @@
-//! `wharf`: the command line client of a cluster. Runs one command and exits with a code that scripts can check.
+//! `wharf`: the command line client of a cluster. Runs one command and exits with a code that scripts can
+//! check.
 
-// These replace the macros of the standard library, which panic when the reader has left, as after `wharf build 2>&1 | head`.
+// These replace the macros of the standard library, which panic when the reader has left, as after
+// `wharf build 2>&1 | head`.
 macro_rules! eprint {
     ($($argument:tt)*) => {
         drop(std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($argument)*)))
@@ -44,7 +46,8 @@ use clap::{
 use std::process::ExitCode;
 use wharf_client::{contexts, watch};
 
-/// Returns the version. Only the scripts that build packages add the commit, so that a commit causes no other build.
+/// Returns the version. Only the scripts that build packages add the commit, so that a commit causes no other
+/// build.
 fn get_version() -> &'static str {
     option_env!("WHARF_BUILD_VERSION").unwrap_or(env!("CARGO_PKG_VERSION"))
 }
@@ -95,7 +98,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints help, or the error in the command line. For commands of other tools, the error suggests an alternative.
+/// Prints help, or the error in the command line. For commands of other tools, the error suggests an
+/// alternative.
 fn print_usage_error(error: &clap::Error) -> ExitCode {
     let first_argument = std::env::args().nth(1);
     if let (ErrorKind::InvalidSubcommand, Some(ContextValue::String(command))) =

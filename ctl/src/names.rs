@@ -179,7 +179,8 @@ fn resolve_in_services(services: &[Service], name: &str) -> Result<ResolvedName>
         // The name may be the id of a task, which only the cluster can check.
         return Ok(ResolvedName::Task(name.to_owned()));
     }
-    // Try every dot, because the slot can contain dots as well: in a global service, it is the name of the node.
+    // Try every dot, because the slot can contain dots as well: in a global service, it is the name of the
+    // node.
     for (dot, _) in name.rmatch_indices('.') {
         let (service, dot_and_slot) = name.split_at(dot);
         match find_service(services, service) {

@@ -38,7 +38,8 @@ pub fn print_line(line: &str) -> Result<()> {
     Ok(writeln!(stdout().lock(), "{line}")?)
 }
 
-/// Returns untrusted text on one line and without control characters, which could change the state of the terminal.
+/// Returns untrusted text on one line and without control characters, which could change the state of the
+/// terminal.
 pub fn sanitize(text: &str) -> String {
     let visible: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     visible.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -105,7 +106,8 @@ pub fn print_value(value: &impl Serialize, format: Format) -> Result<()> {
     print_line(text.trim_end())
 }
 
-/// Prints a list as a document, as names, or as a table. `create_row` returns the cells of an item, and its name is the first.
+/// Prints a list as a document, as names, or as a table. `create_row` returns the cells of an item, and its
+/// name is the first.
 ///
 /// # Errors
 /// If standard output cannot be written.
@@ -129,7 +131,8 @@ pub fn print_list<T: Serialize>(
     }
 }
 
-/// Printer for objects that arrive over time: aligned table rows, one JSON document per line, YAML documents or names.
+/// Printer for objects that arrive over time: aligned table rows, one JSON document per line, YAML documents
+/// or names.
 pub struct ObjectPrinter {
     format: Format,
     /// Layout of the printed table; `None` before its first row.

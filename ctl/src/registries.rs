@@ -59,20 +59,21 @@ impl Registries {
         qualify_image_name(image, self.default_registry())
     }
 
-    /// Returns the name of an image in the context's registry. Returns `None` if the image name has a registry, or if
-    /// the context has no registry other than the default one.
+    /// Returns the name of an image in the context's registry. Returns `None` if the image name has a
+    /// registry, or if the context has no registry other than the default one.
     pub fn name_in_context(&self, client: &Client, image: &str) -> Option<String> {
-        let (host, default_registry) = (client.registry.as_deref()?, self.default_registry());
+        let host = client.registry.as_deref()?;
+        let default_registry = self.default_registry();
         PreferredRegistry { host, default_registry, built: BTreeSet::new() }.name_image(image)
     }
 
-    /// Returns the full name of an image to read. An image name without a registry refers to the context's registry if
-    /// that has the image, because [`Registries::resolve_target`] pushes such images there. Otherwise, it refers to the
-    /// default registry.
+    /// Returns the full name of an image to read. An image name without a registry refers to the context's
+    /// registry if that has the image, because [`Registries::resolve_target`] pushes such images there.
+    /// Otherwise, it refers to the default registry.
     ///
     /// # Errors
-    /// If the context's registry does not say whether it has the image. The default registry may have a stranger's image with
-    /// the same name.
+    /// If the context's registry does not say whether it has the image. The default registry may have a
+    /// stranger's image with the same name.
     pub async fn resolve_image(&self, client: &Client, image: &str) -> Result<String> {
         let qualified = self.qualify_image(image).into_owned();
         let Some(in_context) = self.name_in_context(client, image) else { return Ok(qualified) };
@@ -94,8 +95,8 @@ impl Registries {
         ))
     }
 
-    /// Returns the full name of an image to push. An image name without a registry refers to the context's registry, or
-    /// to the default one if the context has none.
+    /// Returns the full name of an image to push. An image name without a registry refers to the context's
+    /// registry, or to the default one if the context has none.
     ///
     /// # Errors
     /// If the image name is invalid.

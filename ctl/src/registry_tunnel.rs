@@ -1,7 +1,8 @@
 //! Reaches the cluster's registry through a controller, if this machine does not reach it directly.
 //!
-//! The HTTP client for registries can use a proxy, but no other kind of connection. So the command serves a proxy on a loopback
-//! port while it runs. That proxy leads only to one registry, and has a password because other users can connect to the port.
+//! The HTTP client for registries can use a proxy, but no other kind of connection. So the command serves a
+//! proxy on a loopback port while it runs. That proxy leads only to one registry, and has a password because
+//! other users can connect to the port.
 
 use crate::{
     client::{explain_unknown_call, into_registries, list_request},
@@ -28,14 +29,16 @@ use wharf_proto::{
     v1::{GetRequest, Kind, gateway_api_client::GatewayApiClient},
 };
 
-/// Longest wait for the first tunnel. Commands for images also work without controllers, and then wait for nothing.
+/// Longest wait for the first tunnel. Commands for images also work without controllers, and then wait for
+/// nothing.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait until a standby replaces a registry that the controllers do not reach either.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay after a failure to accept or to open a connection.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Returns the tunnels through the controllers of a client. None is opened before a registry fails to respond.
+/// Returns the tunnels through the controllers of a client. None is opened before a registry fails to
+/// respond.
 pub fn create_tunnels(client: Client) -> Tunnels {
     Tunnels::new(move |registry| {
         find_detour(client.clone(), registry)

@@ -1,5 +1,5 @@
-//! Suggests the right names in errors about misspelled ones: "did you mean shop/web?", and warns about new volumes whose
-//! names look misspelled.
+//! Suggests the right names in errors about misspelled ones: "did you mean shop/web?", and warns about new
+//! volumes whose names look misspelled.
 
 use crate::{
     client::{Client, list_request},
@@ -34,8 +34,8 @@ pub(crate) async fn add_suggestion(client: &Client, mut failure: Failure) -> Fai
     failure
 }
 
-/// Warns about volumes that do not exist yet, but whose names differ only by a typing error from existing ones. A service
-/// that uses such a volume would start without its data.
+/// Warns about volumes that do not exist yet, but whose names differ only by a typing error from existing
+/// ones. A service that uses such a volume would start without its data.
 pub(crate) async fn warn_about_new_volumes(client: &Client, names: &[&str]) {
     if names.is_empty() {
         return;
@@ -51,8 +51,8 @@ pub(crate) async fn warn_about_new_volumes(client: &Client, names: &[&str]) {
     }
 }
 
-/// Returns the end of an error message about the missing object `name`: the kind of an object that has this name, or the most
-/// similar name.
+/// Returns the end of an error message about the missing object `name`: the kind of an object that has this
+/// name, or the most similar name.
 fn suggest_name(name: &str, existing: &[(Kind, String)]) -> String {
     if let Some((kind, _)) = existing.iter().find(|(_, existing)| existing == name) {
         return format!("; {name} is a {}", kind.word());
@@ -69,8 +69,8 @@ fn find_kinds(failure: &Failure) -> Option<&'static [Kind]> {
     words.find(|(word, _)| *word == failure.cause.missing_kind).map(|(_, kinds)| kinds)
 }
 
-/// Returns the full name that is most similar to `name`. If `name` has no stack, names are compared without their
-/// stacks.
+/// Returns the full name that is most similar to `name`. If `name` has no stack, names are compared without
+/// their stacks.
 fn find_similar_name<'a>(name: &str, existing: &'a [String]) -> Option<&'a str> {
     let without_stack = |full: &'a str| full.split_once('/').map_or(full, |(_, short)| short);
     if name.contains('/') {

@@ -1,4 +1,5 @@
-//! The parts of an error that programs act on. They travel beside its message, so that nobody has to parse that.
+//! The parts of an error that programs act on. They travel beside its message, so that nobody has to parse
+//! that.
 
 use std::fmt::Display;
 

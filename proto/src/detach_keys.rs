@@ -6,10 +6,11 @@ use crate::Invalid;
 #[derive(Debug, Clone, Default)]
 pub struct DetachKeys {
     sequence: Vec<u8>,
-    /// For each number of matched bytes, starting with 1: how many of the last ones are also the beginning of the
-    /// sequence, so that another match may already have begun there. For `a,a,b`: 0, 1, 0.
+    /// For each number of matched bytes, starting with 1: how many of the last ones are also the beginning of
+    /// the sequence, so that another match may already have begun there. For `a,a,b`: 0, 1, 0.
     repeated: Vec<usize>,
-    /// Number of bytes of the sequence that the latest input ends with. It is less than the length of the sequence.
+    /// Number of bytes of the sequence that the latest input ends with. It is less than the length of the
+    /// sequence.
     matched: usize,
 }
 
@@ -76,8 +77,8 @@ impl DetachKeys {
     }
 }
 
-/// Returns the field `repeated` of [`DetachKeys`]. Each entry follows from the previous ones, as in the algorithm of Knuth,
-/// Morris and Pratt, so that long sequences cost little.
+/// Returns the field `repeated` of [`DetachKeys`]. Each entry follows from the previous ones, as in the
+/// algorithm of Knuth, Morris and Pratt, so that long sequences cost little.
 fn find_repeated_beginnings(sequence: &[u8]) -> Vec<usize> {
     let mut repeated: Vec<usize> = Vec::with_capacity(sequence.len());
     for (index, byte) in sequence.iter().enumerate() {

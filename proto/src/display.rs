@@ -9,8 +9,8 @@ use wharf_cluster::{
 };
 pub use wharf_units::format_bytes;
 
-/// Returns the state of a task as it is shown: `paused` if its processes are paused, `stopping` if it has to end, and `waiting`
-/// if it starts after a restart delay.
+/// Returns the state of a task as it is shown: `paused` if its processes are paused, `stopping` if it has to
+/// end, and `waiting` if it starts after a restart delay.
 pub fn task_state(task: &Task) -> String {
     let is_delayed = task.desired() == Some(DesiredState::Ready) && task.hold_until.is_some();
     match task.state() {
@@ -48,8 +48,8 @@ pub fn strip_digest(image: &str) -> &str {
     image.split_once('@').map_or(image, |(name, _)| name)
 }
 
-/// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. A server is never done.
-/// Between its runs, a job with a schedule or with parameters is `idle`.
+/// Formats the numbers of running and desired tasks, or returns `done` if all tasks have completed. A server
+/// is never done. Between its runs, a job with a schedule or with parameters is `idle`.
 pub fn format_running(service: &Service) -> String {
     let Service { running, desired, finished, .. } = service;
     match finished {
@@ -63,7 +63,8 @@ pub fn format_running(service: &Service) -> String {
     }
 }
 
-/// Returns whether a service has a published port or the labels of a route, so that its program is not meant to end.
+/// Returns whether a service has a published port or the labels of a route, so that its program is not meant
+/// to end.
 fn is_server(service: &Service) -> bool {
     let Some(spec) = service.spec.as_ref().filter(|_| !service.is_job() && service.stack != RUN_STACK) else {
         return false;
@@ -75,7 +76,8 @@ fn is_server(service: &Service) -> bool {
     !format_ports(service).is_empty() || names.any(|name| is_route_label(name))
 }
 
-/// Formats the numbers of running and desired tasks of a stack with `separator` between them, and its sleeping services.
+/// Formats the numbers of running and desired tasks of a stack with `separator` between them, and its
+/// sleeping services.
 #[must_use]
 pub fn format_stack_running(stack: &Stack, separator: &str) -> String {
     let Stack { running, desired, asleep, .. } = stack;
@@ -132,7 +134,8 @@ pub fn format_port(host_ip: &str, published: u32, target: u32, protocol: &str) -
     format!("{address}{published}->{target}{}", if protocol == "udp" { "/udp" } else { "" })
 }
 
-/// Formats the ports that a service publishes. Those whose number each node chooses are listed with the tasks.
+/// Formats the ports that a service publishes. Those whose number each node chooses are listed with the
+/// tasks.
 pub fn format_ports(service: &Service) -> String {
     let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
     let container = template.and_then(|template| template.container.as_ref());
@@ -155,7 +158,8 @@ pub fn format_resources(nano_cpus: u64, bytes: u64) -> String {
     Vec::from_iter(cpus.into_iter().chain((bytes > 0).then(|| format_bytes(bytes)))).join(", ")
 }
 
-/// Returns the state of a task in lists. A node that is not reachable cannot report the end of its tasks, so their state is `unknown`.
+/// Returns the state of a task in lists. A node that is not reachable cannot report the end of its tasks, so
+/// their state is `unknown`.
 pub fn listed_task_state(task: &Task) -> String {
     let is_node_reachable = !matches!(task.node_state(), Some(NodeState::Down | NodeState::Unknown));
     if !is_node_reachable && task.exit_code.is_none() && task.state() == Some(TaskState::Running) {
@@ -165,7 +169,8 @@ pub fn listed_task_state(task: &Task) -> String {
     }
 }
 
-/// Returns the differences between two versions of a service; none if this program does not support one of them.
+/// Returns the differences between two versions of a service; none if this program does not support one of
+/// them.
 pub fn compare_versions(stack: &str, from: &TemplateVersion, to: &TemplateVersion) -> Vec<Difference> {
     let template = |version: &TemplateVersion| TaskTemplate::try_from(version.template.clone()?).ok();
     let (Some(from), Some(to)) = (template(from), template(to)) else { return Vec::new() };
@@ -186,8 +191,8 @@ const SUMMARIZED_SETTINGS: [&str; 10] = [
     "deploy.x-wharf-schedule.time_zone",
 ];
 
-/// Returns the settings of a service by their names in Compose, except for defaults, its image, ports, resources, constraints and
-/// schedule. Returns `None` if this program does not support one of them.
+/// Returns the settings of a service by their names in Compose, except for defaults, its image, ports,
+/// resources, constraints and schedule. Returns `None` if this program does not support one of them.
 pub fn list_further_settings(service: &Service) -> Option<BTreeMap<String, Vec<String>>> {
     let mut spec = service.spec.clone()?;
     let lifecycle = spec.template.as_mut()?.container.as_mut()?.lifecycle.take();
@@ -218,7 +223,8 @@ pub fn describe_routes(routes: &[Route], service: &Service) -> Vec<String> {
 
 /// Removes the sequences with which programs control a terminal, such as colours and titles (ECMA-48).
 pub fn remove_escapes(text: &str) -> String {
-    let (mut plain, mut chars) = (String::with_capacity(text.len()), text.chars().peekable());
+    let mut plain = String::with_capacity(text.len());
+    let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         if c != '\x1b' {
             plain.push(c);
@@ -238,7 +244,8 @@ pub fn remove_escapes(text: &str) -> String {
     plain
 }
 
-/// Formats an error with its causes, separated by colons. Many messages contain their cause, which is not repeated.
+/// Formats an error with its causes, separated by colons. Many messages contain their cause, which is not
+/// repeated.
 #[must_use]
 pub fn format_error(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();

@@ -1,9 +1,9 @@
-//! Ids, names and labels in the forms that clients of Docker expect. They are derived from Wharf's ids and names, so nothing
-//! is stored. Docker's API and the metrics show the same.
+//! Ids, names and labels in the forms that clients of Docker expect. They are derived from Wharf's ids and
+//! names, so nothing is stored. Docker's API and the metrics show the same.
 //!
-//! Wharf's ids are consecutive numbers. Written as they are, they would all start with the same digits, but clients
-//! shorten ids to the first 12 digits. The first digits are therefore a reversible mixture of the number's bits. The
-//! other digits are a hash of the number.
+//! Wharf's ids are consecutive numbers. Written as they are, they would all start with the same digits, but
+//! clients shorten ids to the first 12 digits. The first digits are therefore a reversible mixture of the
+//! number's bits. The other digits are a hash of the number.
 
 use sha2::{Digest, Sha256};
 use wharf_cluster::{
@@ -18,7 +18,8 @@ const NUMBER_DIGITS: usize = 13;
 const HASH_DIGITS: usize = 12;
 const BASE_36: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// Returns the id of a task's container: 64 hexadecimal digits. The first 12 are the container's default host name.
+/// Returns the id of a task's container: 64 hexadecimal digits. The first 12 are the container's default host
+/// name.
 #[must_use]
 pub fn container_id(task: TaskId) -> String {
     let rest = hash(&["container", &task.0.to_string()]);
@@ -64,13 +65,14 @@ pub fn parse_node_id(text: &str) -> Option<u64> {
     parse_swarm_id(text).filter(|number| number & NODE != 0).map(|number| number & !NODE)
 }
 
-/// Returns the id of an object that has only a name, such as a secret: 25 digits and lowercase letters. `created`
-/// differs between objects that had the same name at different times.
+/// Returns the id of an object that has only a name, such as a secret: 25 digits and lowercase letters.
+/// `created` differs between objects that had the same name at different times.
 pub fn object_id(kind: &str, name: &str, created: u64) -> String {
     base_36_text(&hash(&[kind, name, &created.to_string()]), NUMBER_DIGITS + HASH_DIGITS).collect()
 }
 
-/// Returns the id of a network: 64 hexadecimal digits. `vni` and `created` are 0 for the networks that every node has.
+/// Returns the id of a network: 64 hexadecimal digits. `vni` and `created` are 0 for the networks that every
+/// node has.
 pub fn network_id(name: &str, vni: u32, created: u64) -> String {
     hex::encode(hash(&["network", name, &vni.to_string(), &created.to_string()]))
 }
@@ -92,7 +94,8 @@ pub fn service_name(full_name: &str) -> String {
     }
 }
 
-/// Returns the stack of the service with this full name, unless clients of Docker created the service without a stack.
+/// Returns the stack of the service with this full name, unless clients of Docker created the service without
+/// a stack.
 pub fn stack_namespace(full_name: &str) -> Option<&str> {
     let (stack, _) = full_name.split_once('/')?;
     (stack != DEFAULT_STACK).then_some(stack)

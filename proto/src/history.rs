@@ -33,7 +33,8 @@ pub const DEPLOYMENT: &str = "deployment";
 /// Kind of a mark for a program that was started again.
 pub const RESTART: &str = "restart";
 
-/// Returns the names by which users find a service or route: its full name, that within its stack, and the stack.
+/// Returns the names by which users find a service or route: its full name, that within its stack, and the
+/// stack.
 #[must_use]
 pub fn list_names<'a>(stack: &'a str, full_name: &'a str) -> [&'a str; 3] {
     [full_name, full_name.split_once('/').map_or(full_name, |(_, name)| name), stack]

@@ -1,5 +1,5 @@
-//! Checks of clients' requests to tasks and nodes, such as `exec`, `attach` and `cp`, and of the frames that carry their
-//! data. Client frames go to the agent, and server frames come from it.
+//! Checks of clients' requests to tasks and nodes, such as `exec`, `attach` and `cp`, and of the frames that
+//! carry their data. Client frames go to the agent, and server frames come from it.
 
 mod images;
 
@@ -34,12 +34,13 @@ fn check_checkpoint_name(action: &v1::checkpoint_action::Action) -> Result<(), I
     let is_valid = name.len() <= MAX_CHECKPOINT_NAME
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    match is_valid {
-        true => Ok(()),
-        false => Err(Invalid::new(
+    if is_valid {
+        Ok(())
+    } else {
+        Err(Invalid::new(
             "checkpoint",
             "must begin with a letter or digit, and have at most 128 letters, digits, '_', '.' or '-'",
-        )),
+        ))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Describes each kind of object once for all clients. `wharf get`, `describe`, `inspect` and `rm`, watches, completion,
-//! suggestions and the lists of the console follow from the tables of this file.
+//! Describes each kind of object once for all clients. `wharf get`, `describe`, `inspect` and `rm`, watches,
+//! completion, suggestions and the lists of the console follow from the tables of this file.
 //!
 //! A kind has a module with its [`Description`], and with [`Described`] for its message.
 
@@ -115,7 +115,8 @@ pub struct Description {
     pub plural: &'static str,
     /// Other names on the command line.
     pub aliases: &'static [&'static str],
-    /// True if `wharf` lists the objects with another call than `Get`, because not all controllers have the kind there.
+    /// True if `wharf` lists the objects with another call than `Get`, because not all controllers have the
+    /// kind there.
     pub has_own_call: bool,
     /// True if `wharf describe` accepts the kind.
     pub has_details: bool,
@@ -153,7 +154,8 @@ impl Description {
         plural: &'static str,
         aliases: &'static [&'static str],
     ) -> Self {
-        let (has_own_call, has_details) = (false, false);
+        let has_own_call = false;
+        let has_details = false;
         Description { kind, name, plural, aliases, has_own_call, has_details, remove: None, rm_refusal: None }
     }
 

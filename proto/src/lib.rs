@@ -32,10 +32,12 @@ use tonic::{body::Body, codegen::http};
 
 pub use cause::missing_error;
 pub use convert::Invalid;
-/// Data model that messages are converted to, for crates that depend on this crate, but not on `wharf-cluster`.
+/// Data model that messages are converted to, for crates that depend on this crate, but not on
+/// `wharf-cluster`.
 pub use wharf_cluster as cluster;
 
-/// Connection to the gRPC services of a controller. `Transport::new` wraps a channel of tonic, or any service around one.
+/// Connection to the gRPC services of a controller. `Transport::new` wraps a channel of tonic, or any service
+/// around one.
 pub type Transport =
     tower::util::BoxCloneSyncService<http::Request<Body>, http::Response<Body>, tonic::transport::Error>;
 
@@ -43,9 +45,11 @@ pub type Transport =
 pub const NEEDS_LEADER_HEADER: &str = "wharf-needs-leader";
 /// Header in which a controller tells an agent from which address its session comes.
 pub const SEEN_ADDRESS_HEADER: &str = "wharf-seen-address";
-/// Header of a refused session, with which the leader tells an agent that its node was removed, and is not merely unknown.
+/// Header of a refused session, with which the leader tells an agent that its node was removed, and is not
+/// merely unknown.
 pub const NODE_REMOVED_HEADER: &str = "wharf-node-removed";
-/// Header in which `wharf console` names the registry of its context, so that image names mean the same as in `wharf apply`.
+/// Header in which `wharf console` names the registry of its context, so that image names mean the same as in
+/// `wharf apply`.
 pub const CONTEXT_REGISTRY_HEADER: &str = "wharf-context-registry";
 /// Header in which a client names the registry to which a controller carries its connection.
 pub const REGISTRY_HEADER: &str = "wharf-registry";

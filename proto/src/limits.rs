@@ -6,8 +6,8 @@ use wharf_cluster::local_name::SEPARATOR;
 
 /// Longest name of a stack or service, in bytes.
 pub(crate) const MAX_NAME_LENGTH: usize = 63;
-/// Longest name of a single container, a volume or a network, in bytes. Docker's clients generate longer names
-/// than 63 bytes. File names are limited to 255 bytes, and may have a suffix.
+/// Longest name of a single container, a volume or a network, in bytes. Docker's clients generate longer
+/// names than 63 bytes. File names are limited to 255 bytes, and may have a suffix.
 const MAX_LONG_NAME_LENGTH: usize = 200;
 /// Longest such name with a node, in bytes.
 const MAX_STORED_NAME_LENGTH: usize = 220;
@@ -43,8 +43,8 @@ pub(crate) fn check_long_name(field: &str, value: &str) -> Result<(), Invalid> {
     check_name_up_to(MAX_LONG_NAME_LENGTH, field, value)
 }
 
-/// Checks the name in the cluster of a container, volume or network. If users of a node's Docker socket have created it,
-/// the name ends with this node: `data@a2`. Users cannot choose such names.
+/// Checks the name in the cluster of a container, volume or network. If users of a node's Docker socket have
+/// created it, the name ends with this node: `data@a2`. Users cannot choose such names.
 pub(crate) fn check_stored_name(field: &str, value: &str) -> Result<(), Invalid> {
     let Some((name, node)) = value.split_once(SEPARATOR) else { return check_long_name(field, value) };
     check_long_name(field, name)?;

@@ -1,4 +1,5 @@
-//! Reads the plan of a stack for its users, and adds notes about what the author of its Compose file may not expect.
+//! Reads the plan of a stack for its users, and adds notes about what the author of its Compose file may not
+//! expect.
 
 use crate::legacy::is_wait_by_old_text;
 use crate::v1::{PlanStackResponse, PlannedFailure, PlannedNote, Service, ServiceSpec, StackSpec, mount};
@@ -16,8 +17,8 @@ pub fn has_changes(plan: &PlanStackResponse) -> bool {
 }
 
 impl Service {
-    /// Returns whether the tasks of the current template have no node only because they wait for another service. The cluster
-    /// keeps this reason for a moment after the end of the wait.
+    /// Returns whether the tasks of the current template have no node only because they wait for another
+    /// service. The cluster keeps this reason for a moment after the end of the wait.
     #[must_use]
     pub fn is_wait(&self) -> bool {
         self.awaits_dependency
@@ -33,8 +34,8 @@ impl PlannedFailure {
     }
 }
 
-/// Adds notes about services that are created or updated. `completing_services` are the services that are done when their
-/// program ends with code 0, although their file does not say so.
+/// Adds notes about services that are created or updated. `completing_services` are the services that are
+/// done when their program ends with code 0, although their file does not say so.
 pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_services: &[String]) {
     let changed = plan.changes.iter().filter(|change| matches!(change.action.as_str(), "create" | "update"));
     let mut notes = Vec::new();

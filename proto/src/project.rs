@@ -1,5 +1,5 @@
-//! Listings of a project's files, as clients, controllers and agents exchange them: their limits, their chunks, and how they
-//! become files again.
+//! Listings of a project's files, as clients, controllers and agents exchange them: their limits, their
+//! chunks, and how they become files again.
 
 use crate::{
     Invalid,
@@ -24,7 +24,8 @@ pub const MAX_BATCH_BYTES: usize = 512 << 10;
 pub const MAX_BATCH_CHUNKS: usize = 1024;
 /// Largest size of all files of a project.
 pub const MAX_PROJECT_BYTES: u64 = 20 << 20;
-/// Largest number of files, directories and links in a project. A listing has room for the directories that lead to them.
+/// Largest number of files, directories and links in a project. A listing has room for the directories that
+/// lead to them.
 pub const MAX_PROJECT_ENTRIES: usize = 4000;
 /// Largest size of the files of a mount.
 pub const MAX_MOUNT_BYTES: u64 = 10 << 20;
@@ -34,7 +35,8 @@ pub const MAX_MOUNT_ENTRIES: usize = 2000;
 pub const RELOCATED_ROOTS: &str = "/var/lib/wharf/projects";
 /// Name of the file or directory that containers see, in the volume of a project's directory.
 pub const CONTENT_NAME: &str = "content";
-/// Name of the directory beside it with the project's versions of the files that a container has changed, too.
+/// Name of the directory beside it with the project's versions of the files that a container has changed,
+/// too.
 pub const CONFLICTS_NAME: &str = "conflicts";
 /// Ends of the names of the files that SQLite keeps beside a database. They only fit that very database.
 pub const JOURNAL_ENDS: [&str; 3] = ["-wal", "-shm", "-journal"];
@@ -59,7 +61,8 @@ pub fn is_id(text: &str) -> bool {
 
 /// Splits chunks, each with its size, into groups that fit into a message.
 pub fn split_into_batches<T>(chunks: impl IntoIterator<Item = (T, usize)>) -> Vec<Vec<T>> {
-    let (mut batches, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    let mut batches = Vec::<Vec<T>>::new();
+    let mut bytes = 0;
     for (chunk, size) in chunks {
         match batches.last_mut() {
             Some(batch) if bytes + size <= MAX_BATCH_BYTES && batch.len() < MAX_BATCH_CHUNKS => {
@@ -85,7 +88,8 @@ pub fn join_paths(directory: &str, path: &str) -> String {
     }
 }
 
-/// Returns whether a file system can take a name for `.git`. Git runs the commands that the settings in this directory name.
+/// Returns whether a file system can take a name for `.git`. Git runs the commands that the settings in this
+/// directory name.
 #[must_use]
 pub fn is_git_directory(name: &str) -> bool {
     // HFS+ ignores these characters.
@@ -104,7 +108,8 @@ pub fn read_boot_id() -> Option<String> {
 }
 
 impl DirectoryIdentity {
-    /// Returns the identity of a directory of this machine, or `None` if it is not a directory, or the system is not Linux. Blocks.
+    /// Returns the identity of a directory of this machine, or `None` if it is not a directory, or the system
+    /// is not Linux. Blocks.
     #[must_use]
     pub fn read(path: &str) -> Option<Self> {
         let found = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?;
@@ -150,8 +155,8 @@ impl ProjectEntry {
 }
 
 impl ProjectListing {
-    /// Returns the listing of a directory with these entries, of which the first with a path counts. Missing directories are
-    /// added. Entries below a file or a link are left out.
+    /// Returns the listing of a directory with these entries, of which the first with a path counts. Missing
+    /// directories are added. Entries below a file or a link are left out.
     pub fn from_entries(entries: impl IntoIterator<Item = ProjectEntry>) -> Self {
         let mut by_path: BTreeMap<String, ProjectEntry> = BTreeMap::new();
         for entry in entries {
@@ -176,7 +181,8 @@ impl ProjectListing {
         ProjectListing { entries: by_path.into_values().collect(), layout: None }
     }
 
-    /// Checks the limits, and that no entry leads out of the listing: each is in one of its directories, and never below a link.
+    /// Checks the limits, and that no entry leads out of the listing: each is in one of its directories, and
+    /// never below a link.
     ///
     /// # Errors
     /// If the listing is invalid.
@@ -192,7 +198,8 @@ impl ProjectListing {
             self.entries.first().is_some_and(|first| first.path.is_empty() && first.kind() != Kind::Link);
         let is_sorted = self.entries.is_sorted_by(|first, second| first.path < second.path);
         reject_if(!has_root || !is_sorted, FIELD, "must begin with its root, and be sorted")?;
-        let (mut directories, mut bytes) = (BTreeSet::new(), 0_u64);
+        let mut directories = BTreeSet::new();
+        let mut bytes = 0_u64;
         for entry in &self.entries {
             let invalid = |reason: &str| Invalid::new(FIELD, format!("{:.200?} {reason}", entry.path));
             entry.check().map_err(invalid)?;
@@ -233,8 +240,8 @@ impl ProjectListing {
         })
     }
 
-    /// Creates the entries of a checked listing at `root`, which must not exist. `create_file` gets the number of an entry, and
-    /// creates its file with its mode.
+    /// Creates the entries of a checked listing at `root`, which must not exist. `create_file` gets the
+    /// number of an entry, and creates its file with its mode.
     ///
     /// # Errors
     /// If an entry exists already, or cannot be created.

@@ -1,6 +1,7 @@
 //! Parses the states that messages contain as text.
 //!
-//! A state that only a newer controller knows is `None`. The message keeps its text, so that clients can still show it.
+//! A state that only a newer controller knows is `None`. The message keeps its text, so that clients can
+//! still show it.
 
 use crate::v1;
 use wharf_cluster::{
@@ -66,8 +67,8 @@ impl v1::Rollout {
 }
 
 impl v1::Service {
-    /// Returns whether the service is stopped, asleep, waking or running. It is `None` in a state that only a newer controller
-    /// knows.
+    /// Returns whether the service is stopped, asleep, waking or running. It is `None` in a state that only a
+    /// newer controller knows.
     #[must_use]
     pub fn activity(&self) -> Option<Activity> {
         if !self.activity.is_empty() {

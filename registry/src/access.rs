@@ -1,8 +1,8 @@
 //! Access control: identifies the sender of a request, and decides what it may do.
 //!
-//! The sender is a member of the cluster (by its client certificate), an account (by its password, or by a token that
-//! it got for the password), a user of the cluster (in any of these ways), or a client without an identity. `rules` decides what
-//! each of them may do.
+//! The sender is a member of the cluster (by its client certificate), an account (by its password, or by a
+//! token that it got for the password), a user of the cluster (in any of these ways), or a client without an
+//! identity. `rules` decides what each of them may do.
 
 mod accounts;
 mod members;
@@ -127,9 +127,9 @@ impl Access {
         &self.members
     }
 
-    /// Identifies the sender of a request, which needs the permission `needed`. Credentials in its headers take
-    /// precedence over the identity in its client certificate, so that a user can check a password from a machine of the
-    /// cluster.
+    /// Identifies the sender of a request, which needs the permission `needed`. Credentials in its headers
+    /// take precedence over the identity in its client certificate, so that a user can check a password from
+    /// a machine of the cluster.
     pub(crate) async fn identify(
         &self,
         certificate: Option<&Leaf>,
@@ -148,8 +148,8 @@ impl Access {
             }
         };
         match sender {
-            // If everyone is admitted, wrong credentials do not matter. The client may have stored them for another
-            // registry that had this address before.
+            // If everyone is admitted, wrong credentials do not matter. The client may have stored them for
+            // another registry that had this address before.
             Err(LoginError::Rejected(_)) if self.anonymous == AnonymousAccess::Everything => {
                 Ok(Sender::Anonymous { has_token: false })
             }
@@ -207,7 +207,8 @@ impl Access {
         Ok(Sender::User { rights, checked, scopes })
     }
 
-    /// Returns a password for the holder of a certificate, and the end of its validity. Clients such as `docker` log in with it.
+    /// Returns a password for the holder of a certificate, and the end of its validity. Clients such as
+    /// `docker` log in with it.
     pub(crate) async fn issue_password(
         &self,
         certificate: Option<&Leaf>,
@@ -251,8 +252,9 @@ impl Access {
         Ok(self.tokens.issue(&claims).await?)
     }
 
-    /// Returns the user whose password is a token of the cluster, or comes from [`Self::issue_password`]. Returns `None` for all
-    /// other passwords. The user name does not matter, because both kinds identify their holder.
+    /// Returns the user whose password is a token of the cluster, or comes from [`Self::issue_password`].
+    /// Returns `None` for all other passwords. The user name does not matter, because both kinds identify
+    /// their holder.
     async fn find_cluster_user(&self, password: &str) -> Result<Option<ClusterUser>, LoginError> {
         if let Some(token) = password.strip_prefix(PASSWORD_PREFIX) {
             let claims =
@@ -277,7 +279,8 @@ impl Access {
             None => None,
         };
         let hash = account.as_ref().map(|account| account.password_hash.as_str());
-        // Without an account, the check takes as long as with one. So the time does not reveal which accounts exist.
+        // Without an account, the check takes as long as with one. So the time does not reveal which accounts
+        // exist.
         let is_correct = self.passwords.check(hash, &credentials.password).await;
         name.zip(account).filter(|_| is_correct).ok_or(reject(WRONG_PASSWORD))
     }

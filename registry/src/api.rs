@@ -177,8 +177,8 @@ impl Api {
         if let Permission::Use(Action::Pull, repository) = needed {
             self.check_private_images(&sender, repository, cached.as_ref(), parts).await?;
         }
-        // Copies cannot be changed. An upload is recognized by the name of its repository, because `find` only
-        // recognizes manifests and blobs.
+        // Copies cannot be changed. An upload is recognized by the name of its repository, because `find`
+        // only recognizes manifests and blobs.
         let is_copy = match &route {
             Route::Uploads(repository) | Route::Upload(repository, _) => self.cache.is_reserved(repository),
             _ => cached.is_some(),
@@ -196,10 +196,10 @@ impl Api {
         self.execute(client, &sender, route, parts, body).await
     }
 
-    /// Decides whether the sender has a permission. Clients without an identity have no access to images of other
-    /// registries, because these images may be private: the cache pulls them with the cluster's credentials, and the
-    /// cluster's Docker endpoint with those of a user. `is_cache_request` is set for a request for content of another
-    /// registry, even if there is no copy yet.
+    /// Decides whether the sender has a permission. Clients without an identity have no access to images of
+    /// other registries, because these images may be private: the cache pulls them with the cluster's
+    /// credentials, and the cluster's Docker endpoint with those of a user. `is_cache_request` is set for a
+    /// request for content of another registry, even if there is no copy yet.
     async fn decide(
         &self,
         sender: &Sender,
@@ -244,8 +244,8 @@ impl Api {
         self.cache.check_node_access(repository, content, proof).await
     }
 
-    /// Returns the repositories with cached images if the catalog has to hide them. This is the case if the sender can
-    /// list repositories only because everyone can. Returns `None` if nothing is hidden.
+    /// Returns the repositories with cached images if the catalog has to hide them. This is the case if the
+    /// sender can list repositories only because everyone can. Returns `None` if nothing is hidden.
     async fn find_hidden_copies(&self, sender: &Sender) -> Result<Option<HashSet<String>>, StorageError> {
         let list_all = Permission::Use(Action::Pull, ALL_REPOSITORIES);
         if self.access.anonymous() == AnonymousAccess::Pull

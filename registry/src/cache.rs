@@ -1,9 +1,10 @@
-//! Pull-through cache: serves images of other registries, and stores copies that also answer when the other registry
-//! fails or limits the rate.
+//! Pull-through cache: serves images of other registries, and stores copies that also answer when the other
+//! registry fails or limits the rate.
 //!
-//! A request is for another registry if its URL names that registry (`?ns=docker.io`, as containerd sends it to
-//! mirrors), or if the repository begins with the name of a configured registry (`docker.io/library/busybox`). Copies
-//! are stored in repositories with such names, without tags. Records contain the digest of each tag and the last use.
+//! A request is for another registry if its URL names that registry (`?ns=docker.io`, as containerd sends it
+//! to mirrors), or if the repository begins with the name of a configured registry
+//! (`docker.io/library/busybox`). Copies are stored in repositories with such names, without tags. Records
+//! contain the digest of each tag and the last use.
 
 mod download;
 mod manifests;
@@ -81,14 +82,15 @@ enum Item {
 }
 
 impl RemoteContent {
-    /// Returns the repository that contains the copy, such as `docker.io/library/busybox`. Clients need permission to
-    /// pull from it.
+    /// Returns the repository that contains the copy, such as `docker.io/library/busybox`. Clients need
+    /// permission to pull from it.
     pub fn repository(&self) -> &RepoName {
         &self.repository
     }
 
-    /// Creates the description of the content that `route` requests from the registry `host`, where the repository is
-    /// called `repository`. Returns `None` for other routes and for names that cannot be cached.
+    /// Creates the description of the content that `route` requests from the registry `host`, where the
+    /// repository is called `repository`. Returns `None` for other routes and for names that cannot be
+    /// cached.
     fn new(route: &Route, host: &str, repository: &str) -> Option<Self> {
         let image = parse_image(host, repository)?;
         let local = local_repository(&image)?;
@@ -135,8 +137,8 @@ struct Namespace {
 }
 
 impl ImageCache {
-    /// Creates a cache that stores copies in `storage`, and temporary files in `directory`. Blobs have at most
-    /// `max_blob` bytes.
+    /// Creates a cache that stores copies in `storage`, and temporary files in `directory`. Blobs have at
+    /// most `max_blob` bytes.
     pub fn new(storage: Arc<Storage>, settings: &CacheSettings, directory: &Path, max_blob: u64) -> Self {
         let upstreams = Upstreams::new(settings);
         let client = upstreams.client().clone();
@@ -151,8 +153,8 @@ impl ImageCache {
         }
     }
 
-    /// Returns the content of another registry that a request is for. Returns `None` if the request is for this
-    /// registry. `is_member` is set if the client is a member of the cluster.
+    /// Returns the content of another registry that a request is for. Returns `None` if the request is for
+    /// this registry. `is_member` is set if the client is a member of the cluster.
     pub async fn find(
         &self,
         route: &Route,
@@ -167,8 +169,8 @@ impl ImageCache {
         let is_allowed = self.upstreams.allows(&host, is_member).await;
         let content = if is_allowed { RemoteContent::new(route, &host, repository.as_str()) } else { None };
         match content {
-            // Members name another registry only if they take this one for its cache. An image of this registry with the
-            // same name would be the wrong one.
+            // Members name another registry only if they take this one for its cache. An image of this
+            // registry with the same name would be the wrong one.
             None if is_member => {
                 Err(ApiError::new(Code::ManifestUnknown, format!("this registry is no cache for {host}")))
             }
@@ -177,8 +179,8 @@ impl ImageCache {
         }
     }
 
-    /// Returns whether a repository is reserved for copies of another registry's images, according to the settings of
-    /// this registry.
+    /// Returns whether a repository is reserved for copies of another registry's images, according to the
+    /// settings of this registry.
     pub fn is_reserved(&self, repository: &RepoName) -> bool {
         self.find_original(repository).is_some()
     }
@@ -214,8 +216,8 @@ impl ImageCache {
         }
     }
 
-    /// Returns whether a repository contains copies of another registry's images, even if the settings no longer reserve
-    /// it.
+    /// Returns whether a repository contains copies of another registry's images, even if the settings no
+    /// longer reserve it.
     pub async fn has_cached(&self, repository: &RepoName) -> Result<bool, StorageError> {
         records::has_repository(&self.storage, repository).await
     }
@@ -234,8 +236,8 @@ pub(crate) fn reject_change() -> ApiError {
     )
 }
 
-/// Returns the response with a blob that is still being received. It contains the complete blob, even if the client
-/// requested a range.
+/// Returns the response with a blob that is still being received. It contains the complete blob, even if the
+/// client requested a range.
 fn blob_response(digest: &Digest, size: u64, body: Body) -> Response {
     let mut response = Response::new(body);
     let headers = response.headers_mut();

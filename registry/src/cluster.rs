@@ -55,7 +55,8 @@ pub(crate) fn client_identity(credentials: &Credentials) -> ClientIdentity {
     }
 }
 
-/// Returns the names of the images that the cluster's services and single containers (`wharf run` or `docker run`) use.
+/// Returns the names of the images that the cluster's services and single containers (`wharf run` or
+/// `docker run`) use.
 pub(crate) async fn fetch_image_names(dialer: &Dialer) -> Result<ImagesInUse, ControllerError> {
     let Connected { address, channel } = dialer.connect().await?;
     let mut client = RegistryApiClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
@@ -71,14 +72,16 @@ pub(crate) async fn fetch_registries(dialer: &Dialer) -> Result<Registries, Cont
     Ok(receive(dialer, address, response).await?.into_inner())
 }
 
-/// Returns the members of the cluster, and what the nodes push. Gives the dialer the current addresses of the controllers.
+/// Returns the members of the cluster, and what the nodes push. Gives the dialer the current addresses of the
+/// controllers.
 pub(crate) async fn fetch_members(dialer: &Dialer) -> Result<Members, ControllerError> {
     let Connected { address, channel } = dialer.connect().await?;
     let mut client = RegistryApiClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
     let response = client.get_members(GetMembersRequest {});
     let members = receive(dialer, address.clone(), response).await?.into_inner();
     if !members.controller_addresses.is_empty() {
-        // The address in use stays, because this machine may reach none of those that the controllers advertise.
+        // The address in use stays, because this machine may reach none of those that the controllers
+        // advertise.
         let addresses: BTreeSet<_> = members.controller_addresses.iter().cloned().chain([address]).collect();
         dialer.set_addresses(addresses.into_iter().collect());
     }
@@ -118,7 +121,8 @@ pub(crate) async fn report_replica(
     Ok(roles)
 }
 
-/// Waits for the response of the controller `address`. After an error, the next request goes to another controller.
+/// Waits for the response of the controller `address`. After an error, the next request goes to another
+/// controller.
 async fn receive<T>(
     dialer: &Dialer,
     address: String,

@@ -1,4 +1,5 @@
-//! Error responses: a status, and a JSON body with an error code as defined by the distribution specification.
+//! Error responses: a status, and a JSON body with an error code as defined by the distribution
+//! specification.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -11,7 +12,8 @@ use crate::name::NameError;
 use crate::route::RouteError;
 use crate::storage::StorageError;
 
-/// Error codes of the distribution specification and of Docker's registry, and those of the routes for accounts.
+/// Error codes of the distribution specification and of Docker's registry, and those of the routes for
+/// accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 #[allow(missing_docs, reason = "defined in the specification")]
@@ -80,7 +82,8 @@ pub struct ApiError {
 impl ApiError {
     /// Creates an error with the default status of its code.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        let (status, message) = (code.status(), message.into());
+        let status = code.status();
+        let message = message.into();
         ApiError {
             status,
             code,

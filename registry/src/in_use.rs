@@ -28,8 +28,8 @@ pub async fn fetch_images_in_use(dialer: &Dialer) -> Result<ClusterImages, Contr
     })
 }
 
-/// Returns the places in this registry where an image may be stored. This registry can have several host names, so the
-/// host in the image name does not matter. Images of other registries may be in the cache.
+/// Returns the places in this registry where an image may be stored. This registry can have several host
+/// names, so the host in the image name does not matter. Images of other registries may be in the cache.
 fn find_references(name: &str) -> Vec<ImageInUse> {
     // No registry contains an image with an invalid name.
     let Ok(image) = name.parse::<ImageName>() else { return Vec::new() };

@@ -34,7 +34,8 @@ pub struct Manifest {
     pub media_type: String,
     /// Configuration and layers, or the manifests of an index, sorted and without duplicates.
     pub dependencies: Vec<Dependency>,
-    /// Manifest that this one refers to, for example as a signature. It need not exist, so it is not a dependency.
+    /// Manifest that this one refers to, for example as a signature. It need not exist, so it is not a
+    /// dependency.
     pub subject: Option<Digest>,
     /// Artifact type, as reported by the referrers API.
     pub artifact_type: Option<String>,
@@ -94,8 +95,8 @@ impl Manifest {
             document.schema_version == Some(2) && document.fs_layers.is_none(),
             "schemaVersion must be 2"
         );
-        // Fields of the other type are rejected below. Otherwise clients could disagree whether the same document is an
-        // image or an index (CVE-2021-41190).
+        // Fields of the other type are rejected below. Otherwise clients could disagree whether the same
+        // document is an image or an index (CVE-2021-41190).
         let violation = |violation: &str| anyhow!("a manifest of type {media_type} {violation}");
         let mut dependencies = Vec::new();
         let mut artifact_type = document.artifact_type.filter(|kind| !kind.is_empty());
@@ -174,8 +175,8 @@ fn is_blob(media_type: &str) -> bool {
         || media_type.starts_with("application/vnd.docker.image.rootfs.diff.")
 }
 
-/// Returns whether a layer is stored elsewhere. Layers that must not be distributed remain with their owner and are
-/// downloaded from their URLs.
+/// Returns whether a layer is stored elsewhere. Layers that must not be distributed remain with their owner
+/// and are downloaded from their URLs.
 fn is_foreign(layer: &Descriptor) -> bool {
     layer.urls.as_ref().is_some_and(|urls| !urls.is_empty())
         && (layer.media_type.contains(".foreign.") || layer.media_type.contains(".nondistributable."))

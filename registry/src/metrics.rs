@@ -1,4 +1,5 @@
-//! Metrics in the format of Prometheus. They contain no names of repositories or accounts, so everyone may read them.
+//! Metrics in the format of Prometheus. They contain no names of repositories or accounts, so everyone may
+//! read them.
 
 use std::pin::Pin;
 use std::sync::Arc;

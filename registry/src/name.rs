@@ -1,7 +1,7 @@
 //! Repository names, tags and references, checked against the grammar of the distribution specification.
 //!
-//! Valid names are safe as paths in the store: no component is empty or begins with a dot or an underscore. Only tags
-//! may begin with an underscore; they are stored in a separate directory.
+//! Valid names are safe as paths in the store: no component is empty or begins with a dot or an underscore.
+//! Only tags may begin with an underscore; they are stored in a separate directory.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,8 @@ use std::str::FromStr;
 use wharf_image::formats::digest::Digest;
 use wharf_image::formats::reference::is_valid_component;
 
-/// Maximum length of a repository name, the same as in other registries. Clients and file systems have this limit too.
+/// Maximum length of a repository name, the same as in other registries. Clients and file systems have this
+/// limit too.
 pub const MAX_NAME_LENGTH: usize = 255;
 /// Maximum length of a tag, from the specification.
 pub const MAX_TAG_LENGTH: usize = 128;

@@ -68,12 +68,14 @@ async fn serve(args: ServeArgs) -> Result<()> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     warn_of_access(&args, scheme);
     let mut server = Server::start(build_settings(&args, tls, cluster.clone())).await?;
-    // Other processes can collect garbage in the same storage. They read from these records what they have to keep.
+    // Other processes can collect garbage in the same storage. They read from these records what they have to
+    // keep.
     collector::store_immutable_tags(&server.storage(), &args.immutable_tags).await?;
     collector::store_cluster(&server.storage(), &args.store.location(), cluster.as_ref()).await?;
     start_replication(&mut server, &args, cluster.as_ref()).await?;
     if let Some(interval) = collector::choose_interval(&args, cluster.as_ref()) {
-        let (retention, grace) = (args.retention.clone(), args.gc_grace.into());
+        let retention = args.retention.clone();
+        let grace = args.gc_grace.into();
         // It runs until the process exits.
         tokio::spawn(collector::run_at_intervals(server.storage(), cluster, retention, grace, interval));
     }
@@ -143,7 +145,8 @@ fn warn_of_access(args: &ServeArgs, scheme: &str) {
 fn build_tls_config(args: &ServeArgs, cluster: Option<&Cluster>) -> Result<Option<Arc<ServerConfig>>> {
     let credentials = cluster.map(|cluster| &cluster.credentials);
     if let (Some(certificate), Some(key)) = (&args.tls_cert, &args.tls_key) {
-        // With `credentials`, clients can identify themselves by certificates of the cluster in this case too.
+        // With `credentials`, clients can identify themselves by certificates of the cluster in this case
+        // too.
         return certificate::load_server_config(certificate, key, credentials).map(Some);
     }
     if args.plain_http {
@@ -165,7 +168,8 @@ fn build_tls_config(args: &ServeArgs, cluster: Option<&Cluster>) -> Result<Optio
 /// Returns a future that completes at the first signal that stops the registry.
 fn listen_for_stop() -> Result<impl Future<Output = ()>> {
     let listen = |kind| signal(kind).context("cannot handle signals");
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -70,9 +70,10 @@ impl Replication {
         // A single registry works without controllers. But an empty store may replace a lost disk, and would
         // tell clients that their images do not exist.
         let is_single = host == address && !is_replicated && !is_empty(&storage).await?;
-        let role = match is_single {
-            true => Role::Primary(Box::new(Primary::new(RegistryRoles::default(), Duration::ZERO))),
-            false => Role::Unknown,
+        let role = if is_single {
+            Role::Primary(Box::new(Primary::new(RegistryRoles::default(), Duration::ZERO)))
+        } else {
+            Role::Unknown
         };
         Ok(Replication {
             storage,

@@ -36,8 +36,8 @@ pub enum Route {
     Catalog,
     /// `/v2/NAME/tags/list`
     Tags(RepoName),
-    /// `/v2/NAME/manifests/REFERENCE`. The reference is not checked yet, because an invalid one means "not found" for
-    /// reads, but is an error for writes.
+    /// `/v2/NAME/manifests/REFERENCE`. The reference is not checked yet, because an invalid one means "not
+    /// found" for reads, but is an error for writes.
     Manifest(RepoName, String),
     /// `/v2/NAME/blobs/DIGEST`
     Blob(RepoName, Digest),
@@ -67,7 +67,8 @@ impl Route {
             Route::Tags(repo) | Route::Referrers(repo, _) | Route::Untagged(repo) => {
                 Permission::Use(Action::Pull, repo.as_str())
             }
-            // The reference is a tag, because only digests contain a colon. Agents may delete some tags, but no manifests.
+            // The reference is a tag, because only digests contain a colon. Agents may delete some tags, but
+            // no manifests.
             Route::Manifest(repo, reference) if action == Action::Delete && !reference.contains(':') => {
                 Permission::Use(Action::DeleteTag, repo.as_str())
             }

@@ -34,20 +34,21 @@ use crate::storage::{Limits, Location, Storage};
 pub(crate) use connections::RunningRequest;
 use connections::{Connection, Connections};
 
-/// Maximum number of connections. Further clients replace idle connections, or wait until one is idle. Together with
-/// `MAX_STREAMS`, this limits the memory: each upload uses about 2 MiB, or 16 MiB with an S3 server.
+/// Maximum number of connections. Further clients replace idle connections, or wait until one is idle.
+/// Together with `MAX_STREAMS`, this limits the memory: each upload uses about 2 MiB, or 16 MiB with an S3
+/// server.
 const MAX_CONNECTIONS: usize = 512;
 /// Maximum number of parallel requests on an HTTP/2 connection.
 const MAX_STREAMS: u32 = 16;
 /// Maximum time for receiving a request's headers, and between two requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time without an acknowledgement after which the kernel closes a connection, so that a client that disappears during
-/// a download does not keep it open.
+/// Time without an acknowledgement after which the kernel closes a connection, so that a client that
+/// disappears during a download does not keep it open.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for running requests when the server stops, and for closing an idle connection.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limits of the interval between searches for abandoned uploads. The interval is a quarter of the time after which
-/// abandoned uploads are removed.
+/// Limits of the interval between searches for abandoned uploads. The interval is a quarter of the time after
+/// which abandoned uploads are removed.
 const MIN_PURGE_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Delay after a connection cannot be accepted.
@@ -68,8 +69,8 @@ pub struct Settings {
     pub tls: Option<Arc<ServerConfig>>,
     /// Access of clients without an identity.
     pub anonymous: AnonymousAccess,
-    /// Address at which clients reach the registry, such as `https://registry.example.org`. If absent, it is taken from
-    /// their requests.
+    /// Address at which clients reach the registry, such as `https://registry.example.org`. If absent, it is
+    /// taken from their requests.
     pub external_url: Option<String>,
     /// Other registries whose images this registry caches.
     pub cache: CacheSettings,
@@ -195,7 +196,8 @@ impl Listener {
         match self {
             Listener::Plain(listener) => {
                 let stream = listener.accept().await;
-                let (addr, admission) = (stream.remote_addr(), stream.admission().clone());
+                let addr = stream.remote_addr();
+                let admission = stream.admission().clone();
                 Ok((Stream::Plain(stream), Client { addr, has_tls: false, certificate: None, admission }))
             }
             Listener::Tls(incoming) => {
@@ -221,15 +223,18 @@ fn serve_connection<S>(api: Arc<Api>, stream: S, client: Client, http2: bool, st
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (client, state) = (Arc::new(client), Arc::new(state));
-    let (service_client, service_state) = (Arc::clone(&client), Arc::clone(&state));
+    let client = Arc::new(client);
+    let state = Arc::new(state);
+    let service_client = Arc::clone(&client);
+    let service_state = Arc::clone(&state);
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let (api, client, running) =
-            (Arc::clone(&api), Arc::clone(&service_client), service_state.start_request());
+        let api = Arc::clone(&api);
+        let client = Arc::clone(&service_client);
+        let running = service_state.start_request();
         async move { Ok::<_, Infallible>(api.handle(&client, request, running).await) }
     });
-    // TLS negotiates the protocol; without TLS it is HTTP/1. Detecting it from the first bytes would mean waiting for
-    // them without a timeout.
+    // TLS negotiates the protocol; without TLS it is HTTP/1. Detecting it from the first bytes would mean
+    // waiting for them without a timeout.
     let mut builder = Builder::new(TokioExecutor::new());
     if http2 {
         builder = builder.http2_only();

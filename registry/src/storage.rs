@@ -1,5 +1,5 @@
-//! Storage of blobs, manifests, tags and unfinished uploads. Everything is an object in a directory or a bucket; the
-//! process keeps no state that it needs after a restart.
+//! Storage of blobs, manifests, tags and unfinished uploads. Everything is an object in a directory or a
+//! bucket; the process keeps no state that it needs after a restart.
 
 mod blobs;
 mod chunks;
@@ -189,7 +189,8 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens the store for a registry that serves it. A directory is created if needed, and locked for this process.
+    /// Opens the store for a registry that serves it. A directory is created if needed, and locked for this
+    /// process.
     pub async fn open(location: &Location, limits: Limits) -> Result<Self, StorageError> {
         let lock = match location {
             Location::Directory(data_dir) => Some(lock_directory(data_dir)?),

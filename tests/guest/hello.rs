@@ -1,7 +1,7 @@
-//! Web server for test images. Each response contains the host name of the container and the address of the client.
-//! Connections stay open for further requests. After SIGTERM, the next response on each connection closes it, and the
-//! server exits when no connection is left. The tests compile this file statically and only with the standard library,
-//! so that an image needs no other files.
+//! Web server for test images. Each response contains the host name of the container and the address of the
+//! client. Connections stay open for further requests. After SIGTERM, the next response on each connection
+//! closes it, and the server exits when no connection is left. The tests compile this file statically and
+//! only with the standard library, so that an image needs no other files.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -33,7 +33,8 @@ fn main() {
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let name = name.clone();
-            // Counted before the thread starts, so that the server does not exit before it has served the connection.
+            // Counted before the thread starts, so that the server does not exit before it has served the
+            // connection.
             OPEN_CONNECTIONS.fetch_add(1, Ordering::SeqCst);
             std::thread::spawn(move || {
                 let _ = serve(stream, &name);

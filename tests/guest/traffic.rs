@@ -1,6 +1,6 @@
-//! Measures the throughput of networks with a server and a client. The client prints the number of bits, requests or
-//! connections per second. The benchmarks compile this file statically and only with the standard library, so that the program
-//! runs in any container.
+//! Measures the throughput of networks with a server and a client. The client prints the number of bits,
+//! requests or connections per second. The benchmarks compile this file statically and only with the standard
+//! library, so that the program runs in any container.
 //!
 //!     traffic serve PORT
 //!     traffic bits|requests|connections ADDRESS:PORT SECONDS
@@ -24,8 +24,8 @@ fn main() {
             }
         }
         [_, kind, address, seconds] => {
-            let (address, seconds) =
-                (address.parse().expect("an address"), seconds.parse().expect("a number"));
+            let address = address.parse().expect("an address");
+            let seconds = seconds.parse().expect("a number");
             let time = Duration::from_secs(seconds);
             let rate = match *kind {
                 "bits" => bits(address, time).expect("the server takes all"),
@@ -39,7 +39,8 @@ fn main() {
     }
 }
 
-/// Serves one connection. Its first byte selects the measurement: `b` for bits, `r` for requests, `c` for connections.
+/// Serves one connection. Its first byte selects the measurement: `b` for bits, `r` for requests, `c` for
+/// connections.
 fn serve(mut stream: TcpStream) -> Result<()> {
     stream.set_nodelay(true)?;
     let mut kind = [0];
@@ -70,7 +71,9 @@ fn open(address: SocketAddr, kind: &[u8; 1]) -> Result<TcpStream> {
 /// Returns the number of bits per second that one connection transfers.
 fn bits(address: SocketAddr, time: Duration) -> Result<f64> {
     let mut stream = open(address, b"b")?;
-    let (block, start, mut sent) = (vec![7; 128 << 10], Instant::now(), 0);
+    let block = vec![7; 128 << 10];
+    let start = Instant::now();
+    let mut sent = 0;
     while start.elapsed() < time {
         stream.write_all(&block)?;
         sent += block.len();
@@ -84,7 +87,9 @@ fn bits(address: SocketAddr, time: Duration) -> Result<f64> {
 /// Returns the number of requests of 64 bytes per second. They are sent one after another on one connection.
 fn requests(address: SocketAddr, time: Duration) -> Result<f64> {
     let mut stream = open(address, b"r")?;
-    let (mut message, start, mut count) = ([7; 64], Instant::now(), 0u32);
+    let mut message = [7; 64];
+    let start = Instant::now();
+    let mut count = 0u32;
     while start.elapsed() < time {
         stream.write_all(&message)?;
         stream.read_exact(&mut message)?;
@@ -96,7 +101,8 @@ fn requests(address: SocketAddr, time: Duration) -> Result<f64> {
 /// Returns the number of connections per second. The server sends one byte on each connection and closes it.
 fn connections(address: SocketAddr, time: Duration) -> f64 {
     let client = move || {
-        let (start, mut count) = (Instant::now(), 0u32);
+        let start = Instant::now();
+        let mut count = 0u32;
         while start.elapsed() < time {
             let mut stream = open(address, b"c").expect("the server takes connections");
             let mut response = Vec::new();

@@ -1,4 +1,5 @@
-//! Holds something that CRIU cannot save: an io_uring, or a connection to the Unix socket that is its argument.
+//! Holds something that CRIU cannot save: an io_uring, or a connection to the Unix socket that is its
+//! argument.
 
 use std::{os::unix::net::UnixStream, thread};
 

@@ -1,5 +1,5 @@
-//! Cluster of controllers, a registry and agents for tests. Each is a process on its own host, which is a network
-//! namespace of this machine.
+//! Cluster of controllers, a registry and agents for tests. Each is a process on its own host, which is a
+//! network namespace of this machine.
 
 mod agents;
 mod cleanup;
@@ -101,7 +101,8 @@ impl Cluster {
         Cluster::start_with(Options::default())
     }
 
-    /// Like [`Cluster::start`], with a single controller. This saves processor time in tests that only concern the nodes.
+    /// Like [`Cluster::start`], with a single controller. This saves processor time in tests that only
+    /// concern the nodes.
     ///
     /// # Panics
     /// If the programs do not become ready in time.
@@ -193,7 +194,8 @@ impl Cluster {
         let token = self.token("agent");
         for index in 0..self.agents.len() {
             self.start_agent_with_token(index, &token);
-            // The cluster prefers the lower id among equal nodes, so the order of the ids must not be left to chance.
+            // The cluster prefers the lower id among equal nodes, so the order of the ids must not be left to
+            // chance.
             wait_until("the agent has joined", 60, || self.nodes().len(), |count| *count > index);
         }
         let expected = self.agents.len();

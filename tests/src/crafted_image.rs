@@ -1,5 +1,5 @@
-//! Pushes images whose only layer consists of bytes that a test has chosen, such as a malicious archive. The image is
-//! written to a directory in the OCI layout, and skopeo pushes it.
+//! Pushes images whose only layer consists of bytes that a test has chosen, such as a malicious archive. The
+//! image is written to a directory in the OCI layout, and skopeo pushes it.
 
 use crate::cluster::Cluster;
 use serde_json::{Value, json};
@@ -48,7 +48,8 @@ pub fn push_image_with_layer(cluster: &Cluster, name: &str, layer: &[u8]) {
     let source = format!("oci:{}", directory.path().display());
     let password = cluster.run_ok(&["registry", "user", "add", ACCOUNT, "--push", "*"]);
     let credentials = format!("{ACCOUNT}:{}", password.trim_end());
-    // skopeo runs without a policy file for signatures, and does not know the cluster's certificate authority.
+    // skopeo runs without a policy file for signatures, and does not know the cluster's certificate
+    // authority.
     let output = cluster
         .client_host()
         .command("skopeo")

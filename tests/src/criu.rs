@@ -24,8 +24,9 @@ impl Criu {
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/servers/criu/bin/criu");
         assert!(program.exists(), "deploy/test creates {}", program.display());
         let directory = tempfile::tempdir().expect("a directory can be created");
-        let (script, flags, program) =
-            (directory.path().join("criu"), directory.path().display(), program.display());
+        let script = directory.path().join("criu");
+        let flags = directory.path().display();
+        let program = program.display();
         let text = format!(
             r#"#!/bin/sh
 if [ -e "{flags}/fail-$1" ]; then status=1; else "{program}" "$@" || exit; fi

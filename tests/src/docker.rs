@@ -139,7 +139,8 @@ impl Docker<'_> {
     /// If it fails.
     pub fn run_ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
-        let (printed, errors) = (text(&output.stdout), text(&output.stderr));
+        let printed = text(&output.stdout);
+        let errors = text(&output.stderr);
         assert!(output.status.success(), "docker {}: {}\n{errors}{printed}", args.join(" "), output.status);
         printed.trim_end().to_owned()
     }
@@ -167,7 +168,8 @@ impl Docker<'_> {
         command.env_remove("REQUESTS_CA_BUNDLE").env_remove("CURL_CA_BUNDLE");
         let output =
             command.arg(program).args(args).stdin(Stdio::null()).output().expect("nsenter can be run");
-        let (printed, errors) = (text(&output.stdout), text(&output.stderr));
+        let printed = text(&output.stdout);
+        let errors = text(&output.stderr);
         assert!(output.status.success(), "{}: {}\n{errors}{printed}", program.display(), output.status);
         printed
     }

@@ -1,4 +1,5 @@
-//! Git server for the tests of sources: OpenSSH's `sshd` with `git-shell`, and `git http-backend` behind a web server with a password.
+//! Git server for the tests of sources: OpenSSH's `sshd` with `git-shell`, and `git http-backend` behind a
+//! web server with a password.
 
 use crate::{cluster::Cluster, host::Host, process::Process, wait::wait_for};
 use std::{
@@ -10,7 +11,8 @@ use std::{
 
 /// Password for HTTP.
 const TOKEN: &str = "token-4f9c1d7e2b";
-/// Script that starts `sshd` with a user `git`. This machine's own users and its directory `/run` stay as they are.
+/// Script that starts `sshd` with a user `git`. This machine's own users and its directory `/run` stay as
+/// they are.
 const START_SSH: &str = r#"
 printf 'git:*:0:0::%s:/bin/sh\nsshd:*:100:65534::/run/sshd:/bin/false\n' "$PWD" > passwd
 mount --bind passwd /etc/passwd && mount -t tmpfs none /run && mkdir -m 755 /run/sshd || exit
@@ -37,7 +39,8 @@ impl GitServer {
     /// If it does not start.
     #[must_use]
     pub fn start(cluster: &Cluster) -> Self {
-        let (host, directory) = (cluster.add_host("git", 61), PathBuf::from(cluster.path("git")));
+        let host = cluster.add_host("git", 61);
+        let directory = PathBuf::from(cluster.path("git"));
         let write = |name: &str, text: &str, mode: u32| {
             let path = directory.join(name);
             fs::write(&path, text)
@@ -59,7 +62,8 @@ impl GitServer {
         assert!(created.expect("ssh-keygen can be run").success());
         let sshd = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/ssh-server/sshd");
         assert!(sshd.exists(), "deploy/test creates {}", sshd.display());
-        let (mut ssh, mut http) = (host.command("unshare"), host.command("busybox"));
+        let mut ssh = host.command("unshare");
+        let mut http = host.command("busybox");
         ssh.args(["--mount", "sh", "-c", START_SSH]).arg(sshd).current_dir(&directory).env("PWD", &directory);
         http.args(["httpd", "-f", "-p", "8000", "-c", "httpd.conf"]).current_dir(&directory);
         let programs = [

@@ -137,8 +137,8 @@ impl Host {
             .expect("a thread can be started")
     }
 
-    /// Drops `percent` of the packets from or to these IPv4 addresses, in addition to packets that are dropped
-    /// already. [`ALL_PACKETS`] interrupts the connections.
+    /// Drops `percent` of the packets from or to these IPv4 addresses, in addition to packets that are
+    /// dropped already. [`ALL_PACKETS`] interrupts the connections.
     ///
     /// # Panics
     /// If `nft` fails.

@@ -48,7 +48,8 @@ pub struct RequestCounts {
     pub failed: AtomicU64,
 }
 
-/// Pause of a client after each response. Without it, the requests would take most of the processor time of other tests.
+/// Pause of a client after each response. Without it, the requests would take most of the processor time of
+/// other tests.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// Clients that send requests until they are stopped.
@@ -63,13 +64,17 @@ impl HttpLoad {
     /// for each request, the others keep theirs open as long as the server allows.
     #[must_use]
     pub fn start(host: &Host, addresses: &[String], clients: usize) -> Self {
-        let (stop, counts) = (Arc::new(AtomicBool::new(false)), Arc::new(RequestCounts::default()));
+        let stop = Arc::new(AtomicBool::new(false));
+        let counts = Arc::new(RequestCounts::default());
         let client = |number: usize| {
-            let (stop, counts, addresses) = (stop.clone(), counts.clone(), addresses.to_vec());
+            let stop = stop.clone();
+            let counts = counts.clone();
+            let addresses = addresses.to_vec();
             host.spawn(async move {
                 let keep_open = number.is_multiple_of(2);
                 let mut connection = None;
-                // Each pair of clients begins with another address, so that all addresses get requests from the start.
+                // Each pair of clients begins with another address, so that all addresses get requests from
+                // the start.
                 for address in addresses.iter().cycle().skip(number / 2) {
                     if stop.load(Ordering::Relaxed) {
                         break;
@@ -124,7 +129,9 @@ async fn send_request(
     };
     let connection_header = if keep_open { "" } else { "Connection: close\r\n" };
     stream.write_all(format!("GET / HTTP/1.1\r\nHost: test\r\n{connection_header}\r\n").as_bytes()).await?;
-    let (mut length, mut close, mut line) = (0, false, String::new());
+    let mut length = 0;
+    let mut close = false;
+    let mut line = String::new();
     loop {
         line.clear();
         if stream.read_line(&mut line).await? == 0 {

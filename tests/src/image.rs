@@ -34,8 +34,8 @@ pub fn busybox_rootfs(root: &Path) {
     fs::write(root.join("etc/hosts"), "127.0.0.1 localhost\n").expect("a file can be written");
 }
 
-/// Imports a busybox image into the cluster's registry and returns its name. The file `/etc/version` contains the tag,
-/// so that images with different tags have different content.
+/// Imports a busybox image into the cluster's registry and returns its name. The file `/etc/version` contains
+/// the tag, so that images with different tags have different content.
 ///
 /// # Panics
 /// If that fails.
@@ -86,7 +86,8 @@ pub fn import_program(cluster: &Cluster, program: &str, tag: &str) -> (String, T
 /// Compiles a program of `tests/guest`, unless another test has compiled this source. Returns its path.
 fn compile_guest(program: &str) -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (source, cache) = (tests.join(format!("guest/{program}.rs")), tests.join("../target/guests"));
+    let source = tests.join(format!("guest/{program}.rs"));
+    let cache = tests.join("../target/guests");
     let compiled = cache.join(hex::encode(Sha256::digest(fs::read(&source).expect("the source exists"))));
     if !compiled.exists() {
         fs::create_dir_all(&cache).expect("a directory can be created");

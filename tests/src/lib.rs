@@ -1,8 +1,8 @@
 //! Harness of the tests on real clusters. Each program runs on its own host, a network namespace connected to
 //! a switch in another namespace. Tests kill, pause, disconnect and restart the programs. Requires root.
 //!
-//! The programs come from `WHARF_BIN_DIR`. By default, the tests use the programs in their own build directory
-//! (`target/release` or `target/debug`).
+//! The programs come from `WHARF_BIN_DIR`. By default, the tests use the programs in their own build
+//! directory (`target/release` or `target/debug`).
 //!
 //! [`linear`] is more than a harness: it checks whether reads and writes on such a cluster are linearizable.
 

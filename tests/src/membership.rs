@@ -1,5 +1,5 @@
-//! Changes to the controllers of a running cluster. A new or demoted controller is a learner: it copies the log, but
-//! does not vote.
+//! Changes to the controllers of a running cluster. A new or demoted controller is a learner: it copies the
+//! log, but does not vote.
 
 use crate::{
     cluster::Cluster,
@@ -16,8 +16,8 @@ impl Cluster {
         self.try_json(&["get", "controllers", "-o", "json", "--timeout", "5s"])
     }
 
-    /// Returns a controller's role, an empty text if there is no such controller, or `None` if the cluster does not
-    /// respond.
+    /// Returns a controller's role, an empty text if there is no such controller, or `None` if the cluster
+    /// does not respond.
     fn role(&self, name: &str) -> Option<String> {
         let member = self.members()?.into_iter().find(|controller| controller.name == name);
         Some(member.map_or_else(String::new, |controller| controller.role))

@@ -1,6 +1,6 @@
-//! Resources of a node on its machine: processes, mounts, cgroups, links, routes, packet filter elements, files and
-//! open descriptors. Tests compare them before and after an operation to find leftovers. A shim is the process that
-//! starts and supervises one container.
+//! Resources of a node on its machine: processes, mounts, cgroups, links, routes, packet filter elements,
+//! files and open descriptors. Tests compare them before and after an operation to find leftovers. A shim is
+//! the process that starts and supervises one container.
 
 use crate::cluster::Cluster;
 use std::{
@@ -26,8 +26,8 @@ pub struct NodeResources {
     pub routes: BTreeSet<String>,
     /// Elements of the packet filter's maps and sets.
     pub filter: BTreeSet<String>,
-    /// Files and directories below the agent's directories. The agent keeps its database and its images, so these
-    /// files are not included.
+    /// Files and directories below the agent's directories. The agent keeps its database and its images, so
+    /// these files are not included.
     pub files: BTreeSet<PathBuf>,
 }
 
@@ -70,8 +70,8 @@ impl NodeResources {
                         .map(list)
                         .concat()
                 })
-                // `eth0` is the host's own LAN. The kernel adds and removes the other entries by itself for each link
-                // with IPv6.
+                // `eth0` is the host's own LAN. The kernel adds and removes the other entries by itself for
+                // each link with IPv6.
                 .filter(|line| !["eth0", "fe80:", "ff00:", "ff02:"].iter().any(|part| line.contains(part)))
                 .collect(),
             filter: list_filter_elements(&run_on_host(cluster, agent, &["nft", "list", "ruleset"])),
@@ -118,8 +118,8 @@ impl ProcessUsage {
     }
 }
 
-/// Returns the cgroup that contains the cgroups of a node's containers. `pid` is the process of one of them. Returns
-/// `None` if the process has ended or is in no container.
+/// Returns the cgroup that contains the cgroups of a node's containers. `pid` is the process of one of them.
+/// Returns `None` if the process has ended or is in no container.
 #[must_use]
 pub fn cgroup_parent(pid: u32) -> Option<String> {
     let groups = read(&format!("/proc/{pid}/cgroup"));
@@ -166,8 +166,8 @@ fn pids() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Returns ids and command lines of the processes in the cgroup, and of all others with the run directory in their
-/// arguments, except the agent.
+/// Returns ids and command lines of the processes in the cgroup, and of all others with the run directory in
+/// their arguments, except the agent.
 fn processes(run_dir: &Path, cgroup: &str) -> BTreeSet<String> {
     let run_dir = run_dir.to_string_lossy().into_owned();
     let mut found = BTreeSet::new();
@@ -192,7 +192,8 @@ pub(crate) fn mounts(run_dir: &Path, data_dir: &Path) -> BTreeSet<String> {
     table.lines().filter(below).map(mount_point).collect()
 }
 
-/// Returns the cgroups in `parent`. With cgroup v1, each resource has its own hierarchy below `/sys/fs/cgroup`.
+/// Returns the cgroups in `parent`. With cgroup v1, each resource has its own hierarchy below
+/// `/sys/fs/cgroup`.
 fn cgroups(parent: &str) -> BTreeSet<PathBuf> {
     let hierarchies =
         fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten().map(|entry| entry.path());
@@ -210,10 +211,12 @@ fn cgroups(parent: &str) -> BTreeSet<PathBuf> {
     found
 }
 
-/// Returns the elements of all maps and sets in the output of `nft list ruleset`, each after the name of its map or set.
+/// Returns the elements of all maps and sets in the output of `nft list ruleset`, each after the name of its
+/// map or set.
 fn list_filter_elements(ruleset: &[String]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    let (mut owner, mut is_list) = ("", false);
+    let mut owner = "";
+    let mut is_list = false;
     for line in ruleset.iter().map(|line| line.trim()) {
         if let Some(header) = line.strip_suffix(" {") {
             owner = header;

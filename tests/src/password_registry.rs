@@ -83,9 +83,9 @@ impl Drop for PasswordRegistry {
     }
 }
 
-/// Responds like a registry with a token server. Protocol: a request without a token is refused with the address of the
-/// token server. The client sends its password there and repeats the request with the token. A request for `/v2/` only
-/// checks access.
+/// Responds like a registry with a token server. Protocol: a request without a token is refused with the
+/// address of the token server. The client sends its password there and repeats the request with the token. A
+/// request for `/v2/` only checks access.
 async fn handle_request(State(store): State<Arc<Store>>, request: Request) -> Response {
     let authorization =
         request.headers().get(header::AUTHORIZATION).and_then(|authorization| authorization.to_str().ok());

@@ -8,9 +8,9 @@ use nix::{
 };
 use std::fs;
 
-/// Deletes the packet filter rules, links and routing rules of a host except its connection to the switch, and prints
-/// how many links of the agent are left. The agent's links have names with `wh` or `vx`, its routing rules a firewall
-/// mark or `nop`.
+/// Deletes the packet filter rules, links and routing rules of a host except its connection to the switch,
+/// and prints how many links of the agent are left. The agent's links have names with `wh` or `vx`, its
+/// routing rules a firewall mark or `nop`.
 const RESET_NETWORK: &str = "nft flush ruleset
 ip -o link | awk -F '[ :@]+' '$2 != \"lo\" && $2 != \"eth0\" { print $2 }' | xargs -r -n 1 ip link del
 ip rule | awk '/fwmark|nop/ { print $1 }' | tr -d : | xargs -r -n 1 ip rule del priority

@@ -1,4 +1,5 @@
-//! Methods that query a cluster's objects. Frequent queries use an open connection, and run `wharf` only if that fails.
+//! Methods that query a cluster's objects. Frequent queries use an open connection, and run `wharf` only if
+//! that fails.
 
 use crate::{
     cluster::Cluster,

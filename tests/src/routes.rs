@@ -24,7 +24,8 @@ impl Cluster {
         serde_json::from_str(&self.run_ok(&[args, &["-o", "json"]].concat())).expect("the output is JSON")
     }
 
-    /// Requests a URL from an agent's node with curl. Returns the body, or the error. `args` are further options.
+    /// Requests a URL from an agent's node with curl. Returns the body, or the error. `args` are further
+    /// options.
     ///
     /// # Errors
     /// If there is no response, or its status is an error.

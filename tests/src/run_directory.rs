@@ -4,8 +4,9 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::path::Path;
 use tempfile::TempDir;
 
-/// Directory with the properties that systemd gives `/run`, whatever this machine has there: it is in memory, and allows no
-/// programs or devices. Its path is short, because the path of a socket is limited to 108 bytes.
+/// Directory with the properties that systemd gives `/run`, whatever this machine has there: it is in memory,
+/// and allows no programs or devices. Its path is short, because the path of a socket is limited to 108
+/// bytes.
 #[derive(Debug)]
 pub struct RunDirectory(TempDir);
 

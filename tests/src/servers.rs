@@ -1,4 +1,5 @@
-//! Stack of real servers: nginx, an application in Python, PostgreSQL and dnsmasq. `tests/servers` describes it.
+//! Stack of real servers: nginx, an application in Python, PostgreSQL and dnsmasq. `tests/servers` describes
+//! it.
 
 use crate::{cluster::Cluster, image::busybox_rootfs};
 use std::{

@@ -5,7 +5,8 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 
-/// Moves the calling thread to a mount namespace of its own, in which all mounts are shared. Programs that it starts inherit it.
+/// Moves the calling thread to a mount namespace of its own, in which all mounts are shared. Programs that it
+/// starts inherit it.
 ///
 /// # Panics
 /// Without root.

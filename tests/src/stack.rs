@@ -26,8 +26,8 @@ services:
     )
 }
 
-/// Returns a service whose containers only sleep. They need `init` to stop at once: the kernel does not deliver SIGTERM
-/// to the first process of a container if that process has no handler, like `sleep`.
+/// Returns a service whose containers only sleep. They need `init` to stop at once: the kernel does not
+/// deliver SIGTERM to the first process of a container if that process has no handler, like `sleep`.
 #[must_use]
 pub fn sleeper(image: &str, replicas: u32) -> String {
     format!(
@@ -46,13 +46,14 @@ services:
     )
 }
 
-/// Returns a stack with this number of networks and as many services, whose containers only sleep. Each service is in
-/// two networks and publishes a port on all nodes. Every second network has IPv6.
+/// Returns a stack with this number of networks and as many services, whose containers only sleep. Each
+/// service is in two networks and publishes a port on all nodes. Every second network has IPv6.
 #[must_use]
 pub fn networks(image: &str, networks: usize, replicas: usize) -> String {
     let mut text = "name: many\nservices:\n".to_owned();
     for index in 0..networks {
-        let (next, port) = ((index + 1) % networks, 18_000 + index);
+        let next = (index + 1) % networks;
+        let port = 18_000 + index;
         text += &format!(
             "  s{index}:\n    image: {image}\n    command: [sleep, '1000000']\n    init: true\n    stop_grace_period: 1s\n    \
              networks: [n{index}, n{next}]\n    ports: ['{port}:80']\n    \
@@ -63,9 +64,9 @@ pub fn networks(image: &str, networks: usize, replicas: usize) -> String {
     text + "networks:\n" + &declared.collect::<String>()
 }
 
-/// Returns the web servers `web` with a port that all nodes publish, and two services behind them, `api` and `db`.
-/// `image` must have the test program `hello`, a web server. `order` is the order of updates of `web`: `start-first` or
-/// `stop-first`.
+/// Returns the web servers `web` with a port that all nodes publish, and two services behind them, `api` and
+/// `db`. `image` must have the test program `hello`, a web server. `order` is the order of updates of `web`:
+/// `start-first` or `stop-first`.
 #[must_use]
 pub fn shop(image: &str, replicas: u32, order: &str) -> String {
     format!(

@@ -83,7 +83,8 @@ impl Trial {
         let text = fs::read_to_string(self.directory.path().join("witness/log")).expect("read the witness");
         let parse = |line: &str| {
             let [word, node, first, second] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-            let (node, first) = (node.to_owned(), first.parse().ok()?);
+            let node = node.to_owned();
+            let first = first.parse().ok()?;
             Some(match word {
                 "start" => Entry::Start { node, found: first, other: second.parse().ok()? },
                 _ => Entry::Confirmed {
@@ -145,11 +146,14 @@ impl Trial {
         self.cluster.agent_dirs(find_index(node)).1.join("volumes").join(path)
     }
 
-    /// Checks that no node has confirmed a write after the start of another, and that each start has found the data of one
-    /// moment. Returns for each start the seconds of confirmed writes that it lacks, if it lacks any.
+    /// Checks that no node has confirmed a write after the start of another, and that each start has found
+    /// the data of one moment. Returns for each start the seconds of confirmed writes that it lacks, if it
+    /// lacks any.
     pub fn check_witness(&self) -> Vec<Option<u64>> {
-        let (entries, mut losses) = (self.read_witness(), Vec::new());
-        let (mut writer, mut confirmed) = ("", Vec::<(u64, u64)>::new());
+        let entries = self.read_witness();
+        let mut losses = Vec::new();
+        let mut writer = "";
+        let mut confirmed = Vec::<(u64, u64)>::new();
         for (line, entry) in entries.iter().enumerate() {
             let context = || &entries[line.saturating_sub(5)..=line];
             match entry {

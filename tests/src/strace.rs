@@ -66,7 +66,8 @@ impl Strace {
         let messages = directory.path().join("messages");
         let mut command = host.command("strace");
         command.args(["--follow-forks", "--decode-fds=all", "--string-limit=0", "--syscall-times=ns"]);
-        // With `--successful-only`, strace garbles a call during which another thread ends. So the parser drops failed calls.
+        // With `--successful-only`, strace garbles a call during which another thread ends. So the parser
+        // drops failed calls.
         command.arg("--absolute-timestamps=format:unix,precision:ns");
         command.arg("--trace=fsync,fdatasync,sync_file_range,write,writev,sendto,sendmsg");
         if let Some(inject) = inject {
@@ -98,7 +99,8 @@ impl Strace {
     }
 
     fn detach(&mut self) {
-        // The child is strace itself, because nsenter has executed it. SIGINT makes strace detach from the program.
+        // The child is strace itself, because nsenter has executed it. SIGINT makes strace detach from the
+        // program.
         if matches!(self.strace.try_wait(), Ok(None)) {
             let pid = Pid::from_raw(self.strace.id().cast_signed());
             kill(pid, Signal::SIGINT).expect("a child can be signalled");
@@ -122,7 +124,8 @@ fn parse(text: &str) -> Vec<Syscall> {
         let Some((thread, rest)) = line.split_once(' ') else { continue };
         let Some((at, rest)) = rest.trim_start().split_once(' ') else { continue };
         let Some(time) = parse_nanoseconds(at) else { continue };
-        // If another thread makes a call before this call ends, strace prints the start and the end on separate lines.
+        // If another thread makes a call before this call ends, strace prints the start and the end on
+        // separate lines.
         let (start, complete) = if let Some(first) = rest.strip_suffix("<unfinished ...>") {
             unfinished.insert(thread, (time, first.to_owned()));
             continue;
@@ -140,7 +143,8 @@ fn parse(text: &str) -> Vec<Syscall> {
     calls
 }
 
-/// Parses `name(4<target>, ...) = result <seconds>`. Returns `None` for a failed call, whose result is negative.
+/// Parses `name(4<target>, ...) = result <seconds>`. Returns `None` for a failed call, whose result is
+/// negative.
 fn parse_call(start: u64, text: &str) -> Option<Syscall> {
     let (name, rest) = text.split_once('(')?;
     let (arguments, outcome) = rest.rsplit_once(" = ")?;

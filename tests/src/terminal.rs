@@ -50,7 +50,8 @@ impl Terminal {
             });
         }
         let child = command.spawn().expect("the program can be run");
-        // The reader only notices the end of the program if this process has closed the program's end of the terminal.
+        // The reader only notices the end of the program if this process has closed the program's end of the
+        // terminal.
         drop((command, pair.slave));
         let keyboard = File::from(pair.master);
         let mut reader = keyboard.try_clone().expect("a descriptor can be shared");

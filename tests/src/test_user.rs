@@ -63,7 +63,8 @@ impl TestUser {
         self.cgroup = Some(group);
     }
 
-    /// Returns a command that runs as this user on `host` (a network namespace), without this process's environment.
+    /// Returns a command that runs as this user on `host` (a network namespace), without this process's
+    /// environment.
     #[must_use]
     pub fn command(&self, host: &Host, program: &str) -> Command {
         let mut command = match &self.cgroup {

@@ -1,5 +1,5 @@
-//! Clients that send requests steadily to the stack of real servers, through the published ports of every node. Each request
-//! is recorded.
+//! Clients that send requests steadily to the stack of real servers, through the published ports of every
+//! node. Each request is recorded.
 
 mod report;
 
@@ -82,9 +82,11 @@ impl Traffic {
     /// Starts the clients on `host`. `addresses` are those of the nodes.
     #[must_use]
     pub fn start(host: &Host, addresses: &[String]) -> Self {
-        let (stop, requests) = (Arc::new(AtomicBool::new(false)), Arc::default());
+        let stop = Arc::new(AtomicBool::new(false));
+        let requests = Arc::default();
         let clients = Kind::ALL.into_iter().flat_map(|kind| {
-            let (stop, requests) = (stop.clone(), Arc::clone(&requests));
+            let stop = stop.clone();
+            let requests = Arc::clone(&requests);
             addresses.iter().cloned().enumerate().map(move |(node, address)| {
                 run_client(kind, node, address, stop.clone(), Arc::clone(&requests))
             })
@@ -150,7 +152,8 @@ async fn run_client(
     let mut order = node as u64 * 1_000_000;
     while !stop.load(Ordering::Relaxed) {
         order += 1;
-        let (start, clock) = (now(), Instant::now());
+        let start = now();
+        let clock = Instant::now();
         let result = match &socket {
             Some(socket) => resolve_name(socket, &address, order).await,
             None if kind == Kind::Order => {
@@ -186,7 +189,8 @@ async fn send_http_request(address: &str, request: &str) -> io::Result<()> {
     Err(io::Error::other(format!("{status} {body}")))
 }
 
-/// Sends a DNS query for the address of `shop.test`, which the test stack's name server knows (RFC 1035, section 4.1).
+/// Sends a DNS query for the address of `shop.test`, which the test stack's name server knows (RFC 1035,
+/// section 4.1).
 async fn resolve_name(socket: &UdpSocket, address: &str, number: u64) -> io::Result<()> {
     let id = number.to_be_bytes()[6..].to_vec();
     // One question, and recursion is desired.

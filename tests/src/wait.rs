@@ -46,8 +46,8 @@ pub fn wait_until<T: Debug>(
     }
 }
 
-/// Sleeps between two checks of a condition: for a tenth of the time since the start, because most checks run a program that
-/// needs as much of the processors as the cluster under test.
+/// Sleeps between two checks of a condition: for a tenth of the time since the start, because most checks run
+/// a program that needs as much of the processors as the cluster under test.
 fn pause(start: Instant) {
     sleep((start.elapsed() / 10).clamp(Duration::from_millis(100), Duration::from_secs(1)));
 }

@@ -1,4 +1,5 @@
-//! Forwards the output of a build's command to the client while the command runs, by reading the log of its container.
+//! Forwards the output of a build's command to the client while the command runs, by reading the log of its
+//! container.
 
 use std::future::Future;
 use std::io;
@@ -63,8 +64,8 @@ impl LogForwarder {
     }
 }
 
-/// Forwards a line, unless `MAX_BYTES` have been forwarded already. `is_partial` is set if the next entry of the log
-/// continues the line.
+/// Forwards a line, unless `MAX_BYTES` have been forwarded already. `is_partial` is set if the next entry of
+/// the log continues the line.
 fn forward_line(output: &Output, forwarded: &mut usize, mut line: Vec<u8>, is_partial: bool) {
     if *forwarded > MAX_BYTES {
         return;

@@ -22,8 +22,8 @@ use crate::network::router::Router;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// File in the data directory with the last address from `--advertise` that the machine itself had.
 const FILE: &str = "advertised-address";
-/// File in the data directory with the address that a router has last given the node. Without it, the node would seem to be in
-/// another site for a moment after each start of its agent.
+/// File in the data directory with the address that a router has last given the node. Without it, the node
+/// would seem to be in another site for a moment after each start of its agent.
 const TRANSLATION_FILE: &str = "translated-address";
 
 /// Address at which other nodes reach this node.
@@ -44,7 +44,8 @@ pub(crate) struct NodeAddress {
 enum Origin {
     /// Source address of connections to the controllers.
     Detected,
-    /// The same, after the first one was lost. It may be a makeshift while a VPN is down, so it is checked against the routes.
+    /// The same, after the first one was lost. It may be a makeshift while a VPN is down, so it is checked
+    /// against the routes.
     Replaced,
     /// From `--advertise`, and the machine has or had it.
     Own,
@@ -53,9 +54,11 @@ enum Origin {
 }
 
 impl NodeAddress {
-    /// Returns the advertised address, or else the one towards the controllers. Returns `None` if there is neither.
+    /// Returns the advertised address, or else the one towards the controllers. Returns `None` if there is
+    /// neither.
     pub(crate) fn find(advertised: Option<IpAddr>, controllers: &[String], data_dir: &Path) -> Option<Self> {
-        let (address, file) = (advertised.or_else(|| find_address(controllers))?, data_dir.join(FILE));
+        let address = advertised.or_else(|| find_address(controllers))?;
+        let file = data_dir.join(FILE);
         let origin = match advertised {
             None => Origin::Detected,
             Some(_) if fs::read_to_string(&file).is_ok_and(|own| own == address.to_string()) => Origin::Own,
@@ -89,7 +92,8 @@ impl NodeAddress {
         self
     }
 
-    /// Takes the source address of connections to a controller. The current one stays if any controller is reached from it.
+    /// Takes the source address of connections to a controller. The current one stays if any controller is
+    /// reached from it.
     fn detect_again(&mut self, controllers: &[String]) -> Option<IpAddr> {
         let sources = controllers.chunks(1).filter_map(find_address);
         let sources: Vec<IpAddr> =
@@ -116,7 +120,8 @@ impl NodeAddress {
 
     /// Writes the address into the node's description. Returns whether that has changed.
     pub(crate) fn describe(&self, description: &mut NodeDescription) -> bool {
-        let (address, is_lost) = (self.address.to_string(), self.is_lost());
+        let address = self.address.to_string();
+        let is_lost = self.is_lost();
         let translated = self.translated.map(|address| address.to_string()).unwrap_or_default();
         let previous = std::mem::replace(&mut description.translated_address, translated);
         if (&description.address, description.address_lost) == (&address, is_lost) {
@@ -130,7 +135,8 @@ impl NodeAddress {
         } else {
             tracing::info!(address, "other nodes reach this node at this address now");
         }
-        (description.address, description.address_lost) = (address, is_lost);
+        description.address = address;
+        description.address_lost = is_lost;
         true
     }
 
@@ -146,8 +152,8 @@ impl NodeAddress {
             sleep(CHECK_INTERVAL).await;
             // Each session sets the address that its controller sees.
             let is_new_session = seen.has_changed().unwrap_or(false);
-            let (controllers, seen) =
-                (dialer.addresses(), seen.borrow_and_update().filter(|_| is_new_session));
+            let controllers = dialer.addresses();
+            let seen = seen.borrow_and_update().filter(|_| is_new_session);
             let check = move || {
                 let mut checked = self.check(&controllers);
                 if let Some(seen) = seen {

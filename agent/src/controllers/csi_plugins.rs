@@ -82,7 +82,8 @@ async fn watch_plugin(
 
 fn set_plugin(description: &watch::Sender<NodeDescription>, task: TaskId, plugin: Option<CsiPlugin>) {
     description.send_if_modified(|description| {
-        let (plugins, task) = (&mut description.csi_plugins, task.to_string());
+        let plugins = &mut description.csi_plugins;
+        let task = task.to_string();
         if plugins.iter().find(|known| known.task == task) == plugin.as_ref() {
             return false;
         }

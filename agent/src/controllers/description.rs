@@ -27,7 +27,8 @@ use crate::worker::Worker;
 
 /// Interval at which the node's addresses, CNI configurations and devices are read.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval at which volume plugins are looked for. Users create volumes right after they have started a plugin.
+/// Interval at which volume plugins are looked for. Users create volumes right after they have started a
+/// plugin.
 const PLUGIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses of the machine that are reported.
 const MAX_ADDRESSES: usize = 32;

@@ -61,8 +61,8 @@ pub struct Session {
     pub dialer: Dialer,
     /// Stores the controllers' addresses.
     pub store: Store,
-    /// Controllers given with `--join`. They are tried again when none of the addresses from the cluster can be
-    /// reached.
+    /// Controllers given with `--join`. They are tried again when none of the addresses from the cluster can
+    /// be reached.
     pub join_addresses: Vec<String>,
     /// Description of this node. Changes are sent to the controller.
     pub description: watch::Receiver<NodeDescription>,
@@ -112,7 +112,8 @@ pub enum SessionError {
     /// The controller sent nothing for this time.
     #[error("the controller sent nothing for {} ms", .0.as_millis())]
     TimedOut(Duration),
-    /// The machine has lost its address. The controller decides at the start of a session what follows from that.
+    /// The machine has lost its address. The controller decides at the start of a session what follows from
+    /// that.
     #[error("this machine has lost its address")]
     AddressLost,
     /// The assignment is not valid.
@@ -133,7 +134,8 @@ impl SessionError {
     pub fn choose_next_controller(&self, dialer: &Dialer, address: &str) {
         match self {
             SessionError::Redirected(leader) => dialer.prefer(leader),
-            // This controller is not moved to the end of the list: it may still lead, and only a new session is needed.
+            // This controller is not moved to the end of the list: it may still lead, and only a new session
+            // is needed.
             SessionError::Gap(_)
             | SessionError::Removed
             | SessionError::Failed { code: Code::AlreadyExists, .. } => {}
@@ -173,7 +175,8 @@ impl Session {
                     tracing::error!(%end, "stopping routes, published ports and the tasks of services");
                     self.stop_serving().await;
                 }
-                // The cluster does not know the node. It may have been restored from an older backup, so the tasks continue.
+                // The cluster does not know the node. It may have been restored from an older backup, so the
+                // tasks continue.
                 SessionError::Failed { code: Code::PermissionDenied, .. } => {
                     self.worker.mark_refused();
                     self.floating_address.resign().await;
@@ -198,8 +201,8 @@ impl Session {
         }
     }
 
-    /// Stops what the cluster may run elsewhere by now. Each step is idempotent, and stores its result for the next agent. A
-    /// cluster that accepts the node again, after a restore, sends everything anew.
+    /// Stops what the cluster may run elsewhere by now. Each step is idempotent, and stores its result for
+    /// the next agent. A cluster that accepts the node again, after a restore, sends everything anew.
     async fn stop_serving(&self) {
         self.worker.mark_refused();
         self.floating_address.resign().await;
@@ -226,8 +229,8 @@ impl Session {
         }
     }
 
-    /// Runs one session. Returns the controller's address, if one was reached, and why the session ended. Sets
-    /// `was_connected` if the controller accepted the session.
+    /// Runs one session. Returns the controller's address, if one was reached, and why the session ended.
+    /// Sets `was_connected` if the controller accepted the session.
     async fn run_once(&self, was_connected: &mut bool) -> (Option<String>, SessionError) {
         let connected = match self.dialer.connect().await {
             Ok(connected) => connected,

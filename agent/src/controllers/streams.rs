@@ -1,5 +1,5 @@
-//! Opens streams that a controller requests through the session. The agent opens them, because controllers never
-//! connect to agents.
+//! Opens streams that a controller requests through the session. The agent opens them, because controllers
+//! never connect to agents.
 
 use std::sync::Arc;
 
@@ -56,8 +56,8 @@ impl Streams {
         self.history.as_deref().map(History::subscribe).unwrap_or_default()
     }
 
-    /// Opens a stream that a controller has requested, and serves it until one side closes it. `node` is the name of
-    /// this node.
+    /// Opens a stream that a controller has requested, and serves it until one side closes it. `node` is the
+    /// name of this node.
     pub fn open(&self, mut client: AgentApiClient<Channel>, node: String, request: OpenStream) {
         let streams = self.clone();
         tokio::spawn(async move {
@@ -84,8 +84,8 @@ impl Streams {
         sender: mpsc::Sender<StreamData>,
         mut stream: Streaming<StreamData>,
     ) {
-        // Clients that only control a container get no data that could block other streams. Many may wait for an exit, and others
-        // must be able to stop a container while many read logs.
+        // Clients that only control a container get no data that could block other streams. Many may wait for
+        // an exit, and others must be able to stop a container while many read logs.
         let _permit = if has_no_data(request.as_ref()) {
             None
         } else {
@@ -133,9 +133,10 @@ impl Streams {
             Some(What::Usage(request)) => {
                 let counters =
                     OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_counters())).await;
-                let mut usage = match request.only_proxy {
-                    true => Box::default(),
-                    false => Box::new(Box::pin(usage::read_usage(&self.worker)).await),
+                let mut usage = if request.only_proxy {
+                    Box::default()
+                } else {
+                    Box::new(Box::pin(usage::read_usage(&self.worker)).await)
                 };
                 let json = counters.flatten().and_then(|counters| serde_json::to_vec(&counters).ok());
                 usage.proxy = json.unwrap_or_default().into();
@@ -191,8 +192,8 @@ impl Streams {
                 }
             }
             Some(What::VolumeIn(request)) => match self.worker.receive_volume(request, &mut stream).await {
-                // This fails if the controller has disconnected. Without the confirmation, the move ends as incomplete, and the
-                // volume stays on its old node.
+                // This fails if the controller has disconnected. Without the confirmation, the move ends as
+                // incomplete, and the volume stays on its old node.
                 Ok(content) => drop(sender.send(stream_data(Data::Volume(content))).await),
                 Err(error) => return send_error(format_error(&error), sender, stream).await,
             },

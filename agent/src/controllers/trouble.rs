@@ -1,6 +1,6 @@
-//! Detects problems that keep this node from taking new tasks: a full disk, a database that cannot be written, a
-//! network that containers cannot use, or a shutdown of the machine. The controllers learn of them from the node's
-//! description, which is sent without using the disk.
+//! Detects problems that keep this node from taking new tasks: a full disk, a database that cannot be
+//! written, a network that containers cannot use, or a shutdown of the machine. The controllers learn of them
+//! from the node's description, which is sent without using the disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ const MAX_REASON_CHARS: usize = 200;
 /// Reason that users see while the machine shuts down.
 const SHUTTING_DOWN: &str = "its machine shuts down";
 
-/// Keeps the fields `trouble`, `trouble_cause` and `shutting_down` of the node's description up to date. Never returns.
+/// Keeps the fields `trouble`, `trouble_cause` and `shutting_down` of the node's description up to date.
+/// Never returns.
 pub(crate) async fn update_trouble(
     directory: PathBuf,
     store: Store,

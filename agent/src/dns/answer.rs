@@ -1,5 +1,5 @@
-//! Answers DNS queries of containers from the cluster's data. The [`Responder`](super::responder::Responder) calls
-//! [`answer`] for each query. The functions are pure.
+//! Answers DNS queries of containers from the cluster's data. The [`Responder`](super::responder::Responder)
+//! calls [`answer`] for each query. The functions are pure.
 
 use std::net::IpAddr;
 
@@ -11,16 +11,17 @@ use wharf_cluster::model::Protocol;
 use super::index::{DnsClient, NameIndex, NameTarget};
 use super::message::Answer;
 
-/// Time in seconds that clients may cache an answer: not at all, because tasks may start and stop at any time.
+/// Time in seconds that clients may cache an answer: not at all, because tasks may start and stop at any
+/// time.
 const TTL: u32 = 0;
 /// Names by which containers reach their node.
 const NODE_NAMES: [&str; 2] = ["host.wharf.internal", "host.docker.internal"];
 
-/// Answers a query from the address `client`. Returns `None` if the name doesn't belong to the cluster and must be
-/// forwarded. `node_addresses` are the addresses for [`NODE_NAMES`].
+/// Answers a query from the address `client`. Returns `None` if the name doesn't belong to the cluster and
+/// must be forwarded. `node_addresses` are the addresses for [`NODE_NAMES`].
 pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, query: &Query) -> Option<Answer> {
-    // Queries are refused unless they come from a container of this node, because open resolvers can be abused for
-    // attacks. Programs treat this as a temporary failure, not as a missing name.
+    // Queries are refused unless they come from a container of this node, because open resolvers can be
+    // abused for attacks. Programs treat this as a temporary failure, not as a missing name.
     let Some(networks) = index.data.client_networks.get(&client) else {
         return Some(Answer::without_records(ResponseCode::Refused));
     };
@@ -30,7 +31,8 @@ pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, quer
     let name = normalize_name(&query.name)?;
     if let Some(address) = parse_reverse_lookup(&query.name, &name) {
         let node_name = node_addresses.contains(&address).then_some(NODE_NAMES[0]);
-        // Queries for addresses of the cluster are never forwarded, because other name servers cannot know them.
+        // Queries for addresses of the cluster are never forwarded, because other name servers cannot know
+        // them.
         let unknown = || Answer { authoritative: true, ..Answer::without_records(ResponseCode::NXDomain) };
         return match index.find_name(networks, address).or(node_name) {
             Some(name) => Some(create_ptr_answer(query, name)),
@@ -64,8 +66,8 @@ pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, quer
     })
 }
 
-/// Returns a name in lower case without the trailing dot, or `None` if it contains characters that no name of the
-/// cluster has.
+/// Returns a name in lower case without the trailing dot, or `None` if it contains characters that no name of
+/// the cluster has.
 fn normalize_name(name: &Name) -> Option<String> {
     let mut normalized = String::with_capacity(name.len());
     for label in name {
@@ -82,14 +84,15 @@ fn normalize_name(name: &Name) -> Option<String> {
     Some(normalized)
 }
 
-/// Returns the address in the name of a reverse lookup: `10.2.3.4` for `4.3.2.10.in-addr.arpa`. Returns `None` for
-/// other names, and for names of address ranges such as `3.2.10.in-addr.arpa`.
+/// Returns the address in the name of a reverse lookup: `10.2.3.4` for `4.3.2.10.in-addr.arpa`. Returns
+/// `None` for other names, and for names of address ranges such as `3.2.10.in-addr.arpa`.
 fn parse_reverse_lookup(name: &Name, normalized: &str) -> Option<IpAddr> {
     let network = normalized.ends_with(".arpa").then(|| name.parse_arpa_name().ok())??;
     (network.prefix_len() == network.max_prefix_len()).then(|| network.addr())
 }
 
-/// Splits a name such as `_80._tcp.web` into port, protocol and service name. Returns `None` for names of another form.
+/// Splits a name such as `_80._tcp.web` into port, protocol and service name. Returns `None` for names of
+/// another form.
 fn parse_srv_name(name: &str) -> Option<(u16, Protocol, &str)> {
     let (port, rest) = name.strip_prefix('_')?.split_once('.')?;
     let (protocol, name) = rest.split_once('.')?;
@@ -105,8 +108,8 @@ fn create_authoritative_answer(answers: Vec<Record>) -> Answer {
     Answer { authoritative: true, answers, ..Answer::default() }
 }
 
-/// Returns the addresses of the requested family. If there are none, the answer is empty but successful: programs that
-/// query both families would apply the error "no such name" to both.
+/// Returns the addresses of the requested family. If there are none, the answer is empty but successful:
+/// programs that query both families would apply the error "no such name" to both.
 fn create_address_answer(query: &Query, addresses: impl Iterator<Item = IpAddr>) -> Answer {
     let requested = addresses.filter(|address| match query.query_type {
         RecordType::A => address.is_ipv4(),
@@ -124,8 +127,9 @@ fn create_ptr_answer(query: &Query, name: &str) -> Answer {
     create_authoritative_answer(name.into_iter().map(record).collect())
 }
 
-/// Returns SRV records with the ports of services or tasks, and their addresses as additional records. `ports` returns
-/// the ports of a target. Records of targets without a name of their own contain `queried_name`.
+/// Returns SRV records with the ports of services or tasks, and their addresses as additional records.
+/// `ports` returns the ports of a target. Records of targets without a name of their own contain
+/// `queried_name`.
 fn create_srv_answer(
     query: &Query,
     queried_name: &str,

@@ -19,10 +19,11 @@ use super::message::Answer;
 
 /// Maximum number of name servers to try for one query, as in the C library.
 const MAX_ATTEMPTS: usize = 3;
-/// Timeout for each name server. Programs usually wait for 5 s in total, which is enough for two servers that don't
-/// respond.
+/// Timeout for each name server. Programs usually wait for 5 s in total, which is enough for two servers that
+/// don't respond.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which a name server is tried after all others, because it did not respond although another server did.
+/// Time for which a name server is tried after all others, because it did not respond although another server
+/// did.
 const DEMOTION_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of cached answers for each name server.
 const CACHE_SIZE: u64 = 1024;
@@ -48,8 +49,8 @@ struct ServerCache {
     servers: HashMap<IpAddr, UpstreamServer>,
 }
 
-/// Resolver for one name server. A resolver for several servers could not keep the given order, which matters because
-/// the first server may know names that the others don't.
+/// Resolver for one name server. A resolver for several servers could not keep the given order, which matters
+/// because the first server may know names that the others don't.
 #[derive(Debug, Clone)]
 struct UpstreamServer {
     resolver: TokioResolver,
@@ -58,14 +59,14 @@ struct UpstreamServer {
 }
 
 impl Forwarder {
-    /// Creates a forwarder for the name servers in a file like `/etc/resolv.conf`, except those with an address in
-    /// `own_addresses`.
+    /// Creates a forwarder for the name servers in a file like `/etc/resolv.conf`, except those with an
+    /// address in `own_addresses`.
     pub fn new(file: PathBuf, own_addresses: Vec<IpAddr>) -> Self {
         Forwarder { file, own_addresses, cache: Mutex::default() }
     }
 
-    /// Returns the answer of the first name server that responds. Tries `servers`, or the node's own name servers if
-    /// `servers` is `None`.
+    /// Returns the answer of the first name server that responds. Tries `servers`, or the node's own name
+    /// servers if `servers` is `None`.
     pub async fn forward(&self, query: &Query, servers: Option<&[IpAddr]>) -> Answer {
         let mut unresponsive = Vec::new();
         for (address, server) in self.select_servers(servers) {
@@ -84,8 +85,8 @@ impl Forwarder {
                     continue;
                 }
             };
-            // This server has responded, so the fault lies with the servers that were tried before it. If no server
-            // responds, none is marked, because the cause may be the connection of this node.
+            // This server has responded, so the fault lies with the servers that were tried before it. If no
+            // server responds, none is marked, because the cause may be the connection of this node.
             self.cache.lock().mark_unresponsive(&unresponsive);
             return answer;
         }
@@ -157,8 +158,8 @@ fn create_resolver(address: IpAddr) -> Result<TokioResolver, NetError> {
     options.use_hosts_file = ResolveHosts::Never;
     options.cache_size = CACHE_SIZE;
     options.timeout = SERVER_TIMEOUT;
-    // The number of repetitions. There is time for one only if the query fails early: after `SERVER_TIMEOUT`, the
-    // forwarder tries the next server.
+    // The number of repetitions. There is time for one only if the query fails early: after `SERVER_TIMEOUT`,
+    // the forwarder tries the next server.
     options.attempts = 1;
     builder.build()
 }

@@ -27,7 +27,8 @@ struct Zone {
     /// Full name of the network, such as `shop_back`.
     network: String,
     members: HashMap<ServiceId, NamedService>,
-    /// Services by name, alias, `NAME.STACK` and `STACK_NAME`. Several stacks may have services of the same name.
+    /// Services by name, alias, `NAME.STACK` and `STACK_NAME`. Several stacks may have services of the same
+    /// name.
     services: HashMap<String, Vec<ServiceId>>,
     /// Tasks by host name and alias.
     hosts: HashMap<String, BTreeSet<(ServiceId, TaskId)>>,
@@ -50,7 +51,8 @@ struct NamedService {
 /// Task that can be reached.
 #[derive(Debug, PartialEq)]
 struct NamedTask {
-    /// Unset until the task has passed its health check. The names of its service do not resolve to it before.
+    /// Unset until the task has passed its health check. The names of its service do not resolve to it
+    /// before.
     is_ready: bool,
     /// Name that resolves to this task only, if there is one.
     name: String,
@@ -75,8 +77,8 @@ pub struct DnsClient<'a> {
 pub struct NameTarget<'a> {
     /// Its addresses: an IPv4 address, an IPv6 address, or both.
     pub addresses: &'a [IpAddr],
-    /// Name of the task, if it was found by the name of its service. SRV records contain this name, or else the queried
-    /// one.
+    /// Name of the task, if it was found by the name of its service. SRV records contain this name, or else
+    /// the queried one.
     pub name: Option<&'a str>,
     is_ready: bool,
     service: &'a NamedService,
@@ -85,7 +87,8 @@ pub struct NameTarget<'a> {
 impl NameIndex {
     /// Computes the lookup tables for this data.
     pub fn new(data: Arc<DnsData>) -> Self {
-        let (view, mut index) = (&data.view.clone(), NameIndex { data, zones: HashMap::new() });
+        let view = &data.view.clone();
+        let mut index = NameIndex { data, zones: HashMap::new() };
         for (id, service) in &view.services {
             for (vni, service_network) in &service.networks {
                 let zone =
@@ -122,10 +125,10 @@ impl NameIndex {
         }
     }
 
-    /// Finds the services or tasks for a name in lower case. Searches the container's networks in the order of their
-    /// VNIs, first for services of its own stack, then for those of all stacks. As in Docker, a name can end in that of a
-    /// network, in which it is searched then. The result is empty if the name resolves to tasks of which none can be reached
-    /// now, and `None` if no network has the name.
+    /// Finds the services or tasks for a name in lower case. Searches the container's networks in the order
+    /// of their VNIs, first for services of its own stack, then for those of all stacks. As in Docker, a name
+    /// can end in that of a network, in which it is searched then. The result is empty if the name resolves
+    /// to tasks of which none can be reached now, and `None` if no network has the name.
     pub fn find(&self, client: &DnsClient<'_>, name: &str) -> Option<Vec<NameTarget<'_>>> {
         let zones = || client.networks.iter().filter_map(|vni| self.zones.get(vni));
         let find = |stack| zones().find_map(|zone| zone.find(name, stack));
@@ -180,7 +183,8 @@ impl Zone {
         Zone { network: network.to_lowercase(), ..Zone::default() }
     }
 
-    /// Adds the names of a service in the network `vni`. `service_network` contains its virtual IP and aliases there.
+    /// Adds the names of a service in the network `vni`. `service_network` contains its virtual IP and
+    /// aliases there.
     fn add_service(
         &mut self,
         view: &ClusterView,
@@ -189,16 +193,19 @@ impl Zone {
         service: &view::Service,
         service_network: &view::ServiceNetwork,
     ) {
-        let (name, stack) = (service.name.to_lowercase(), local_name(&service.stack).to_lowercase());
+        let name = service.name.to_lowercase();
+        let stack = local_name(&service.stack).to_lowercase();
         let ipv6 = view.networks.get(&vni).is_some_and(|network| network.ipv6);
         // Services with the endpoint mode `dnsrr`, and all services in CNI networks, have no virtual IPs.
-        let addresses: Vec<IpAddr> = match service.dnsrr || view.cni_networks.contains_key(&vni) {
-            true => Vec::new(),
-            false => dual_stack_addresses(service_network.address, ipv6).collect(),
+        let addresses: Vec<IpAddr> = if service.dnsrr || view.cni_networks.contains_key(&vni) {
+            Vec::new()
+        } else {
+            dual_stack_addresses(service_network.address, ipv6).collect()
         };
         self.names_by_address.extend(addresses.iter().map(|address| ((*address, None), name.clone())));
         let ports = service.list_ports();
-        let (ports, tasks) = (ports.collect(), BTreeMap::new());
+        let ports = ports.collect();
+        let tasks = BTreeMap::new();
         let is_preview = service.is_preview;
         self.members
             .insert(id, NamedService { stack: service.stack.clone(), is_preview, addresses, ports, tasks });
@@ -224,7 +231,8 @@ impl Zone {
         else {
             return;
         };
-        let (host, slot) = (task.hostname.to_lowercase(), task.slot);
+        let host = task.hostname.to_lowercase();
+        let slot = task.slot;
         // Tasks of global services have slot 0, so that only their host name identifies them.
         let name = if slot > 0 { format!("{}.{slot}", service.name.to_lowercase()) } else { host.clone() };
         let addresses: Vec<IpAddr> = view.task_addresses(task, vni).collect();
@@ -253,9 +261,10 @@ impl Zone {
         }
     }
 
-    /// Finds the services or tasks for a name, within one stack or in all of them. A name is tried as a service, as
-    /// `tasks.SERVICE`, as the host name or alias of a task, and as `SERVICE.SLOT`. `SERVICE-SLOT` and `STACK-SERVICE-SLOT` are
-    /// known even if no task has this host name now, so that such names are not asked outside.
+    /// Finds the services or tasks for a name, within one stack or in all of them. A name is tried as a
+    /// service, as `tasks.SERVICE`, as the host name or alias of a task, and as `SERVICE.SLOT`.
+    /// `SERVICE-SLOT` and `STACK-SERVICE-SLOT` are known even if no task has this host name now, so that such
+    /// names are not asked outside.
     fn find(&self, name: &str, stack: Option<&str>) -> Option<Vec<NameTarget<'_>>> {
         let is_in_stack = |service: &NamedService| match stack {
             Some(stack) => service.stack == stack,
@@ -291,7 +300,8 @@ impl Zone {
     }
 }
 
-/// Leaves out tasks that are still starting, if there are others. During an update, a slot can have one of each.
+/// Leaves out tasks that are still starting, if there are others. During an update, a slot can have one of
+/// each.
 fn prefer_ready(mut targets: Vec<NameTarget<'_>>) -> Vec<NameTarget<'_>> {
     if targets.iter().any(|target| target.is_ready) {
         targets.retain(|target| target.is_ready);
@@ -335,8 +345,8 @@ impl NamedService {
 }
 
 impl NameTarget<'_> {
-    /// Returns the container port for the port in a query, which may be the container port itself or the published
-    /// port. Any other port is returned unchanged, because a container port needn't be published.
+    /// Returns the container port for the port in a query, which may be the container port itself or the
+    /// published port. Any other port is returned unchanged, because a container port needn't be published.
     pub fn container_port(&self, queried: u16, protocol: Protocol) -> u16 {
         let mut ports = self.service.ports.iter().filter(|(_, port_protocol, _)| *port_protocol == protocol);
         if ports.clone().any(|(_, _, port)| *port == queried) {
@@ -358,8 +368,9 @@ mod tests {
 
     #[test]
     fn updated_tables_are_like_new_ones() {
-        let (mut updates, mut data, mut index) =
-            (RandomUpdates::new(2), DnsData::default(), NameIndex::default());
+        let mut updates = RandomUpdates::new(2);
+        let mut data = DnsData::default();
+        let mut index = NameIndex::default();
         for step in 0..500 {
             data.view.apply_update(updates.create_update());
             index.update(Arc::new(data.clone()));

@@ -1,5 +1,5 @@
-//! Limits the concurrent operations of the DNS server, in total and per container, so that one container cannot block
-//! the others.
+//! Limits the concurrent operations of the DNS server, in total and per container, so that one container
+//! cannot block the others.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

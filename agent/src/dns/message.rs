@@ -1,5 +1,5 @@
-//! Parses and encodes DNS messages (RFC 1035), with the size limits of RFC 6891. The node's DNS server for containers
-//! uses this module.
+//! Parses and encodes DNS messages (RFC 1035), with the size limits of RFC 6891. The node's DNS server for
+//! containers uses this module.
 
 use hickory_resolver::proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
@@ -7,8 +7,8 @@ use hickory_resolver::proto::op::{
 use hickory_resolver::proto::rr::Record;
 use hickory_resolver::proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
 
-/// Size limit for responses over UDP in bytes, which the server also announces for queries. It is the minimum MTU of
-/// IPv6 (1280 bytes) less 48 bytes for the headers, so that no link with IPv6 fragments the datagrams.
+/// Size limit for responses over UDP in bytes, which the server also announces for queries. It is the minimum
+/// MTU of IPv6 (1280 bytes) less 48 bytes for the headers, so that no link with IPv6 fragments the datagrams.
 const MAX_DATAGRAM: u16 = 1232;
 /// Size limit in bytes for responses over UDP to clients that announce no limit.
 const DEFAULT_DATAGRAM: u16 = 512;

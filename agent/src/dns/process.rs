@@ -1,6 +1,6 @@
-//! DNS server process. The agent starts it, and it keeps running with the latest data when the agent stops. Each agent
-//! process starts a server of its own version, which takes over the sockets of the previous one, so that no query is
-//! lost.
+//! DNS server process. The agent starts it, and it keeps running with the latest data when the agent stops.
+//! Each agent process starts a server of its own version, which takes over the sockets of the previous one,
+//! so that no query is lost.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -65,7 +65,8 @@ async fn handle_requests(listener: UnixListener, process: Arc<DnsProcess>, null:
     // From now on, the agent reads only the error output. `null` replaces the input and the output.
     report_ready_keeping_stderr(null)?;
     loop {
-        // Queries may have taken all file descriptors. The process continues, because containers need its answers.
+        // Queries may have taken all file descriptors. The process continues, because containers need its
+        // answers.
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ERROR_DELAY).await;
             continue;
@@ -79,8 +80,8 @@ async fn handle_requests(listener: UnixListener, process: Arc<DnsProcess>, null:
     }
 }
 
-/// Opens the socket for requests, and the sockets for queries, which a previous process hands over if there is one.
-/// Then drops all privileges.
+/// Opens the socket for requests, and the sockets for queries, which a previous process hands over if there
+/// is one. Then drops all privileges.
 fn bind_sockets(args: &DnsServerArgs) -> Result<(UnixListener, Arc<DnsProcess>)> {
     let DnsServerArgs { directory, address, upstream } = args;
     let predecessors =
@@ -96,11 +97,13 @@ fn bind_sockets(args: &DnsServerArgs) -> Result<(UnixListener, Arc<DnsProcess>)>
     listener.set_nonblocking(true)?;
     drop_privileges(UNUSED_ID).context("cannot drop privileges")?;
     let handover = Mutex::new(HandoverState { dns_server: None, predecessors });
-    let (data, upstream) = (watch::Sender::default(), upstream.clone());
+    let data = watch::Sender::default();
+    let upstream = upstream.clone();
     Ok((listener, Arc::new(DnsProcess { sockets, upstream, data, handover })))
 }
 
-/// Sends a handover request to all running DNS server processes, and deletes the sockets of processes that have exited.
+/// Sends a handover request to all running DNS server processes, and deletes the sockets of processes that
+/// have exited.
 fn request_handover(directory: &Path) -> io::Result<Vec<UnixStream>> {
     let mut streams = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -133,8 +136,8 @@ struct DnsProcess {
 struct HandoverState {
     /// Server loops, which start with the first update.
     dns_server: Option<DnsServer>,
-    /// Previous processes, which answer queries until the server loops of this process start. There are several if an
-    /// earlier successor failed before its first update.
+    /// Previous processes, which answer queries until the server loops of this process start. There are
+    /// several if an earlier successor failed before its first update.
     predecessors: Vec<UnixStream>,
 }
 
@@ -149,7 +152,8 @@ impl HandoverState {
 }
 
 impl DnsProcess {
-    /// Handles the requests of a connection. The process exits here if it is told to, or if another process has taken over.
+    /// Handles the requests of a connection. The process exits here if it is told to, or if another process
+    /// has taken over.
     async fn serve_connection(&self, stream: tokio::net::UnixStream) -> io::Result<()> {
         let mut lines = BufReader::new(stream).lines();
         while let Some(line) = lines.next_line().await? {

@@ -1,5 +1,5 @@
-//! Handles a DNS message that was received over UDP or TCP: answers it from the cluster's data, or forwards it to other
-//! name servers.
+//! Handles a DNS message that was received over UDP or TCP: answers it from the cluster's data, or forwards
+//! it to other name servers.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -49,7 +49,8 @@ pub enum Reply {
 }
 
 impl Responder {
-    /// Creates a responder that uses the latest data, and the name servers that are listed in the file `upstream`.
+    /// Creates a responder that uses the latest data, and the name servers that are listed in the file
+    /// `upstream`.
     pub fn new(node_addresses: Vec<IpAddr>, data: watch::Receiver<Arc<DnsData>>, upstream: PathBuf) -> Self {
         let index = RwLock::new(NameIndex::new(data.borrow().clone()));
         let forwarder = Forwarder::new(upstream, node_addresses.clone());
@@ -72,8 +73,8 @@ impl Responder {
         }
     }
 
-    /// Forwards a query and returns the response. If too many queries are waiting, of this container or in total, the
-    /// response is a failure, and the container has to retry.
+    /// Forwards a query and returns the response. If too many queries are waiting, of this container or in
+    /// total, the response is a failure, and the container has to retry.
     pub async fn forward(&self, query: &DnsQuery, client: IpAddr, transport: Transport) -> Vec<u8> {
         let data = self.data.borrow().clone();
         // Name servers from the container's `dns` key. Without them, the name servers of the node are used.
@@ -91,11 +92,13 @@ impl Responder {
         query.encode_response(answer, transport)
     }
 
-    /// Forwards a query. A name without a dot is first searched in `domains`, which are the container's search domains.
+    /// Forwards a query. A name without a dot is first searched in `domains`, which are the container's
+    /// search domains.
     ///
-    /// Containers have the option `ndots:0`, so that names of services are never sent outside. With this option, musl (the C
-    /// library of Alpine) does not search any name in these domains. Other programs, such as BusyBox's `nslookup`, ignore the
-    /// option and append a domain to every short name; [`Self::answer_without_domain`] handles these.
+    /// Containers have the option `ndots:0`, so that names of services are never sent outside. With this
+    /// option, musl (the C library of Alpine) does not search any name in these domains. Other programs, such
+    /// as BusyBox's `nslookup`, ignore the option and append a domain to every short name;
+    /// [`Self::answer_without_domain`] handles these.
     async fn search(&self, query: &Query, servers: Option<&[IpAddr]>, domains: &[String]) -> Answer {
         let is_short = query.name.num_labels() == 1;
         // In Docker, a single dot means no search domains.
@@ -120,8 +123,8 @@ impl Responder {
         self.forwarder.forward(query, servers).await
     }
 
-    /// Answers a query for a name such as `db.example.com`, which does not exist outside, as one for `db`, if `example.com` is one
-    /// of the container's search domains.
+    /// Answers a query for a name such as `db.example.com`, which does not exist outside, as one for `db`, if
+    /// `example.com` is one of the container's search domains.
     fn answer_without_domain(&self, client: IpAddr, query: &Query, domains: &[String]) -> Option<Answer> {
         let short_name = domains.iter().find_map(|domain| {
             let domain = Name::from_ascii(domain).ok()?;
@@ -139,8 +142,8 @@ impl Responder {
         Some(found)
     }
 
-    /// Returns the lookup tables for the latest data. They are updated for the first query after a change, so that changes
-    /// without queries in between cost nothing.
+    /// Returns the lookup tables for the latest data. They are updated for the first query after a change, so
+    /// that changes without queries in between cost nothing.
     fn current_index(&self) -> RwLockReadGuard<'_, NameIndex> {
         let index = self.index.read();
         if Arc::ptr_eq(&index.data, &self.data.borrow()) {
@@ -154,7 +157,8 @@ impl Responder {
     }
 }
 
-/// Shuffles the records. Most programs use the first address, so this spreads their connections over all addresses.
+/// Shuffles the records. Most programs use the first address, so this spreads their connections over all
+/// addresses.
 fn shuffle_records(mut answer: Answer) -> Answer {
     fastrand::shuffle(&mut answer.answers);
     answer

@@ -1,5 +1,5 @@
-//! Loops of the DNS server that receive queries over UDP and TCP, pass them to the [`Responder`], and send its
-//! responses.
+//! Loops of the DNS server that receive queries over UDP and TCP, pass them to the [`Responder`], and send
+//! its responses.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -20,8 +20,8 @@ use super::responder::{Reply, Responder};
 const MAX_QUERY_SIZE: usize = 4096;
 /// Maximum number of simultaneous connections: in total and per container.
 const MAX_CONNECTIONS: (usize, usize) = (512, 32);
-/// Timeout for each step on a connection: receiving the length of a query, receiving the query, and sending the
-/// response. So a connection is also closed if the client sends no query for this time.
+/// Timeout for each step on a connection: receiving the length of a query, receiving the query, and sending
+/// the response. So a connection is also closed if the client sends no query for this time.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failure that may persist, such as a lack of file descriptors or memory.
 pub(super) const ERROR_DELAY: Duration = Duration::from_millis(100);
@@ -56,7 +56,8 @@ pub(crate) async fn serve_udp(
         match responder.handle_message(&buffer[..length], convert_client_address(client), Transport::Udp) {
             Reply::Send(response) => send(&socket, &response, client),
             Reply::Forward(query) => {
-                let (socket, responder) = (socket.clone(), responder.clone());
+                let socket = socket.clone();
+                let responder = responder.clone();
                 forwarded.spawn(async move {
                     let response =
                         responder.forward(&query, convert_client_address(client), Transport::Udp).await;
@@ -69,9 +70,9 @@ pub(crate) async fn serve_udp(
     while forwarded.join_next().await.is_some() {}
 }
 
-/// Sends a response immediately or drops it. While the kernel tries to resolve the address of a stopped container,
-/// responses to it may fill the socket's buffer, and other clients must not wait for that. Clients without a response
-/// retry.
+/// Sends a response immediately or drops it. While the kernel tries to resolve the address of a stopped
+/// container, responses to it may fill the socket's buffer, and other clients must not wait for that. Clients
+/// without a response retry.
 fn send(socket: &UdpSocket, response: &[u8], client: SocketAddr) {
     if let Err(error) = socket.try_send_to(response, client) {
         tracing::debug!(%error, %client, "dropped a DNS response");

@@ -1,5 +1,5 @@
-//! Sockets of the DNS server. When the agent restarts, it starts a new server process. This process receives the sockets
-//! of the previous one, with all queries that wait in them.
+//! Sockets of the DNS server. When the agent restarts, it starts a new server process. This process receives
+//! the sockets of the previous one, with all queries that wait in them.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -64,7 +64,8 @@ impl ServerSockets {
     }
 }
 
-/// Creates a bound socket. It may share its port with the agent, which reserves published ports on all addresses.
+/// Creates a bound socket. It may share its port with the agent, which reserves published ports on all
+/// addresses.
 fn bind_socket(address: SocketAddr, kind: SockType) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;

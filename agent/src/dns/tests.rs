@@ -65,8 +65,8 @@ fn task(service: u64, slot: u32, hostname: &str, addresses: &[(u32, Ipv4Addr)]) 
     }
 }
 
-/// Returns data with the stacks `shop` and `blog`, which share the network `front`. `clients` contains the address of
-/// each container that may send queries, with the VNIs of its networks.
+/// Returns data with the stacks `shop` and `blog`, which share the network `front`. `clients` contains the
+/// address of each container that may send queries, with the VNIs of its networks.
 fn dns_data(clients: &[(IpAddr, &[u32])]) -> DnsData {
     let mut db = service("shop", "db", &[(BACK, "10.64.0.2")]);
     db.networks.get_mut(&BACK).unwrap().aliases = vec!["Postgres".to_owned(), "db.example.com".to_owned()];

@@ -1,5 +1,5 @@
-//! Finds the task whose container has connected to the socket of the cluster's endpoint. Controllers give the connection the
-//! rights of this container.
+//! Finds the task whose container has connected to the socket of the cluster's endpoint. Controllers give the
+//! connection the rights of this container.
 
 use std::fs::File;
 use std::io;
@@ -15,8 +15,8 @@ use wharf_cluster::ids::TaskId;
 
 use crate::worker::Worker;
 
-/// Returns the task with the process at the other end of a connection. Returns `None` if the process is in no container that
-/// mounts the socket, or has exited.
+/// Returns the task with the process at the other end of a connection. Returns `None` if the process is in no
+/// container that mounts the socket, or has exited.
 pub(super) async fn find_task(worker: &Worker, stream: &UnixStream) -> Option<TaskId> {
     let peer = PeerProcess::of(stream);
     let peer = peer.inspect_err(|error| tracing::debug!(%error, "cannot identify a client")).ok()?;
@@ -40,7 +40,8 @@ struct PeerProcess {
 enum ProcessHandle {
     /// Descriptor of the process that has connected.
     Pidfd(OwnedFd),
-    /// Directory in `/proc` of the process that had the pid when the connection was accepted. For kernels before 6.5.
+    /// Directory in `/proc` of the process that had the pid when the connection was accepted. For kernels
+    /// before 6.5.
     Directory(File),
 }
 

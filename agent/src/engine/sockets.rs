@@ -27,8 +27,8 @@ const CLUSTER_FD_NAME: &str = "docker-cluster";
 pub(crate) struct Sockets {
     /// Socket of the API for the containers of this node, with its path.
     pub(super) node: Option<(PathBuf, UnixListener)>,
-    /// Socket of the API for the whole cluster, which controllers serve. Containers that were created with that API can
-    /// mount it.
+    /// Socket of the API for the whole cluster, which controllers serve. Containers that were created with
+    /// that API can mount it.
     pub(super) cluster: Option<UnixListener>,
 }
 
@@ -67,14 +67,15 @@ fn find_group() -> Option<u32> {
     Some(Group::from_name(SOCKET_GROUP).ok().flatten()?.gid.as_raw())
 }
 
-/// Creates the directory of a socket. If it is the run directory, which only its owner can enter, members of the group
-/// can then open files there, but not list them.
+/// Creates the directory of a socket. If it is the run directory, which only its owner can enter, members of
+/// the group can then open files there, but not list them.
 fn prepare_directory(socket: &Path, run_dir: &Path, group: Option<u32>) -> io::Result<()> {
     let Some(directory) = socket.parent() else { return Ok(()) };
     if directory.canonicalize().ok().as_deref() != Some(run_dir) {
         return DirBuilder::new().recursive(true).mode(0o755).create(directory);
     }
-    // With a user namespace for containers, the directory is not private: the group of their root user needs access to it.
+    // With a user namespace for containers, the directory is not private: the group of their root user needs
+    // access to it.
     let is_private = fs::metadata(directory)?.permissions().mode() & 0o077 == 0;
     if let Some(group) = group.filter(|_| is_private) {
         chown(directory, None, Some(group))?;
@@ -104,7 +105,8 @@ impl StoredSockets {
         StoredSockets(descriptors.map(own).collect())
     }
 
-    /// Returns the stored socket if clients still reach it at `path`. Otherwise, creates it and lets systemd store it.
+    /// Returns the stored socket if clients still reach it at `path`. Otherwise, creates it and lets systemd
+    /// store it.
     fn open(&mut self, name: &'static str, path: &Path, group: Option<u32>) -> io::Result<UnixListener> {
         if let Some(listener) = self.0.remove(name) {
             if is_reachable(&listener, path) {

@@ -1,5 +1,5 @@
-//! Forwards connections of containers to the endpoint of the cluster: the Docker Engine API for all nodes, which every
-//! controller serves.
+//! Forwards connections of containers to the endpoint of the cluster: the Docker Engine API for all nodes,
+//! which every controller serves.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ use crate::worker::Worker;
 /// Metadata with the id of the task that has connected.
 const TASK_HEADER: &str = "wharf-task";
 
-/// Forwards a connection in both directions until the controller closes it. Only containers that mount the socket of
-/// this endpoint may connect.
+/// Forwards a connection in both directions until the controller closes it. Only containers that mount the
+/// socket of this endpoint may connect.
 pub(super) async fn forward(worker: Arc<Worker>, dialer: Dialer, stream: UnixStream) {
     let Some(task) = peer::find_task(&worker, &stream).await else {
         let message = "this socket is only for containers that were created at the cluster's endpoint with a mount of \

@@ -21,7 +21,8 @@ pub(super) struct Archive([SampleFiles; 3]);
 impl Archive {
     pub(super) fn new(directory: &Path) -> Self {
         Archive(std::array::from_fn(|index| {
-            let ((resolution, max_age), (period, max_bytes)) = (RESOLUTIONS[index], FILE_LIMITS[index]);
+            let (resolution, max_age) = RESOLUTIONS[index];
+            let (period, max_bytes) = FILE_LIMITS[index];
             let directory = directory.join(format!("{}m", resolution / MINUTE));
             SampleFiles { directory, resolution, period, max_age, max_bytes }
         }))
@@ -29,7 +30,8 @@ impl Archive {
 
     /// Adds the sample of a minute that has just ended.
     pub(super) fn store(&self, sample: &Sample) -> io::Result<()> {
-        let (now, next) = (sample.start.saturating_add(sample.millis), self.0[1].resolution);
+        let now = sample.start.saturating_add(sample.millis);
+        let next = self.0[1].resolution;
         let mut result = self.0[0].append(sample);
         if align(sample.start, next) != align(now, next) {
             result = result.and(self.compact(now));
@@ -50,7 +52,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Calls `visit` with the samples in a range: the coarsest that fit into `step`, and finer ones for the time after these.
+    /// Calls `visit` with the samples in a range: the coarsest that fit into `step`, and finer ones for the
+    /// time after these.
     pub(super) fn read(&self, step: u64, mut range: Range<u64>, visit: &mut dyn FnMut(Sample)) {
         for files in self.0.iter().rev().filter(|files| step.is_multiple_of(files.resolution)) {
             let mut rest = range.start;
@@ -79,9 +82,11 @@ mod tests {
 
     /// Returns the number of samples, and that of the minutes in them.
     fn count(archive: &Archive, step: u64) -> (u64, u64) {
-        let (mut samples, mut minutes) = (0, 0);
+        let mut samples = 0;
+        let mut minutes = 0;
         archive.read(step, START..u64::MAX, &mut |sample| {
-            (samples, minutes) = (samples + 1, minutes + sample.series[0].totals.get(Value::CpuMicros));
+            samples = samples + 1;
+            minutes = minutes + sample.series[0].totals.get(Value::CpuMicros);
         });
         (samples, minutes)
     }

@@ -1,8 +1,9 @@
 //! Files with the samples of one resolution. Each file covers one period, and is named after the start of
 //! this period.
 //!
-//! A file begins with [`HEADER`]. Each sample follows as a frame: its length, a CRC-32 of the rest, its start, and the message.
-//! Numbers are little-endian. Frames are only appended, so a power loss can damage only the last one.
+//! A file begins with [`HEADER`]. Each sample follows as a frame: its length, a CRC-32 of the rest, its
+//! start, and the message. Numbers are little-endian. Frames are only appended, so a power loss can damage
+//! only the last one.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
@@ -36,7 +37,8 @@ struct Frame<'a> {
     message: &'a [u8],
 }
 
-/// Returns the frames of a file up to the first damaged one, and the length of this part. It is 0 without a valid header.
+/// Returns the frames of a file up to the first damaged one, and the length of this part. It is 0 without a
+/// valid header.
 fn parse_frames(content: &[u8]) -> (Vec<Frame<'_>>, usize) {
     fn split_frame(rest: &[u8]) -> Option<(Frame<'_>, &[u8])> {
         let (length, rest) = rest.split_first_chunk()?;
@@ -108,7 +110,8 @@ impl SampleFiles {
     /// Deletes the files that exceed a limit. Files dated in the future are only subject to the size limit,
     /// because a machine without a battery starts with a clock in the past.
     pub(super) fn prune(&self, now: u64) -> io::Result<()> {
-        let (mut files, mut bytes) = (self.list(), 0);
+        let mut files = self.list();
+        let mut bytes = 0;
         files.sort_by_key(|(start, _)| (*start > now, now.abs_diff(*start)));
         for (start, path) in files {
             bytes += fs::metadata(&path)?.len();
@@ -143,7 +146,8 @@ mod tests {
     #[test]
     fn a_power_loss_costs_only_the_sample_that_was_being_written() {
         let directory = tempfile::tempdir().unwrap();
-        let (files, path) = (create_files(&directory), directory.path().join("0"));
+        let files = create_files(&directory);
+        let path = directory.path().join("0");
         append(&files, 1);
         let synced = fs::read(&path).unwrap().len();
         append(&files, 2);

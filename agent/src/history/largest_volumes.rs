@@ -11,7 +11,8 @@ use crate::worker::Worker;
 
 /// Share of a disk, in percent, below which its free space is little.
 const LOW_PERCENT: u64 = 25;
-/// Change of the free space, in percent of the disk, after which the volumes are measured again. That reads all their directories.
+/// Change of the free space, in percent of the disk, after which the volumes are measured again. That reads
+/// all their directories.
 const CHANGE_PERCENT: u64 = 2;
 
 /// Free bytes at the last measurement, of each disk that had little space.

@@ -1,4 +1,5 @@
-//! Latest results of the requests of each route. They show that a site is broken even if it has only a few visitors.
+//! Latest results of the requests of each route. They show that a site is broken even if it has only a few
+//! visitors.
 
 use wharf_proto::history::FAILURE_STREAK;
 use wharf_proto::v1::RouteOutcomes;
@@ -37,7 +38,8 @@ impl Results {
         }
     }
 
-    /// Returns the requests since `earlier`. If the counters have fallen, the proxy is new, and so are all its requests.
+    /// Returns the requests since `earlier`. If the counters have fallen, the proxy is new, and so are all
+    /// its requests.
     pub(super) fn subtract(&self, earlier: Option<&Results>) -> Results {
         let Some(earlier) = earlier.filter(|earlier| earlier.requests <= self.requests) else {
             return self.clone();
@@ -51,7 +53,8 @@ impl Results {
         }
     }
 
-    /// Adds these requests, which have ended between two times. Their order is unknown, so any success ends the streak.
+    /// Adds these requests, which have ended between two times. Their order is unknown, so any success ends
+    /// the streak.
     pub(super) fn update_outcomes(&self, outcomes: &mut RouteOutcomes, start: u64, end: u64) {
         let failures = self.errors + self.unanswered;
         if failures > 0 {

@@ -75,7 +75,8 @@ impl Resources {
         self.counters.get(Value::CpuMicros)
     }
 
-    /// Returns the use in the last `millis`. Without an `earlier` state, the counters have begun in this time.
+    /// Returns the use in the last `millis`. Without an `earlier` state, the counters have begun in this
+    /// time.
     fn compute_use(&self, earlier: Option<&Resources>, millis: u64) -> Totals {
         let mut totals = earlier
             .map_or_else(|| self.counters.clone(), |earlier| self.counters.subtract(&earlier.counters));
@@ -96,7 +97,8 @@ fn sum_traffic(interfaces: &BTreeMap<String, InterfaceUsage>) -> Totals {
 
 impl CounterSnapshot {
     pub(super) async fn take(worker: &Worker) -> Self {
-        let (at, clock) = (now_millis(), Instant::now());
+        let at = now_millis();
+        let clock = Instant::now();
         let usage = Box::pin(read_usage(worker)).await;
         let mut tasks = BTreeMap::new();
         for task in worker.assignments() {
@@ -136,7 +138,8 @@ impl CounterSnapshot {
         node.add(Value::Restarts, u64::from(self.is_first));
         let mut all = BTreeMap::from([(Subject { kind: Kind::Node.into(), ..Subject::default() }, node)]);
         for (id, task) in &later.tasks {
-            let (before, mut totals) = (self.tasks.get(id), Totals::default());
+            let before = self.tasks.get(id);
+            let mut totals = Totals::default();
             let mut restarts = task.restarts.saturating_sub(before.map_or(0, |before| before.restarts));
             if let Some(resources) = &task.resources {
                 let earlier = before.and_then(|before| before.resources.as_ref());
@@ -164,7 +167,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns a reading of tasks of one service, each with its id, its restarts, and its CPU time if it runs.
+    /// Returns a reading of tasks of one service, each with its id, its restarts, and its CPU time if it
+    /// runs.
     fn read(clock: Instant, tasks: &[(u64, u64, Option<u64>)]) -> CounterSnapshot {
         let service =
             Subject { kind: Kind::Service.into(), name: "shop/web".to_owned(), ..Subject::default() };

@@ -1,4 +1,5 @@
-//! Measurements of the last minutes, from which the leader finds problems. The agent keeps them, so a new leader knows them at once.
+//! Measurements of the last minutes, from which the leader finds problems. The agent keeps them, so a new
+//! leader knows them at once.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -51,7 +52,8 @@ struct RouteHistory {
 }
 
 impl RecentMeter {
-    /// Adds a reading, and returns the message for the leader. `clock` is the same moment as `now`, in milliseconds since
+    /// Adds a reading, and returns the message for the leader. `clock` is the same moment as `now`, in
+    /// milliseconds since
     /// 1970. `counters` is `None` if no proxy has answered.
     pub(super) fn measure(
         &mut self,
@@ -212,7 +214,8 @@ fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, (Totals, Results)> {
 fn compute_steady_growth(readings: &VecDeque<(Instant, u64)>) -> u64 {
     let Some(last) = readings.len().checked_sub(1).filter(|last| *last >= 3) else { return 0 };
     let growth = |third: usize| {
-        let ((start, before), (end, after)) = (readings[last * third / 3], readings[last * (third + 1) / 3]);
+        let (start, before) = readings[last * third / 3];
+        let (end, after) = readings[last * (third + 1) / 3];
         (before.saturating_sub(after) as f64 * 3600.0 / (end - start).as_secs_f64().max(0.001)) as u64
     };
     (0..3).map(growth).min().unwrap_or(0)
@@ -239,7 +242,8 @@ mod tests {
 
     #[test]
     fn requests_count_once_across_restarts_and_leave_their_windows() {
-        let (mut meter, start) = (RecentMeter::default(), Instant::now());
+        let mut meter = RecentMeter::default();
+        let start = Instant::now();
         let mut measure = |seconds, counters: Option<(u64, u64)>| {
             let counters = counters.map(|(good, failed)| create_counters(good, failed));
             let now = start + Duration::from_secs(seconds);
@@ -288,7 +292,8 @@ mod tests {
     #[test]
     fn only_a_steady_loss_of_space_is_growth() {
         let measure = |available: [u64; 4]| {
-            let (mut meter, start) = (RecentMeter::default(), Instant::now());
+            let mut meter = RecentMeter::default();
+            let start = Instant::now();
             let readings = (0..).zip(available).map(|(minutes, available)| {
                 let space = FileSystemUsage { available, ..FileSystemUsage::default() };
                 let machine =

@@ -1,4 +1,5 @@
-//! Usage of a node, its services and its routes in some time. All values are sums, so samples merge by addition.
+//! Usage of a node, its services and its routes in some time. All values are sums, so samples merge by
+//! addition.
 //!
 //! These messages are stored. New fields and values are added at the end, and earlier versions ignore them.
 

@@ -33,7 +33,8 @@ impl<'a> Summary<'a> {
     }
 
     pub(super) fn add(&mut self, sample: &Sample) {
-        let (query, at) = (self.query, align(sample.start, self.query.step));
+        let query = self.query;
+        let at = align(sample.start, self.query.step);
         let range = query.since..query.until;
         if !range.contains(&at) {
             return;
@@ -122,7 +123,8 @@ mod tests {
 
     use super::*;
 
-    /// Answers a query about four minutes. The stack `shop` was created again shortly after the start of the second one.
+    /// Answers a query about four minutes. The stack `shop` was created again shortly after the start of the
+    /// second one.
     fn answer(kind: Kind, name: &str, readable: ReadableStacks) -> UsageHistory {
         let names = name.split_terminator(' ').map(str::to_owned).collect();
         let readable = Some(readable);

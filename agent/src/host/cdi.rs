@@ -22,8 +22,8 @@ use crate::error::format_error;
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// Maximum number of devices that a node offers.
 const MAX_DEVICES: usize = 1024;
-/// Maximum length of a device's full name in bytes: vendor (253), class (63), name (63) and two separators. Controllers
-/// reject the description of a node with a longer one.
+/// Maximum length of a device's full name in bytes: vendor (253), class (63), name (63) and two separators.
+/// Controllers reject the description of a node with a longer one.
 const MAX_NAME_BYTES: usize = 381;
 /// Name of the device that stands for all devices of its kind.
 const ALL_DEVICES: &str = "all";
@@ -93,7 +93,9 @@ impl DeviceCatalogue {
                 );
                 continue;
             }
-            let (device, specification, path) = (device.clone(), specification.clone(), path.clone());
+            let device = device.clone();
+            let specification = specification.clone();
+            let path = path.clone();
             self.devices.insert(name, KnownDevice { device, specification, priority, path });
         }
     }
@@ -112,8 +114,8 @@ impl DeviceCatalogue {
             let is_specific_device = |other: &KnownDevice| {
                 other.specification.kind == known.specification.kind && other.device.name != ALL_DEVICES
             };
-            // A task could use devices of other tasks through `all`, so it is offered only if its kind has no other
-            // device.
+            // A task could use devices of other tasks through `all`, so it is offered only if its kind has no
+            // other device.
             if known.device.name == ALL_DEVICES && self.devices.values().any(is_specific_device) {
                 continue;
             }
@@ -173,8 +175,8 @@ fn list_files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Returns the specifications' paths, modification times and sizes. When any of these change, the specifications must
-/// be read again.
+/// Returns the specifications' paths, modification times and sizes. When any of these change, the
+/// specifications must be read again.
 #[must_use]
 pub fn read_file_versions(directories: &[PathBuf]) -> Vec<(PathBuf, Option<SystemTime>, u64)> {
     let files = directories.iter().flat_map(|directory| list_files(directory));
@@ -327,8 +329,8 @@ devices:
         let offered = catalogue.offered_devices();
         let format_device =
             |device: &NodeDevice| format!("{} [{}] {}", device.name, device.aliases.join(" "), device.tasks);
-        // The number of tasks of `b` is that of its specification. `nvidia.com/gpu=all` is not offered, because there
-        // are other devices of this kind.
+        // The number of tasks of `b` is that of its specification. `nvidia.com/gpu=all` is not offered,
+        // because there are other devices of this kind.
         assert_eq!(
             offered.iter().map(format_device).collect::<Vec<_>>(),
             [
@@ -343,8 +345,10 @@ devices:
     #[test]
     fn controllers_accept_all_offered_devices() {
         let kind = format!("{}/{}", "v".repeat(253), "c".repeat(63));
-        // The longest names that are offered and not offered. Another device of the same file can be used in any case.
-        let (longest, too_long) = ("d".repeat(63), "e".repeat(64));
+        // The longest names that are offered and not offered. Another device of the same file can be used in
+        // any case.
+        let longest = "d".repeat(63);
+        let too_long = "e".repeat(64);
         let text = format!(
             r#"{{"cdiVersion": "0.5.0", "kind": "{kind}", "devices": [{{"name": "{longest}"}}, {{"name": "{too_long}"}}]}}"#
         );
@@ -363,7 +367,8 @@ devices:
         container.env = vec!["WIDGET=none".to_owned(), "A=b".to_owned()];
         let names = ["nvidia.com/gpu=0", "nvidia.com/gpu=1", "example.com/widget=b"].map(str::to_owned);
         catalogue.add_devices(&names, &mut container).unwrap();
-        // Both GPUs require the changes that their specification describes for all its devices. These are made once.
+        // Both GPUs require the changes that their specification describes for all its devices. These are
+        // made once.
         assert_eq!(container.env, ["A=b", "NVIDIA_VISIBLE_DEVICES=void", "WIDGET=b"]);
         let nodes: Vec<_> = container
             .devices

@@ -19,7 +19,8 @@ const ROUTED_CLOUDS: [(&str, &str, &str); 8] = [
     ("Oracle Cloud", "chassis_asset_tag", "OracleCloud.com"),
 ];
 
-/// Returns the name of the machine's cloud, if it delivers packets only to the addresses that it has assigned itself.
+/// Returns the name of the machine's cloud, if it delivers packets only to the addresses that it has assigned
+/// itself.
 #[must_use]
 pub fn find_routed_cloud(dmi_directory: &Path) -> Option<&'static str> {
     let has_text = |file: &str, part: &str| {

@@ -20,7 +20,8 @@ pub(crate) fn create(path: &Path) -> Result<PathBuf> {
     created.with_context(|| format!("cannot create {}", path.display()))
 }
 
-/// Locks the data directory for this process. Two agents that share a directory would stop each other's containers.
+/// Locks the data directory for this process. Two agents that share a directory would stop each other's
+/// containers.
 pub(crate) fn lock(data_dir: &Path) -> Result<Flock<File>> {
     let path = data_dir.join("lock");
     let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;

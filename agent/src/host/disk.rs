@@ -4,14 +4,14 @@ use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
 
-/// Upper limit for the minimum free space, in bytes: the minimum is a twentieth of the disk, but never more than this
-/// limit. Images are not written into this reserve either.
+/// Upper limit for the minimum free space, in bytes: the minimum is a twentieth of the disk, but never more
+/// than this limit. Images are not written into this reserve either.
 const MAX_MIN_BYTES: u64 = 256 << 20;
-/// Upper limit for the minimum number of free inodes: the minimum is a hundredth of all inodes, but never more than
-/// this limit.
+/// Upper limit for the minimum number of free inodes: the minimum is a hundredth of all inodes, but never
+/// more than this limit.
 const MAX_MIN_INODES: u64 = 10_000;
-/// Number of checks in a row that must agree before the state changes. An operation that fails because the disk is full
-/// soon frees the space that it has used.
+/// Number of checks in a row that must agree before the state changes. An operation that fails because the
+/// disk is full soon frees the space that it has used.
 const CHECKS_TO_CHANGE: u32 = 5;
 
 /// Free and total space of a disk.
@@ -24,7 +24,8 @@ struct FreeSpace {
 }
 
 impl FreeSpace {
-    /// Returns `None` if the disk cannot be checked. It does not count as full then: the database reports its errors itself.
+    /// Returns `None` if the disk cannot be checked. It does not count as full then: the database reports its
+    /// errors itself.
     async fn read(directory: &Path) -> Option<Self> {
         let directory = directory.to_owned();
         let disk = tokio::task::spawn_blocking(move || statvfs(&directory)).await.ok()?.ok()?;
@@ -36,15 +37,15 @@ impl FreeSpace {
         })
     }
 
-    /// Returns whether less than `factor` times the minimum is free. The minimum is 0 for inodes if the file system
-    /// does not count them.
+    /// Returns whether less than `factor` times the minimum is free. The minimum is 0 for inodes if the file
+    /// system does not count them.
     fn is_below(&self, factor: u64) -> bool {
         let (bytes, inodes) = self.minimum();
         self.bytes < bytes * factor || self.inodes < inodes * factor
     }
 
-    /// Returns whether less than a quarter of the minimum is free. Images are not written into this reserve, so
-    /// something else has used it, and the space will not become free by itself.
+    /// Returns whether less than a quarter of the minimum is free. Images are not written into this reserve,
+    /// so something else has used it, and the space will not become free by itself.
     fn is_exhausted(&self) -> bool {
         let (bytes, inodes) = self.minimum();
         self.bytes < bytes / 4 || self.inodes < inodes / 4

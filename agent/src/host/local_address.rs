@@ -1,18 +1,18 @@
-//! Finds the addresses of this machine. The kernel chooses a route when a UDP socket is connected, without sending a
-//! packet.
+//! Finds the addresses of this machine. The kernel chooses a route when a UDP socket is connected, without
+//! sending a packet.
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::IpMtu;
 
-/// Address outside of every network of the cluster, from a range reserved for documentation (RFC 5737). The route to it
-/// shows which address the machine uses for connections that leave the cluster. Nothing is sent to it, so any port is
-/// suitable.
+/// Address outside of every network of the cluster, from a range reserved for documentation (RFC 5737). The
+/// route to it shows which address the machine uses for connections that leave the cluster. Nothing is sent
+/// to it, so any port is suitable.
 pub const OUTSIDE_ADDRESS: &str = "192.0.2.1:9";
 
-/// Returns the address that this machine uses for connections to the first of these controllers that has a route.
-/// Returns `None` if none has a route.
+/// Returns the address that this machine uses for connections to the first of these controllers that has a
+/// route. Returns `None` if none has a route.
 pub fn find_address(controllers: &[String]) -> Option<IpAddr> {
     find_route(controllers).map(|(own, _)| own)
 }
@@ -23,13 +23,14 @@ pub fn find_route(controllers: &[String]) -> Option<(IpAddr, Option<u32>)> {
     targets.filter_map(|target| find_route_to(target).ok()).find(|(own, _)| !own.is_unspecified())
 }
 
-/// Returns the local address at which packets for this node's `address` arrive. The two addresses differ if `address`
-/// belongs to a router, or to the machine outside of a rootless agent's namespaces.
+/// Returns the local address at which packets for this node's `address` arrive. The two addresses differ if
+/// `address` belongs to a router, or to the machine outside of a rootless agent's namespaces.
 pub fn find_inner_address(address: IpAddr) -> Option<IpAddr> {
     if is_local(address) { Some(address) } else { find_address(&[OUTSIDE_ADDRESS.to_owned()]) }
 }
 
-/// Returns whether the machine has an address. A lack of file descriptors or ports does not make it look lost.
+/// Returns whether the machine has an address. A lack of file descriptors or ports does not make it look
+/// lost.
 pub fn is_local(address: IpAddr) -> bool {
     let is_missing = |error: std::io::Error| {
         matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT | libc::EINVAL))

@@ -1,5 +1,6 @@
-//! Detects a shutdown of the machine. Only then does an agent that stops also stop the containers. The signal that stops
-//! the agent does not show whether the machine shuts down: systemd sends the same signal to restart only the agent.
+//! Detects a shutdown of the machine. Only then does an agent that stops also stop the containers. The signal
+//! that stops the agent does not show whether the machine shuts down: systemd sends the same signal to
+//! restart only the agent.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -12,7 +13,8 @@ const SYSTEMCTL: &str = "systemctl";
 const STOPPING: &[u8] = b"stopping";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns whether the machine shuts down or restarts. Returns false if `systemctl` fails or does not respond in time.
+/// Returns whether the machine shuts down or restarts. Returns false if `systemctl` fails or does not respond
+/// in time.
 pub(crate) async fn is_shutting_down() -> bool {
     reports_stopping(SYSTEMCTL).await
 }

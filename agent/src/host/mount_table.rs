@@ -18,8 +18,8 @@ pub(crate) struct MountEntry {
     pub(crate) source: String,
 }
 
-/// Returns the mounts that a process sees, in the order in which they were created. `process` is a process id or
-/// `self`.
+/// Returns the mounts that a process sees, in the order in which they were created. `process` is a process id
+/// or `self`.
 ///
 /// # Errors
 /// If the process does not exist.
@@ -33,8 +33,8 @@ pub(crate) fn parse_mounts(table: &str) -> impl Iterator<Item = MountEntry> {
     table.lines().filter_map(parse_mount)
 }
 
-/// Parses a line: id, parent, device, root, mount point, options, tags up to `-`, type, source, more options. Returns
-/// `None` if a field is missing.
+/// Parses a line: id, parent, device, root, mount point, options, tags up to `-`, type, source, more options.
+/// Returns `None` if a field is missing.
 fn parse_mount(line: &str) -> Option<MountEntry> {
     let (fields, file_system) = line.split_once(" - ")?;
     let fields: Vec<&str> = fields.split(' ').collect();

@@ -1,5 +1,5 @@
-//! Starts background processes that run this program, work for the agent, and outlive it, such as the DNS server; and
-//! sends requests to them.
+//! Starts background processes that run this program, work for the agent, and outlive it, such as the DNS
+//! server; and sends requests to them.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -112,7 +112,8 @@ pub(crate) fn report_ready(null: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Reports that this process is ready, and detaches its input and output. The agent keeps reading the error output.
+/// Reports that this process is ready, and detaches its input and output. The agent keeps reading the error
+/// output.
 pub(crate) fn report_ready_keeping_stderr(null: &File) -> io::Result<()> {
     print_line(READY)?;
     dup2_stdin(null.as_fd())?;
@@ -131,8 +132,8 @@ pub(crate) fn print_line(word: &str) -> io::Result<()> {
 pub(crate) fn drop_privileges(user: u32) -> Result<()> {
     setgroups(&[])?;
     let (user, group) = (Uid::from_raw(user), Gid::from_raw(user));
-    // A rootless agent's user namespace may not contain this user. The process then remains the agent's own user, who
-    // is unprivileged outside of the namespace.
+    // A rootless agent's user namespace may not contain this user. The process then remains the agent's own
+    // user, who is unprivileged outside of the namespace.
     match setresgid(group, group, group).and_then(|()| setresuid(user, user, user)) {
         Ok(()) | Err(Errno::EINVAL) => {}
         Err(error) => return Err(error.into()),

@@ -1,5 +1,5 @@
-//! User namespaces of containers: the range of the node's ids that their users are mapped to, and the permissions that
-//! these users need in the agent's directories.
+//! User namespaces of containers: the range of the node's ids that their users are mapped to, and the
+//! permissions that these users need in the agent's directories.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -115,23 +115,26 @@ impl UsernsRemap {
     }
 }
 
-/// Finds the range of a user in the content of `/etc/subuid` or `/etc/subgid`. Returns `None` if the user has none that
-/// is valid.
+/// Finds the range of a user in the content of `/etc/subuid` or `/etc/subgid`. Returns `None` if the user has
+/// none that is valid.
 pub(crate) fn find_range(table: &str, name: &str) -> Option<SubIdRange> {
     parse_ranges(table).find(|(owner, _)| *owner == name).map(|(_, range)| range)
 }
 
-/// Parses lines of the form `NAME:FIRST:COUNT`. Other lines are ignored, as by the tools that define the format.
+/// Parses lines of the form `NAME:FIRST:COUNT`. Other lines are ignored, as by the tools that define the
+/// format.
 fn parse_ranges(table: &str) -> impl Iterator<Item = (&str, SubIdRange)> {
     table.lines().filter_map(|line| {
         let mut parts = line.trim().split(':');
-        let (name, first, count) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let name = parts.next()?;
+        let first = parts.next()?.parse().ok()?;
+        let count = parts.next()?.parse().ok()?;
         Some((name, SubIdRange::new(first, count).ok()?))
     })
 }
 
-/// Lets the container's root user, and no other user, pass through the agent's directories to what is mounted below
-/// them.
+/// Lets the container's root user, and no other user, pass through the agent's directories to what is mounted
+/// below them.
 ///
 /// # Errors
 /// If a directory's permissions cannot be changed, or one of its parents does not let other users pass.

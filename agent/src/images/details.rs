@@ -16,7 +16,8 @@ pub(super) async fn describe_local(
 ) -> ImageResult<ImageDetails> {
     let record = &image.record;
     let config = if with_config {
-        let (content, digest) = (images.content().clone(), image.id());
+        let content = images.content().clone();
+        let digest = image.id();
         let read = tokio::task::spawn_blocking(move || content.read(&digest, MAX_DOCUMENT_SIZE));
         read.await.map_err(UserImageError::internal)?.map_err(UserImageError::internal)?.into()
     } else {

@@ -1,7 +1,8 @@
 //! Peer-to-peer distribution of images: pulls the images of tasks from other nodes (neighbours), and serves
 //! them to further nodes (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
 //!
-//! * `pull`: asks the leader for a neighbour; `transfer`: reads a blob from it; `timeouts`: decides when to give it up
+//! * `pull`: asks the leader for a neighbour; `transfer`: reads a blob from it; `timeouts`: decides when to
+//!   give it up
 //! * `server`: answers other nodes; `links`: lets the standbys of volumes use its port
 
 mod links;
@@ -32,8 +33,8 @@ pub(crate) use links::NodeLink;
 use pull::PullNeighbours;
 use timeouts::UnreachableNodes;
 
-/// Time after the end of a session in which pulls wait for the next one. Otherwise, an election would send all nodes to the
-/// registry.
+/// Time after the end of a session in which pulls wait for the next one. Otherwise, an election would send
+/// all nodes to the registry.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
 
 /// This node's part in spreading images.
@@ -80,7 +81,8 @@ impl NodeNeighbours {
         Arc::new(PullNeighbours::new(self.clone(), text.to_owned(), name.clone()))
     }
 
-    /// Lets pulls ask the leader of a session, and tells it about this node's images, until the future is dropped.
+    /// Lets pulls ask the leader of a session, and tells it about this node's images, until the future is
+    /// dropped.
     pub(crate) async fn follow_session(
         &self,
         leader: Channel,
@@ -94,7 +96,8 @@ impl NodeNeighbours {
         }
         let _session = LoseOnDrop(&self.leader);
         self.leader.send_replace(Leader::Connected(leader));
-        let (mut records, mut sent) = (self.images.watch_records(), None);
+        let mut records = self.images.watch_records();
+        let mut sent = None;
         loop {
             let offer = self.build_offer();
             if sent.as_ref() != Some(&offer) {
@@ -136,7 +139,8 @@ impl NodeNeighbours {
     }
 }
 
-/// Returns the key under which the leader knows the nodes with a manifest or index, and with all that it names for their platform.
+/// Returns the key under which the leader knows the nodes with a manifest or index, and with all that it
+/// names for their platform.
 fn build_key(name: &ImageName, target: &Digest, manifest: &Digest) -> u64 {
     let text = format!("{}/{} {target} {manifest}", name.registry(), name.repository());
     blake3::hash(text.as_bytes()).as_bytes().iter().take(8).fold(0, |key, byte| (key << 8) | u64::from(*byte))

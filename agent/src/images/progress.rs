@@ -1,4 +1,5 @@
-//! Progress of an image pull as one line of text, which is shown as the state of the task that needs the image.
+//! Progress of an image pull as one line of text, which is shown as the state of the task that needs the
+//! image.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,8 @@ struct LayerProgress {
 }
 
 impl PullProgress {
-    /// Returns a string such as `pulling 3/8 layers, 120 of 300 MB`, or `None` until the image's size is known.
+    /// Returns a string such as `pulling 3/8 layers, 120 of 300 MB`, or `None` until the image's size is
+    /// known.
     pub fn text(&self) -> Option<String> {
         let state = self.state.lock();
         let (layers, bytes) = state.total?;
@@ -40,8 +42,8 @@ impl PullProgress {
     }
 }
 
-/// Rounds a number of bytes up to whole kB or MB. `image_size` determines the unit, so that all numbers of an image
-/// have the same one.
+/// Rounds a number of bytes up to whole kB or MB. `image_size` determines the unit, so that all numbers of an
+/// image have the same one.
 fn round_up(bytes: u64, image_size: u64) -> (u64, &'static str) {
     if image_size >= 1_000_000 { (bytes.div_ceil(1_000_000), "MB") } else { (bytes.div_ceil(1000), "kB") }
 }

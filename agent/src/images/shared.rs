@@ -1,5 +1,5 @@
-//! Images of the cluster's endpoint of Docker's API. They are in the cluster's registry, so that every node can run
-//! them. Each image has a tag for its id there, and one for each name that users gave it
+//! Images of the cluster's endpoint of Docker's API. They are in the cluster's registry, so that every node
+//! can run them. Each image has a tag for its id there, and one for each name that users gave it
 //! (`wharf_image::build_shared_name`).
 
 use std::path::PathBuf;
@@ -26,7 +26,8 @@ pub(super) struct SharedImages<'a> {
     images: &'a Images,
     /// `HOST` or `HOST:PORT`.
     registry: &'a str,
-    /// True if an id that the registry has keeps its layers. They can differ, and other stacks may rely on them.
+    /// True if an id that the registry has keeps its layers. They can differ, and other stacks may rely on
+    /// them.
     pub(super) keeps_ids: bool,
 }
 
@@ -43,7 +44,8 @@ impl<'a> SharedImages<'a> {
         self.images.registry().stored_credentials(self.registry).await
     }
 
-    /// Returns the image with this name or id (a prefix is enough). For a name, the result contains only this name.
+    /// Returns the image with this name or id (a prefix is enough). For a name, the result contains only this
+    /// name.
     pub(super) async fn find(&self, text: &str) -> ImageResult<ImageDetails> {
         let (mut details, name) = self.find_without_names(text).await?;
         if let Some(name) = name {
@@ -54,8 +56,8 @@ impl<'a> SharedImages<'a> {
         Ok(details)
     }
 
-    /// Returns the image with this name or id (a prefix is enough), and the parsed name if `text` is a name. The names
-    /// in the image's details are left empty.
+    /// Returns the image with this name or id (a prefix is enough), and the parsed name if `text` is a name.
+    /// The names in the image's details are left empty.
     async fn find_without_names(&self, text: &str) -> ImageResult<(ImageDetails, Option<ImageName>)> {
         let digits = text.strip_prefix("sha256:").unwrap_or(text);
         if let Ok(id) = format!("sha256:{digits}").parse::<Digest>() {
@@ -79,7 +81,8 @@ impl<'a> SharedImages<'a> {
         }
     }
 
-    /// Returns the image with this id, without its names. `text` is the id as the user wrote it, for the error.
+    /// Returns the image with this id, without its names. `text` is the id as the user wrote it, for the
+    /// error.
     async fn find_by_id(&self, id: &Digest, text: &str) -> ImageResult<ImageDetails> {
         let found = self.describe(&build_shared_name_from_id(self.registry, id)?).await?;
         // Nodes push these images, so a tag could refer to another image.
@@ -119,7 +122,8 @@ impl<'a> SharedImages<'a> {
 
     /// Lists the names of all images, with the digests of the manifests that they refer to.
     async fn list_names(&self) -> ImageResult<Vec<NamedManifest>> {
-        let (registry, credentials) = (self.images.registry(), self.credentials().await);
+        let registry = self.images.registry();
+        let credentials = self.credentials().await;
         let credentials = credentials.as_ref();
         let repositories = registry.list_repositories(self.registry, credentials).await?;
         let repositories =
@@ -208,8 +212,8 @@ impl<'a> SharedImages<'a> {
         self.transfer(from, to, credentials.as_ref(), None).await.map(drop)
     }
 
-    /// Copies an image of the registry to any registry. `credentials` are for the destination. Returns the digest of
-    /// the manifest.
+    /// Copies an image of the registry to any registry. `credentials` are for the destination. Returns the
+    /// digest of the manifest.
     pub(super) async fn transfer(
         &self,
         from: &ImageName,
@@ -229,13 +233,14 @@ impl<'a> SharedImages<'a> {
         let source_credentials = self.credentials().await;
         let from = RegistryImage { name: from, credentials: source_credentials.as_ref() };
         let copied = transfer.copy(from, RegistryImage { name: to, credentials }).await;
-        // Removing the directory blocks. The result does not matter, because a leftover is removed at the next start.
+        // Removing the directory blocks. The result does not matter, because a leftover is removed at the
+        // next start.
         let _ = tokio::task::spawn_blocking(move || drop(directory)).await;
         Ok(copied?)
     }
 
-    /// Removes names, and images with all their names. An image is removed with its last name. The registry keeps the
-    /// content as long as containers use it.
+    /// Removes names, and images with all their names. An image is removed with its last name. The registry
+    /// keeps the content as long as containers use it.
     pub(super) async fn remove(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         let mut names = self.list_names().await?;
         let mut removed = RemovedImages::default();
@@ -284,7 +289,8 @@ impl<'a> SharedImages<'a> {
         image: Option<&ImageDetails>,
         removed: &mut RemovedImages,
     ) -> ImageResult {
-        let (registry, credentials) = (self.images.registry(), self.credentials().await);
+        let registry = self.images.registry();
+        let credentials = self.credentials().await;
         for name in names {
             let stored = build_shared_name(self.registry, &name)?;
             ignore_missing(registry.delete(&stored, credentials.as_ref()).await)?;
@@ -299,8 +305,8 @@ impl<'a> SharedImages<'a> {
         Ok(())
     }
 
-    /// Returns the stored names of the images to save, each with the name for the archive. A name without a tag means
-    /// all tags of the repository.
+    /// Returns the stored names of the images to save, each with the name for the archive. A name without a
+    /// tag means all tags of the repository.
     pub(super) async fn find_for_archive(
         &self,
         text: &str,
@@ -323,8 +329,8 @@ impl<'a> SharedImages<'a> {
     }
 }
 
-/// Takes a name of the image with this manifest out of `names`. With the last tag in its repository, this includes the names with a
-/// digest that pulls have added.
+/// Takes a name of the image with this manifest out of `names`. With the last tag in its repository, this
+/// includes the names with a digest that pulls have added.
 fn take_name(names: &mut Vec<NamedManifest>, name: &ImageName, manifest: &str) -> Vec<ImageName> {
     let is_related =
         |(other, its_manifest): &NamedManifest| its_manifest == manifest && other.is_same_repository(name);

@@ -70,8 +70,8 @@ impl<'a> UserImages<'a> {
         Ok(all)
     }
 
-    /// Gives a new image its names, which replace the name under which this node has stored it. Without names, users
-    /// find the image only by its id.
+    /// Gives a new image its names, which replace the name under which this node has stored it. Without
+    /// names, users find the image only by its id.
     pub(crate) async fn add(&self, image: &Arc<ImageRecord>, names: &[ImageName]) -> ImageResult {
         let is_temporary = if let Some(shared) = &self.shared {
             shared.add(image, names).await?;
@@ -103,8 +103,8 @@ impl<'a> UserImages<'a> {
         self.find(&name.to_string()).await
     }
 
-    /// Removes names, and images with all their names. An image is deleted with its last name, unless a root filesystem
-    /// needs it.
+    /// Removes names, and images with all their names. An image is deleted with its last name, unless a root
+    /// filesystem needs it.
     pub(crate) async fn remove(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         if let Some(shared) = &self.shared {
             return shared.remove(texts).await;
@@ -202,8 +202,8 @@ impl<'a> UserImages<'a> {
         Ok(())
     }
 
-    /// Pulls an image to the cluster's registry, through this node. `previous_id` is the id of the image that has the
-    /// name now.
+    /// Pulls an image to the cluster's registry, through this node. `previous_id` is the id of the image that
+    /// has the name now.
     async fn pull_to_cluster(
         &self,
         shared: &SharedImages<'_>,
@@ -265,8 +265,8 @@ impl<'a> UserImages<'a> {
         find_remote(self.images, name, credentials.as_ref()).await
     }
 
-    /// Returns images for an archive, with their names there. The node pulls them if necessary. A name without a tag
-    /// means all tags of the repository. An image that was requested by its id gets no name.
+    /// Returns images for an archive, with their names there. The node pulls them if necessary. A name
+    /// without a tag means all tags of the repository. An image that was requested by its id gets no name.
     pub(crate) async fn collect(&self, text: &str) -> ImageResult<Vec<(ImageName, Arc<ImageRecord>)>> {
         let mut found = Vec::new();
         if let Some(shared) = &self.shared {

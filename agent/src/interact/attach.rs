@@ -1,5 +1,5 @@
-//! Attaches a client to the input and output of a task's main process. The client of `wharf run` may connect before the
-//! task has started, and clients of a standalone container before each start.
+//! Attaches a client to the input and output of a task's main process. The client of `wharf run` may connect
+//! before the task has started, and clients of a standalone container before each start.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub(super) async fn attach(
     let terminal = worker.terminal(task_handle.task);
     let input = request.input && terminal.stdin_open;
     if task_handle.is_standalone() {
-        // As in Docker, no client misses output, so the runtime treats each one as an owner. But only a client that
-        // requested `owner` closes the container's input for the others.
+        // As in Docker, no client misses output, so the runtime treats each one as an owner. But only a
+        // client that requested `owner` closes the container's input for the others.
         let options = AttachOptions { input, owner: true, shares_input: !request.owner, more_follow: false };
         return attach_to_container(task_handle, terminal, options, client, sender).await;
     }
@@ -41,7 +41,8 @@ pub(super) async fn attach(
     let options = AttachOptions { input, owner: request.owner, ..AttachOptions::default() };
     let streams = match worker.runtime().attach(&task_handle.container_id, options).await {
         Ok(streams) => streams,
-        // The client of `wharf run` owns its task, and gets the task's exit code even if the task ended quickly.
+        // The client of `wharf run` owns its task, and gets the task's exit code even if the task ended
+        // quickly.
         Err(RuntimeError::NotRunning(_) | RuntimeError::NotFound(_)) if options.owner => {
             return handle_missed_end(task_handle).await;
         }
@@ -63,7 +64,8 @@ async fn attach_to_container(
     let worker = task_handle.worker;
     let registration = worker.register_client(task_handle.task, options);
     let registration = registration.ok_or_else(|| task_handle.request_refusal(&RequestError::Removed))?;
-    // This is checked after the registration, so that the client learns of a creation that fails at this moment.
+    // This is checked after the registration, so that the client learns of a creation that fails at this
+    // moment.
     if let Some(status) = worker.status(task_handle.task) {
         if status.state.is_final() {
             return Err(task_handle.request_refusal(&RequestError::NotCreated(status.message)));
@@ -108,8 +110,8 @@ async fn send_begun(
 }
 
 async fn forward(streams: Streams, client: &mut ClientFrames, sender: &FrameSender) -> InteractionResult {
-    // The terminal stays open for other clients. Without a terminal, the container's input also ends if this client
-    // owns the container (`AttachOptions::owner`).
+    // The terminal stays open for other clients. Without a terminal, the container's input also ends if this
+    // client owns the container (`AttachOptions::owner`).
     let ends_terminal_input = false;
     let code = forward_stdio(streams, ends_terminal_input, client, sender).await?;
     Ok(Ended { code, message: String::new() })
@@ -117,7 +119,8 @@ async fn forward(streams: Streams, client: &mut ClientFrames, sender: &FrameSend
 
 /// Waits until the task has started. Returns its status if it has already ended.
 async fn wait_for_start(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> Option<Status> {
-    let (worker, task) = (task_handle.worker, task_handle.task);
+    let worker = task_handle.worker;
+    let task = task_handle.task;
     let mut last_message = String::new();
     loop {
         let started_or_ended = || {
@@ -137,8 +140,8 @@ async fn wait_for_start(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> O
     }
 }
 
-/// Returns the outcome for a task that ended before the client was attached. A command that could not be started has an
-/// exit code, too, as in Docker.
+/// Returns the outcome for a task that ended before the client was attached. A command that could not be
+/// started has an exit code, too, as in Docker.
 fn describe_end(task_handle: &TaskHandle<'_>, status: Status) -> InteractionResult {
     if let Some(error) = CommandError::find(&status.message)
         && error.to_string() == status.message

@@ -1,5 +1,5 @@
-//! Builds images for `wharf build`: receives the request and the build context, sends progress, and pushes the image or
-//! sends it to the client.
+//! Builds images for `wharf build`: receives the request and the build context, sends progress, and pushes
+//! the image or sends it to the client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
@@ -50,7 +50,8 @@ pub(super) async fn build(
     let cache_to = parse_names(request.cache_to.as_slice())?.pop();
     let pushed = names.iter().filter(|_| request.output == wire::ImageOutput::Push);
     pushed.chain(&cache_to).try_for_each(|name| limits.check_write(name))?;
-    // Tasks on this node would run the image instead of the one in the name's registry, even if it is not pushed.
+    // Tasks on this node would run the image instead of the one in the name's registry, even if it is not
+    // pushed.
     let keeps_names = names.iter().all(|name| limits.may_write(name));
     let stored_name = if keeps_names { name.clone() } else { create_temporary_name() };
     // Commands of the build can use SSH agents of the client. `messages` carry this traffic to the client.
@@ -163,7 +164,8 @@ impl BuildConnection<'_> {
             }
             match self.client.next().await {
                 Ok(Some(client_frame::Frame::Input(bytes))) => self.decoder.push(&bytes),
-                // Terminal sizes and signals have no effect, and `Message::EndOfEntries` marks the end of a list.
+                // Terminal sizes and signals have no effect, and `Message::EndOfEntries` marks the end of a
+                // list.
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(refusal(Code::Cancelled, "the client has disconnected")),
                 Err(error) => return Err(invalid_request(&error)),
@@ -190,7 +192,8 @@ impl BuildConnection<'_> {
         let mut additional_entries: BTreeMap<String, Vec<Entry>> =
             names.map(|name| (name.clone(), Vec::new())).collect();
         let mut main_entries: Vec<Entry> = Vec::new();
-        let (mut entries, mut count) = (&mut main_entries, 0);
+        let mut entries = &mut main_entries;
+        let mut count = 0;
         loop {
             match self.next().await? {
                 Message::Entries(more) => {
@@ -309,10 +312,12 @@ impl Export<'_> {
                 send_chunks(connection, chunks, async { exported.await.map_err(precondition_failed) }).await
             }
             wire::ImageOutput::Archive => {
-                // A pull does not download a layer that is unpacked already, but the archive needs its compressed blob.
+                // A pull does not download a layer that is unpacked already, but the archive needs its
+                // compressed blob.
                 self.builder.fetch_missing_blobs(self.built).await.map_err(precondition_failed)?;
                 let (mut writer, chunks) = chunk_writer(FRAME_DATA_SIZE);
-                let (content, target) = (images.content().clone(), &self.built.target);
+                let content = images.content().clone();
+                let target = &self.built.target;
                 let named: Vec<_> = self.names.iter().map(|name| (name.clone(), target.clone())).collect();
                 let saved = run_blocking(move || {
                     wharf_image::bundle::save(&content, &named, &mut writer).map_err(precondition_failed)?;

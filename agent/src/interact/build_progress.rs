@@ -1,4 +1,5 @@
-//! Runs a build while a client follows it. The client gets the events, and serves the requests for its SSH agents.
+//! Runs a build while a client follows it. The client gets the events, and serves the requests for its SSH
+//! agents.
 
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ pub(super) trait BuildClient {
     fn convert_error(error: BuildError) -> Self::Error;
 }
 
-/// Runs the build, with `others` for further platforms. `to_ssh_agents` is the channel of `spec.ssh`. An error of the
-/// client, such as a lost connection, cancels the build.
+/// Runs the build, with `others` for further platforms. `to_ssh_agents` is the channel of `spec.ssh`. An
+/// error of the client, such as a lost connection, cancels the build.
 pub(super) async fn run_build<C: BuildClient>(
     builder: &Builder,
     spec: BuildSpec,

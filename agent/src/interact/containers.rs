@@ -1,5 +1,5 @@
-//! Starts, stops and changes standalone containers, and waits for their exit: `docker start`, `stop`, `restart`,
-//! `update`, `wait` and `checkpoint`.
+//! Starts, stops and changes standalone containers, and waits for their exit: `docker start`, `stop`,
+//! `restart`, `update`, `wait` and `checkpoint`.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::error::format_error;
 use crate::tasks::lifecycle::SettingsChange;
 use crate::worker::{RequestError, StartOutcome, StopOptions, StopOutcome};
 
-/// Messages that tell the Docker endpoint the state of the container, where it does not follow from the request.
+/// Messages that tell the Docker endpoint the state of the container, where it does not follow from the
+/// request.
 const RUNNING: &str = "running";
 pub(super) const EXITED: &str = "exited";
 /// Grace period of a container that is never killed: a hundred years.
@@ -29,7 +30,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for a change of a container's networks.
 const NETWORKS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts the program, and returns when it runs. `networks` are the container's networks as the client knows them.
+/// Starts the program, and returns when it runs. `networks` are the container's networks as the client knows
+/// them.
 pub(super) async fn start(
     task_handle: &TaskHandle<'_>,
     networks: Option<KnownNetworks>,
@@ -47,7 +49,8 @@ pub(super) async fn use_checkpoint(
     task_handle: &TaskHandle<'_>,
     request: CheckpointAction,
 ) -> InteractionResult {
-    let (worker, task) = (task_handle.worker, task_handle.task);
+    let worker = task_handle.worker;
+    let task = task_handle.task;
     if !task_handle.is_standalone() {
         return Err(task_handle.request_refusal(&RequestError::NotStandalone));
     }
@@ -125,13 +128,15 @@ pub(super) async fn wait(
     request: WaitContainer,
     sender: &FrameSender,
 ) -> InteractionResult {
-    let (worker, task) = (task_handle.worker, task_handle.task);
+    let worker = task_handle.worker;
+    let task = task_handle.task;
     let exits = worker.subscribe_exits(task);
     let mut exits = exits.ok_or_else(|| task_handle.request_refusal(&RequestError::Removed))?;
     // An exit is announced after the status has changed, so that either this status or `exits` shows it.
     let status = worker.status(task);
     let last_exit = status.as_ref().and_then(|status| status.exit);
-    // Tells the client that it will not miss an exit from now on. The caller notices if the client has disconnected.
+    // Tells the client that it will not miss an exit from now on. The caller notices if the client has
+    // disconnected.
     let _ = sender.send(Frame::Begun(task_handle.create_begun())).await;
     // The final status of a container that is being removed has no exit.
     let last_code = last_exit.map_or_else(|| *exits.borrow(), |exit| exit.code);
@@ -161,7 +166,8 @@ pub(super) async fn update(task_handle: &TaskHandle<'_>, request: UpdateContaine
 /// Changes the size of the container's terminal, or of the terminal of a command that a user runs in it.
 pub(super) async fn resize(task_handle: &TaskHandle<'_>, request: ResizeTerminal) -> InteractionResult {
     let size = request.size.ok_or_else(|| refusal(Code::InvalidArgument, "size: is missing"))?;
-    let (worker, size) = (task_handle.worker, convert_window_size(size));
+    let worker = task_handle.worker;
+    let size = convert_window_size(size);
     if request.exec.is_empty() {
         let resized = worker.runtime().resize(&task_handle.container_id, size).await;
         resized.map_err(|error| task_handle.to_refusal(error))?;
@@ -177,8 +183,9 @@ pub(super) async fn resize(task_handle: &TaskHandle<'_>, request: ResizeTerminal
 }
 
 impl TaskHandle<'_> {
-    /// Waits until the task is assigned with exactly these networks and requested addresses. A request to start a
-    /// container may arrive before the controllers have sent the networks that the client has changed.
+    /// Waits until the task is assigned with exactly these networks and requested addresses. A request to
+    /// start a container may arrive before the controllers have sent the networks that the client has
+    /// changed.
     async fn wait_for_networks(&self, known: Option<KnownNetworks>) {
         let Some(KnownNetworks { addresses: mut expected }) = known else { return };
         // Containers are in this network because of their ports, which do not change.

@@ -1,5 +1,5 @@
-//! Copies files out of a task and into it, for `wharf cp` and `docker cp`. Paths are resolved in the task's root
-//! directory, with its mounts.
+//! Copies files out of a task and into it, for `wharf cp` and `docker cp`. Paths are resolved in the task's
+//! root directory, with its mounts.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -69,9 +69,9 @@ pub(super) async fn stat_path(
     Ok(Ended::default())
 }
 
-/// Opens a file of the task, and reads its properties. A link at the end of the path is only followed if `follow_link`
-/// is set, or if the path stands for a directory: one that ends with `/`, or with `/.` for the content of the
-/// directory.
+/// Opens a file of the task, and reads its properties. A link at the end of the path is only followed if
+/// `follow_link` is set, or if the path stands for a directory: one that ends with `/`, or with `/.` for the
+/// content of the directory.
 async fn open_file(
     task_handle: &TaskHandle<'_>,
     root: ContainerRoot,
@@ -109,8 +109,8 @@ fn describe_file(root: &Root, path: CopyPath, file: &FileHandle) -> Found {
     }
 }
 
-/// Sends a tar archive of `file` and its content, with `name` as its path. `ids` translates the files' owners to users
-/// of the container. `mounts` selects whether files of other mounts in `file` are included.
+/// Sends a tar archive of `file` and its content, with `name` as its path. `ids` translates the files' owners
+/// to users of the container. `mounts` selects whether files of other mounts in `file` are included.
 pub(super) async fn send_archive(
     task_handle: &TaskHandle<'_>,
     file: FileHandle,
@@ -179,8 +179,8 @@ enum TargetError {
     Invalid(Vec<u8>, String),
 }
 
-/// Finds the directory that files are copied to, and their names in it. Without `source`, the client sends an archive
-/// of its own, whose names are kept.
+/// Finds the directory that files are copied to, and their names in it. Without `source`, the client sends an
+/// archive of its own, whose names are kept.
 fn find_target(
     root: &Root,
     path: &CopyPath,
@@ -221,7 +221,8 @@ fn find_target(
     }
 }
 
-/// Opens the root directory of a task. A standalone container (of `docker run`) has one without a running program, too.
+/// Opens the root directory of a task. A standalone container (of `docker run`) has one without a running
+/// program, too.
 pub(super) async fn open_task_root(task_handle: &TaskHandle<'_>) -> Result<ContainerRoot, Refusal> {
     match open_running(task_handle).await {
         Ok(root) => Ok(root),
@@ -236,9 +237,10 @@ pub(super) async fn open_task_root(task_handle: &TaskHandle<'_>) -> Result<Conta
 async fn open_running(task_handle: &TaskHandle<'_>) -> Result<ContainerRoot, RuntimeError> {
     let runtime = task_handle.worker.runtime();
     let container = runtime.inspect(&task_handle.container_id).await?;
-    let (directory, mounts) = (Root::open_process(container.pid), list_mount_points(container.pid));
-    // The kernel may reuse the id of a process that has ended. If the container still has the same process now, the
-    // opened directory belongs to it.
+    let directory = Root::open_process(container.pid);
+    let mounts = list_mount_points(container.pid);
+    // The kernel may reuse the id of a process that has ended. If the container still has the same process
+    // now, the opened directory belongs to it.
     let container_afterwards = runtime.inspect(&task_handle.container_id).await?;
     if (container_afterwards.pid, container_afterwards.started_at) != (container.pid, container.started_at) {
         return Err(RuntimeError::NotRunning(task_handle.container_id.clone()));

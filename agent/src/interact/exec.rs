@@ -19,7 +19,9 @@ pub(super) async fn exec(
     sender: &FrameSender,
 ) -> InteractionResult {
     let runtime = task_handle.worker.runtime();
-    let (tty, detach, id) = (request.tty, request.detach, request.id.clone());
+    let tty = request.tty;
+    let detach = request.detach;
+    let id = request.id.clone();
     let stdio = choose_stdio(&request);
     let command = ExecSpec {
         args: request.command,
@@ -63,8 +65,8 @@ fn choose_stdio(request: &Exec) -> Stdio {
     Stdio::Terminal { input: request.input, size: request.size.map(convert_window_size) }
 }
 
-/// Converts the error of a command that was not started. If the command is missing or not executable, the client gets
-/// Docker's exit code for this, as if the command had run.
+/// Converts the error of a command that was not started. If the command is missing or not executable, the
+/// client gets Docker's exit code for this, as if the command had run.
 fn handle_exec_error(task_handle: &TaskHandle<'_>, error: RuntimeError) -> InteractionResult {
     match error {
         RuntimeError::Command(error) => Ok(StartFailure::from(&error).into()),

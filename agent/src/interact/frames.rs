@@ -1,5 +1,5 @@
-//! Receives and sends the frames of an interaction, such as `wharf exec`. A frame is one message between the client and
-//! the agent.
+//! Receives and sends the frames of an interaction, such as `wharf exec`. A frame is one message between the
+//! client and the agent.
 
 use std::pin::{Pin, pin};
 
@@ -58,7 +58,8 @@ impl ClientFrames {
                 // Sending fails if the work has ended. Its result contains the reason.
                 let _ = sender.send(chunk).await;
                 if is_last {
-                    // Stop reading, because the next frames do not belong to this input. `work` ends the wait.
+                    // Stop reading, because the next frames do not belong to this input. `work` ends the
+                    // wait.
                     return std::future::pending().await;
                 }
             }

@@ -1,5 +1,5 @@
-//! Actions of users on images, through the Docker Engine API: `docker pull`, `push`, `tag`, `rmi`, `load`, `build` and
-//! others.
+//! Actions of users on images, through the Docker Engine API: `docker pull`, `push`, `tag`, `rmi`, `load`,
+//! `build` and others.
 
 mod archives;
 mod build;
@@ -22,7 +22,8 @@ use super::limits::Limits;
 use super::{InteractionResult, refusal};
 use crate::images::{ExistingImage, ImageResult, TransferOptions, UserImageError, UserImages, find_remote};
 
-/// Carries out an action. `client` receives data from the client, such as an archive to load, and `sender` responds.
+/// Carries out an action. `client` receives data from the client, such as an archive to load, and `sender`
+/// responds.
 pub(super) async fn run(
     builder: Option<&Builder>,
     action: ImageAction,
@@ -31,7 +32,8 @@ pub(super) async fn run(
     sender: &FrameSender,
 ) -> InteractionResult {
     let builder = builder.ok_or_else(|| refusal(Code::Unimplemented, "this node has no image store"))?;
-    // `store` names the registry with the images of the whole cluster. It is empty for the images of this node.
+    // `store` names the registry with the images of the whole cluster. It is empty for the images of this
+    // node.
     let ImageAction { what, store } = action;
     let what = what.ok_or_else(|| refusal(Code::InvalidArgument, "the request contains no action"))?;
     let mut images = UserImages::new(builder.images(), &store);

@@ -1,5 +1,5 @@
-//! Reports details of a task that only its node knows, such as process id, address, mounts and results of health
-//! checks, for `docker inspect`.
+//! Reports details of a task that only its node knows, such as process id, address, mounts and results of
+//! health checks, for `docker inspect`.
 //!
 //! The response has two frames: [`Live`] carries the details, and [`Ended`] closes the interaction.
 
@@ -23,7 +23,8 @@ use crate::worker::{PreparedContainer, Worker};
 
 /// Sends the details of a running task, or of a standalone container, which may be stopped.
 pub(super) async fn inspect(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> InteractionResult {
-    let (worker, task) = (task_handle.worker, task_handle.task);
+    let worker = task_handle.worker;
+    let task = task_handle.task;
     let mut details = match worker.runtime().inspect(&task_handle.container_id).await {
         Ok(running) => Live {
             pid: running.pid,
@@ -108,8 +109,10 @@ async fn find_image_digests(
             config: Some(prepared.image_id.clone()),
         };
     }
-    // The container is not prepared yet, or an earlier version of the agent prepared it and stored no digests.
-    let (worker, task) = (task_handle.worker, task_handle.task);
+    // The container is not prepared yet, or an earlier version of the agent prepared it and stored no
+    // digests.
+    let worker = task_handle.worker;
+    let task = task_handle.task;
     let assigned = worker.assignment(task);
     let Some(spec) = assigned.as_ref().and_then(|task| task.container.as_ref().ok()) else {
         return ImageDigests::default();

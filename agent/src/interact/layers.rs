@@ -1,5 +1,5 @@
-//! Files that a task has changed in its root filesystem: as a list (`docker diff`), as an image (`docker commit`), and
-//! all files as an archive (`docker export`).
+//! Files that a task has changed in its root filesystem: as a list (`docker diff`), as an image
+//! (`docker commit`), and all files as an archive (`docker export`).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,7 +88,8 @@ impl<'a> Layers<'a> {
         let follow_link = true;
         let root = FileHandle::open_local(&snapshot.rootfs, follow_link)
             .map_err(|error| failed(self.task_handle, error))?;
-        let (name, ids) = (PathBuf::from("./"), self.view.ids.clone());
+        let name = PathBuf::from("./");
+        let ids = self.view.ids.clone();
         copy::send_archive(self.task_handle, root, name, ids, MountedContent::Skipped, sender).await
     }
 
@@ -108,8 +109,8 @@ impl<'a> Layers<'a> {
         let layer = self.create_layer(request.pause, &pins).await?;
         // `store` is the registry with the images that all nodes can run, or empty for images of this node.
         if let Some(layer) = layer.as_ref().filter(|_| request.local && request.store.is_empty()) {
-            // Containers of this node can use the image only if all its layers are unpacked. The new layer is on this
-            // node, so no registry is given to download it from.
+            // Containers of this node can use the image only if all its layers are unpacked. The new layer is
+            // on this node, so no registry is given to download it from.
             let unpacked = self.images.ensure_layer(layer, &base.chain_ids, None, &pins).await;
             unpacked.map_err(|error| failed(self.task_handle, error))?;
         }
@@ -177,7 +178,8 @@ impl<'a> Layers<'a> {
         Ok(config)
     }
 
-    /// Describes how the changes were made. As in Docker, the history of a stored image contains the container's command.
+    /// Describes how the changes were made. As in Docker, the history of a stored image contains the
+    /// container's command.
     fn describe_creation(&self, is_stored: bool) -> String {
         let assigned = self.task_handle.worker.assignment(self.task_handle.task).filter(|_| is_stored);
         let spec = assigned.as_ref().and_then(|task| task.container.as_ref().ok());
@@ -203,7 +205,8 @@ impl<'a> Layers<'a> {
 
     /// Returns the image that the task's container was created from.
     async fn find_base_image(&self) -> Result<Arc<ImageRecord>, Refusal> {
-        let (worker, task) = (self.task_handle.worker, self.task_handle.task);
+        let worker = self.task_handle.worker;
+        let task = self.task_handle.task;
         let assigned = worker.assignment(task);
         let spec = assigned.as_ref().and_then(|task| task.container.as_ref().ok());
         // A standalone container keeps its image, also if the image's name refers to another one by now.
@@ -216,15 +219,19 @@ impl<'a> Layers<'a> {
         image.ok_or_else(|| failed(self.task_handle, "its image is no longer on the node"))
     }
 
-    /// Creates a layer from the changes. With `pause`, the task's processes are paused meanwhile, and always resumed,
-    /// also if the client disconnects. `pins` protects the layer from garbage collection.
+    /// Creates a layer from the changes. With `pause`, the task's processes are paused meanwhile, and always
+    /// resumed, also if the client disconnects. `pins` protects the layer from garbage collection.
     async fn create_layer(&self, pause: bool, pins: &Pins) -> Result<Option<CreatedLayer>, Refusal> {
         let runtime = self.task_handle.worker.runtime();
-        // Without a running program, there is nothing to pause. A container that is paused already must stay paused.
+        // Without a running program, there is nothing to pause. A container that is paused already must stay
+        // paused.
         let container = runtime.inspect(&self.task_handle.container_id).await;
         let pause = pause && container.is_ok_and(|container| !container.paused);
-        let (id, key, view) = (self.task_handle.container_id.clone(), self.key.clone(), self.view.clone());
-        let (images, pins) = (self.images.clone(), pins.clone());
+        let id = self.task_handle.container_id.clone();
+        let key = self.key.clone();
+        let view = self.view.clone();
+        let images = self.images.clone();
+        let pins = pins.clone();
         let work = tokio::spawn(async move {
             if pause {
                 runtime.set_paused(&id, true).await.map_err(LayerFailure::Runtime)?;

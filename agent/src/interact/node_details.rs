@@ -26,14 +26,16 @@ use crate::worker::{Worker, list_volumes};
 /// Files that name the operating system.
 const OS_RELEASE: [&str; 2] = ["/etc/os-release", "/usr/lib/os-release"];
 
-/// Sends the details. With `request.sizes`, they include the disk space of tasks, volumes and the build cache.
+/// Sends the details. With `request.sizes`, they include the disk space of tasks, volumes and the build
+/// cache.
 pub(super) async fn describe(
     worker: &Arc<Worker>,
     builder: Option<&Builder>,
     request: DescribeNode,
     sender: &FrameSender,
 ) -> InteractionResult {
-    let (volumes_dir, gateway) = (worker.volumes_dir().to_owned(), worker.gateway());
+    let volumes_dir = worker.volumes_dir().to_owned();
+    let gateway = worker.gateway();
     let os_release = OS_RELEASE.iter().find_map(|path| fs::read_to_string(path).ok()).unwrap_or_default();
     let data_dir = volumes_dir.parent().unwrap_or(&volumes_dir).to_owned();
     let subnet = find_subnet(gateway);

@@ -20,7 +20,8 @@ use wharf_runtime::namespace_thread::run_on_new_thread;
 use super::frames::{ClientFrames, FrameSender};
 use super::{InteractionResult, TaskHandle, invalid_request, refusal, run_blocking};
 
-/// Longest wait for the task to accept. A connection inside a namespace only waits if the task's backlog is full.
+/// Longest wait for the task to accept. A connection inside a namespace only waits if the task's backlog is
+/// full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of addresses that are tried. A task in the node's network has the addresses of all the
 /// node's links.
@@ -89,8 +90,8 @@ async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
         .ok_or_else(|| task.to_refusal(RuntimeError::NotRunning(task.container_id.clone())))
 }
 
-/// Moves this thread into the namespace, and returns a socket for each address there, beginning with the loopback addresses. Some
-/// servers listen only at the address of their host name.
+/// Moves this thread into the namespace, and returns a socket for each address there, beginning with the
+/// loopback addresses. Some servers listen only at the address of their host name.
 fn create_sockets(namespace: &File) -> io::Result<Vec<(TcpSocket, IpAddr)>> {
     setns(namespace, CloneFlags::CLONE_NEWNET)?;
     let own = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {

@@ -7,7 +7,8 @@ use super::{InteractionResult, TaskHandle};
 
 /// Sends a signal to the task's main process, or stops the container if the request has options for that.
 pub(super) async fn kill(task_handle: &TaskHandle<'_>, request: Kill) -> InteractionResult {
-    let (worker, task) = (task_handle.worker, task_handle.task);
+    let worker = task_handle.worker;
+    let task = task_handle.task;
     let Some(stop) = request.stop else {
         worker.signal(task, request.signal).await.map_err(|error| task_handle.to_refusal(error))?;
         return Ok(Ended::default());

@@ -1,6 +1,6 @@
-//! Forwards input and output between a process and the client. While the process runs, all buffers are limited: the
-//! process waits while the client does not read its output, and the client waits while the process does not read its
-//! input.
+//! Forwards input and output between a process and the client. While the process runs, all buffers are
+//! limited: the process waits while the client does not read its output, and the client waits while the
+//! process does not read its input.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -20,23 +20,24 @@ use wharf_runtime::interactive::{Input, Output, Process, Streams, WindowSize};
 use super::frames::{ClientFrames, Disconnected, FrameSender};
 use super::{invalid_request, refusal};
 
-/// Number of bytes of input after which the client is informed that the process has taken them. The client sends at
-/// most `INPUT_WINDOW_SIZE` bytes that are not acknowledged.
+/// Number of bytes of input after which the client is informed that the process has taken them. The client
+/// sends at most `INPUT_WINDOW_SIZE` bytes that are not acknowledged.
 const ACKNOWLEDGE_BYTES: usize = INPUT_WINDOW_SIZE / 4;
 /// Maximum number of bytes of output that are buffered for the client while the process runs.
 const MAX_BUFFERED_BYTES: usize = 64 << 10;
-/// Time after which reading stops once the process has ended, if output is neither read nor sent in this time. Without
-/// a limit, processes that the ended process has started could keep its output open for ever. Output that ends with the
-/// container (`Streams::has_complete_output`) is read completely.
+/// Time after which reading stops once the process has ended, if output is neither read nor sent in this
+/// time. Without a limit, processes that the ended process has started could keep its output open for ever.
+/// Output that ends with the container (`Streams::has_complete_output`) is read completely.
 const DRAIN_TIME: Duration = Duration::from_millis(100);
-/// Maximum number of bytes that are read after the end of the process. Applies to the same output as `DRAIN_TIME`,
-/// because processes that are left could also write for ever.
+/// Maximum number of bytes that are read after the end of the process. Applies to the same output as
+/// `DRAIN_TIME`, because processes that are left could also write for ever.
 const MAX_DRAINED_BYTES: usize = 256 << 10;
 /// Character that a terminal interprets as the end of input.
 const END_OF_TRANSMISSION: u8 = 4;
 
-/// Forwards input and output until the process has ended. Returns its exit code. With `ends_terminal_input`, the end of
-/// the client's input is sent to the process as a character, because a terminal stays open when its input is dropped.
+/// Forwards input and output until the process has ended. Returns its exit code. With `ends_terminal_input`,
+/// the end of the client's input is sent to the process as a character, because a terminal stays open when
+/// its input is dropped.
 pub(super) async fn forward_stdio(
     streams: Streams,
     ends_terminal_input: bool,
@@ -82,8 +83,9 @@ pub(super) fn convert_window_size(size: v1::WindowSize) -> WindowSize {
     WindowSize { rows: to_u16(size.rows), columns: to_u16(size.columns) }
 }
 
-/// Handles frames of the client until it disconnects, detaches or sends an invalid one, and returns which of these has
-/// happened. Input is sent to `queue`. `window` has one permit for each byte of input that the client may still send.
+/// Handles frames of the client until it disconnects, detaches or sends an invalid one, and returns which of
+/// these has happened. Input is sent to `queue`. `window` has one permit for each byte of input that the
+/// client may still send.
 async fn handle_frames(
     client: &mut ClientFrames,
     queue: mpsc::UnboundedSender<Bytes>,
@@ -136,7 +138,8 @@ async fn handle_frames(
     }
 }
 
-/// Writes the client's input to the process. Never returns, so that it can be polled beside the other futures.
+/// Writes the client's input to the process. Never returns, so that it can be polled beside the other
+/// futures.
 async fn write_input(
     input: Option<Input>,
     ends_terminal_input: bool,
@@ -145,7 +148,8 @@ async fn write_input(
     sender: &FrameSender,
 ) {
     let mut input = input;
-    let (mut written, mut acknowledged) = (0, 0);
+    let mut written = 0;
+    let mut acknowledged = 0;
     while let Some(bytes) = chunks.recv().await {
         if let Some(open_input) = &mut input
             && open_input.write_all(&bytes).await.is_err()
@@ -171,10 +175,10 @@ async fn write_input(
     pending::<()>().await;
 }
 
-/// Forwards output until the stream ends, or until a limit is reached after the end of the process (`DRAIN_TIME`).
-/// `frame` creates a frame for the client from some output. `complete` is set if the output ends with the container: it
-/// is then read without a limit. Once the process has ended, output is read even while the client is slow, because the
-/// runtime keeps the remaining output for a limited time only.
+/// Forwards output until the stream ends, or until a limit is reached after the end of the process
+/// (`DRAIN_TIME`). `frame` creates a frame for the client from some output. `complete` is set if the output
+/// ends with the container: it is then read without a limit. Once the process has ended, output is read even
+/// while the client is slow, because the runtime keeps the remaining output for a limited time only.
 async fn forward_output(
     output: Option<Output>,
     frame: fn(Bytes) -> Frame,
@@ -185,8 +189,10 @@ async fn forward_output(
     let Some(mut output) = output else { return Ok(()) };
     let mut buffer = vec![0; FRAME_DATA_SIZE];
     let mut chunks: VecDeque<Bytes> = VecDeque::new();
-    let (mut buffered, mut drained) = (0, 0);
-    let (mut open, mut ended) = (true, false);
+    let mut buffered = 0;
+    let mut drained = 0;
+    let mut open = true;
+    let mut ended = false;
     while open || !chunks.is_empty() {
         tokio::select! {
             biased;

@@ -21,7 +21,8 @@ use wharf_identity::{Connected, Dialer, explain};
 /// Longest time until a controller has answered a read, and a write. The election of a leader takes less.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Divisor of these times for a call after one that no controller has answered, so that users do not wait long again.
+/// Divisor of these times for a call after one that no controller has answered, so that users do not wait
+/// long again.
 const UNREACHABLE_DIVISOR: u32 = 5;
 /// Delay before a call is repeated, possibly at another controller.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -114,7 +115,8 @@ impl Controllers {
 
     /// Starts with another controller next time.
     fn disconnect(&self) {
-        // A call that holds the lock is connecting already, which takes seconds for each controller that drops packets.
+        // A call that holds the lock is connecting already, which takes seconds for each controller that
+        // drops packets.
         if let Some(connected) = self.connected.try_lock().ok().and_then(|mut connected| connected.take()) {
             self.dialer.demote(&connected.address);
         }
@@ -129,8 +131,8 @@ fn new_request(method: &str, body: Bytes) -> Result<http::Request<Body>, Status>
     request.body(Body::new(Full::new(body))).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Receives a complete response, so that the call can be repeated if the connection breaks meanwhile. Returns an error
-/// if another controller, or the same one later, may be able to answer.
+/// Receives a complete response, so that the call can be repeated if the connection breaks meanwhile. Returns
+/// an error if another controller, or the same one later, may be able to answer.
 async fn receive_all(response: http::Response<Body>) -> Result<http::Response<Body>, Status> {
     let (parts, body) = response.into_parts();
     let body = body.collect().await.map_err(|error| unreachable_controller(&error))?;

@@ -45,8 +45,8 @@ pub(super) async fn interact(
     let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
     // The response is dropped when the client has received everything or has disconnected.
     let (response_exists, response_dropped) = oneshot::channel::<()>();
-    // `serve_frames` takes the end of the client's frames for a disconnection. But a client that sends nothing more
-    // still receives frames, so the stream only ends with the response.
+    // `serve_frames` takes the end of the client's frames for a disconnection. But a client that sends
+    // nothing more still receives frames, so the stream only ends with the response.
     let frames = frames.filter_map(|frame| future::ready(frame.ok()));
     let frames = frames.chain(stream::pending()).take_until(response_dropped);
     tokio::spawn(interact::serve_frames(worker, Some(builder), request, frames, sender));

@@ -1,5 +1,5 @@
-//! Objects of the cluster as far as this node knows them, for reads while no controller responds, and the states of
-//! this node's containers, which the controllers learn later.
+//! Objects of the cluster as far as this node knows them, for reads while no controller responds, and the
+//! states of this node's containers, which the controllers learn later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,8 @@ impl LocalObjects {
             Kind::Service => describe_services(tasks()?),
             Kind::Node => vec![ObjectKind::Node(self.describe_node())],
             Kind::Volume => {
-                let (volumes, node) = (worker.stored_volumes().borrow().clone(), self.node_name(&tasks()?));
+                let volumes = worker.stored_volumes().borrow().clone();
+                let node = self.node_name(&tasks()?);
                 volumes
                     .into_iter()
                     .map(|name| ObjectKind::Volume(self.describe_volume(name, &node)))
@@ -98,8 +99,8 @@ impl LocalObjects {
         ObjectKind::Task(described)
     }
 
-    /// Returns the name of the node. Names of containers that its users have created contain it. Without one, only the host
-    /// name is known, to which the controllers may have added a number.
+    /// Returns the name of the node. Names of containers that its users have created contain it. Without one,
+    /// only the host name is known, to which the controllers may have added a number.
     fn node_name(&self, tasks: &[AssignedTask]) -> String {
         let name = tasks.iter().find_map(|task| creating_node(&task.service));
         name.map_or_else(|| self.description.borrow().hostname.clone(), ToOwned::to_owned)
@@ -127,8 +128,9 @@ impl LocalObjects {
     }
 }
 
-/// Updates the standalone containers in an answer of the controllers to their states on this node, which is responsible
-/// for them. `find_report` returns the report of a task whose state the controllers may not know yet.
+/// Updates the standalone containers in an answer of the controllers to their states on this node, which is
+/// responsible for them. `find_report` returns the report of a task whose state the controllers may not know
+/// yet.
 pub(super) fn update_containers(
     response: &mut GetResponse,
     find_report: impl Fn(TaskId) -> Option<TaskReport>,
@@ -204,7 +206,8 @@ fn describe_networks(tasks: &[AssignedTask]) -> Vec<ObjectKind> {
     names.into_iter().map(|name| ObjectKind::Network(network(name))).collect()
 }
 
-/// Returns whether a request means the object with this name. Requests contain the names that the node's socket shows.
+/// Returns whether a request means the object with this name. Requests contain the names that the node's
+/// socket shows.
 fn is_named(name: &str, requested: &str) -> bool {
     name == requested || local_name(name) == requested
 }

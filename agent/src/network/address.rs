@@ -1,5 +1,5 @@
-//! Subnets and addresses of containers, and the IPv6 addresses that belong to their IPv4 addresses. This module
-//! performs no I/O.
+//! Subnets and addresses of containers, and the IPv6 addresses that belong to their IPv4 addresses. This
+//! module performs no I/O.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,8 +10,8 @@ pub use wharf_cluster::model::{IPV6_PREFIX_LENGTH, Subnet, ipv6_of};
 /// IPv6 addresses of containers and services, as [`ipv6_of`] returns them.
 pub const IPV6_NETWORK: &str = "fd77:6861:7266:1::/96";
 
-/// Additional address of the node's DNS server inside containers. Docker's DNS server has the same address, and many
-/// configurations contain it.
+/// Additional address of the node's DNS server inside containers. Docker's DNS server has the same address,
+/// and many configurations contain it.
 pub const DOCKER_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// Returns the IPv4 address that an IPv6 address belongs to, if it was made by [`ipv6_of`].
@@ -46,8 +46,8 @@ impl Cidr {
         Cidr { address, prefix_length: if address.is_ipv4() { 32 } else { 128 } }
     }
 
-    /// Returns the range of all addresses, which is the destination of a default route. `same_family` is any address of
-    /// the wanted family.
+    /// Returns the range of all addresses, which is the destination of a default route. `same_family` is any
+    /// address of the wanted family.
     pub fn default_route(same_family: IpAddr) -> Self {
         let address = match same_family {
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -76,8 +76,8 @@ impl fmt::Display for Cidr {
     }
 }
 
-/// Returns the subnets that the agent chooses from for the node's bridge, in order of preference. They are parts of a
-/// range that is rarely used in local networks.
+/// Returns the subnets that the agent chooses from for the node's bridge, in order of preference. They are
+/// parts of a range that is rarely used in local networks.
 pub fn subnet_candidates() -> impl Iterator<Item = Subnet> {
     let first = Ipv4Addr::new(10, 201, 0, 0).to_bits();
     // Each subnet has a prefix of 20 bits, and therefore 2^12 addresses.
@@ -114,8 +114,9 @@ impl AddressPool {
         self.subnet
     }
 
-    /// Allocates this address. Returns false if it is in use or cannot be assigned to a container. An address outside of
-    /// the subnet belongs to one container of the cluster, for which the controllers have reserved it.
+    /// Allocates this address. Returns false if it is in use or cannot be assigned to a container. An address
+    /// outside of the subnet belongs to one container of the cluster, for which the controllers have reserved
+    /// it.
     pub fn allocate_specific(&mut self, address: Ipv4Addr) -> bool {
         let usable = !self.subnet.contains(address)
             || address > self.subnet.gateway() && address < self.subnet.last_address();
@@ -124,7 +125,8 @@ impl AddressPool {
 
     /// Allocates the next free address. Returns `None` if all addresses are in use.
     pub fn allocate_next(&mut self) -> Option<Ipv4Addr> {
-        let (first, end) = (self.subnet.gateway().to_bits() + 1, self.subnet.last_address().to_bits());
+        let first = self.subnet.gateway().to_bits() + 1;
+        let end = self.subnet.last_address().to_bits();
         let start = if (first..end).contains(&self.next) { self.next } else { first };
         let free = (start..end)
             .chain(first..start)
@@ -150,8 +152,8 @@ mod tests {
 
     #[test]
     fn each_address_is_allocated_once() {
-        // The subnet ends with the broadcast address 10.1.2.7. The node has the address 10.1.2.1, and 10.1.2.3 is in
-        // use.
+        // The subnet ends with the broadcast address 10.1.2.7. The node has the address 10.1.2.1, and
+        // 10.1.2.3 is in use.
         let mut pool = AddressPool::new(subnet("10.1.2.0/29"), ["10.1.2.3".parse().unwrap()]);
         let mut addresses: Vec<String> =
             std::iter::from_fn(|| pool.allocate_next()).map(|address| address.to_string()).collect();

@@ -1,5 +1,5 @@
-//! Attachments of tasks, each stored in a file. Namespaces and links remain in the kernel when the agent stops, and the
-//! files record which task each of them belongs to.
+//! Attachments of tasks, each stored in a file. Namespaces and links remain in the kernel when the agent
+//! stops, and the files record which task each of them belongs to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,7 +21,8 @@ use super::view::ClusterView;
 pub struct Attachment {
     /// Path of the network namespace.
     pub netns: PathBuf,
-    /// Address of the task. If it is in several networks, this is the source address of its connections to the outside.
+    /// Address of the task. If it is in several networks, this is the source address of its connections to
+    /// the outside.
     pub address: Ipv4Addr,
     /// Ports that the task publishes on this node.
     pub ports: Vec<PublishedPort>,
@@ -34,8 +35,8 @@ pub struct Attachment {
     /// CNI networks by VNI, with the task's address there, if it has one. Stored as `plugged`.
     #[serde(default, rename = "plugged")]
     pub cni_addresses: BTreeMap<u32, Option<Ipv4Addr>>,
-    /// VNIs of the networks where the task has an IPv6 address as well. The address in the first one is the source of
-    /// its IPv6 connections to the outside.
+    /// VNIs of the networks where the task has an IPv6 address as well. The address in the first one is the
+    /// source of its IPv6 connections to the outside.
     #[serde(default)]
     pub ipv6: Vec<u32>,
     /// Name servers from the `dns` key, for external names.
@@ -99,7 +100,8 @@ impl Attachment {
         in_networks.chain([self.address.into()]).collect()
     }
 
-    /// Returns the container's routes: each of its addresses, with the destinations for which it is the source address.
+    /// Returns the container's routes: each of its addresses, with the destinations for which it is the
+    /// source address.
     pub(super) fn routes_with_source(&self, view: &ClusterView) -> Vec<SourceRoute> {
         let default_sources = [Some(self.address.into()), self.ipv6_address().map(IpAddr::from)];
         let mut routes: Vec<SourceRoute> =
@@ -159,7 +161,8 @@ impl From<&PublishedPort> for model::PublishedPort {
     }
 }
 
-/// Name under which limited ports are stored. After a downgrade, the agent would otherwise publish them without their limit.
+/// Name under which limited ports are stored. After a downgrade, the agent would otherwise publish them
+/// without their limit.
 const LIMITED_PORTS: &str = "limited_ports";
 
 fn encode_attachment(attached: &Attachment) -> serde_json::Result<Vec<u8>> {
@@ -201,8 +204,8 @@ impl AttachmentStore {
         AttachmentStore(directory.to_owned())
     }
 
-    /// Loads all attachments. Files that cannot be parsed are skipped. The router later removes them, with what is left of
-    /// their tasks.
+    /// Loads all attachments. Files that cannot be parsed are skipped. The router later removes them, with
+    /// what is left of their tasks.
     pub(super) fn load(&self) -> Result<BTreeMap<TaskId, Attachment>, NetworkError> {
         let mut attachments = BTreeMap::new();
         let Some(entries) = if_exists(fs::read_dir(&self.0)).map_err(NetworkError::io("read", &self.0))?

@@ -3,7 +3,8 @@
 use super::path_fault::PathFault;
 use super::view::{ClusterView, TaskEndpoint};
 
-/// Smallest number of turns of ordinary tasks in a round with canaries, so that a share of one percent is possible.
+/// Smallest number of turns of ordinary tasks in a round with canaries, so that a share of one percent is
+/// possible.
 const MIN_TURNS: usize = 100;
 
 impl ClusterView {
@@ -20,10 +21,11 @@ impl ClusterView {
     }
 }
 
-/// Returns a round in which `canaries` have at most `percent` of the turns, counted from its start up to any turn. The
-/// ordinary tasks are repeated for that. Neither list may be empty.
+/// Returns a round in which `canaries` have at most `percent` of the turns, counted from its start up to any
+/// turn. The ordinary tasks are repeated for that. Neither list may be empty.
 pub(super) fn mix_canaries<T: Copy>(ordinary: &[T], canaries: &[T], percent: usize) -> Vec<T> {
-    let (mut round, mut canary_turns) = (Vec::new(), 0);
+    let mut round = Vec::new();
+    let mut canary_turns = 0;
     for target in ordinary.iter().cycle().take(MIN_TURNS.next_multiple_of(ordinary.len())) {
         round.push(*target);
         if (canary_turns + 1) * 100 <= percent * (round.len() + 1) {

@@ -1,7 +1,7 @@
-//! Networks that CNI plugins create (<https://www.cni.dev/docs/spec/>). The node's administrator installs configuration
-//! lists. The plugins of a list run for each container that joins the network, and again when it leaves. The agent
-//! records what the plugins have added. These records survive a restart of the machine, because plugins store allocated
-//! addresses permanently as well.
+//! Networks that CNI plugins create (<https://www.cni.dev/docs/spec/>). The node's administrator installs
+//! configuration lists. The plugins of a list run for each container that joins the network, and again when
+//! it leaves. The agent records what the plugins have added. These records survive a restart of the machine,
+//! because plugins store allocated addresses permanently as well.
 
 mod list;
 mod plugin;
@@ -60,15 +60,16 @@ pub enum CniError {
 #[derive(Debug)]
 pub(super) struct CniRunner {
     options: CniOptions,
-    /// Connections that exist, or are being created or removed: the task and the VNI, the cluster's number for the
-    /// network.
+    /// Connections that exist, or are being created or removed: the task and the VNI, the cluster's number
+    /// for the network.
     active: Mutex<BTreeSet<(TaskId, u32)>>,
 }
 
 /// Record of what plugins have added, or were about to add.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
-    /// Copy of the configuration list, so that the same plugins remove the connection even if the file has changed.
+    /// Copy of the configuration list, so that the same plugins remove the connection even if the file has
+    /// changed.
     list: PluginList,
     /// Name of the interface inside the container.
     interface: String,
@@ -81,8 +82,8 @@ struct Record {
 /// Container that plugins run for.
 struct Container<'a> {
     task: TaskId,
-    /// Network namespace of the container. `None` when leftovers are removed, because the namespace may no longer
-    /// exist.
+    /// Network namespace of the container. `None` when leftovers are removed, because the namespace may no
+    /// longer exist.
     netns: Option<&'a Path>,
 }
 
@@ -92,8 +93,8 @@ impl CniRunner {
         CniRunner { options, active: Mutex::new(active.collect()) }
     }
 
-    /// Connects a container to a network. Returns the container's address in the network, if it has one. After an error,
-    /// the worker repeats the call for a running container.
+    /// Connects a container to a network. Returns the container's address in the network, if it has one.
+    /// After an error, the worker repeats the call for a running container.
     pub(super) async fn connect(
         &self,
         task: TaskId,
@@ -108,7 +109,8 @@ impl CniRunner {
         let container = Container { task, netns: Some(netns) };
         let added = self.add(&container, vni, network).await;
         if added.is_err() {
-            // The specification requires this, because the plugins that ran before the failed one have made changes.
+            // The specification requires this, because the plugins that ran before the failed one have made
+            // changes.
             self.remove_or_log(&container, vni).await;
         }
         added
@@ -131,8 +133,8 @@ impl CniRunner {
                 .map(|number| format!("eth{number}"))
                 .find(|name| !in_use.contains(name))
                 .unwrap_or_default(),
-            // The node's containers use a part of the network's addresses. Its first address is the node's own, and its last
-            // one is the broadcast address.
+            // The node's containers use a part of the network's addresses. Its first address is the node's
+            // own, and its last one is the broadcast address.
             runtime: json!({ "ipRanges": [[{
                 "subnet": network.subnet.to_string(),
                 "rangeStart": Ipv4Addr::from_bits(network.node_subnet.gateway().to_bits() + 1),
@@ -141,7 +143,8 @@ impl CniRunner {
             result: Value::Null,
         };
         let path = self.record_path(container.task, vni);
-        // The record is written before the plugins run, so that everything that they add is removed later in any case.
+        // The record is written before the plugins run, so that everything that they add is removed later in
+        // any case.
         write_record(&path, &record)?;
         for plugin in &record.list.plugins {
             let result = self.run_plugin(Command::Add, container, &record, plugin).await?;
@@ -156,8 +159,8 @@ impl CniRunner {
         self.remove_or_log(&Container { task, netns: Some(netns) }, vni).await;
     }
 
-    /// Tries again to remove connections whose removal failed, and removes connections from before a restart of the
-    /// machine.
+    /// Tries again to remove connections whose removal failed, and removes connections from before a restart
+    /// of the machine.
     pub(super) async fn remove_leftovers(&self) {
         let records = match self.list_records() {
             Ok(records) => records,
@@ -236,8 +239,8 @@ fn write_record(path: &Path, record: &Record) -> Result<(), CniError> {
     written.map_err(|source| CniError::Io { path: path.to_owned(), source })
 }
 
-/// Reads a record. Returns `None` if the file is missing or incomplete. An incomplete file means that the machine lost
-/// power while it was written, before plugins had added anything.
+/// Reads a record. Returns `None` if the file is missing or incomplete. An incomplete file means that the
+/// machine lost power while it was written, before plugins had added anything.
 fn read_record(path: &Path) -> Result<Option<Record>, CniError> {
     let bytes = if_exists(fs::read(path)).map_err(|source| CniError::Io { path: path.to_owned(), source })?;
     Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))

@@ -1,18 +1,20 @@
 //! Deletes outdated entries from the kernel's connection tracking table (conntrack).
 //!
-//! The packet filter selects the target of a UDP client's first packet. The kernel then sends the client's further packets
-//! to the same target until the client pauses for some time. Some clients never do, such as log senders and telephones. So
-//! entries are outdated if they lead
+//! The packet filter selects the target of a UDP client's first packet. The kernel then sends the client's
+//! further packets to the same target until the client pauses for some time. Some clients never do, such as
+//! log senders and telephones. So entries are outdated if they lead
 //!
 //! * to a task that has stopped;
-//! * from a published port to anything else than its current targets. While a service has no task, its clients' packets
-//!   get entries that lead to the node itself.
+//! * from a published port to anything else than its current targets. While a service has no task, its
+//!   clients' packets get entries that lead to the node itself.
 //!
-//! TCP clients notice that their server no longer answers, and connect again. But the entry of an attempt that a lost task never answered
-//! stays for two minutes, and leads the next connection from the same port to that task, too. So these entries are also outdated.
+//! TCP clients notice that their server no longer answers, and connect again. But the entry of an attempt
+//! that a lost task never answered stays for two minutes, and leads the next connection from the same port to
+//! that task, too. So these entries are also outdated.
 //!
-//! The kernel has no index for such entries, and needs milliseconds even to search an empty table. So a node searches only
-//! for tasks to which it has led connections. The numbers of attributes are from `linux/netfilter/nfnetlink_conntrack.h`.
+//! The kernel has no index for such entries, and needs milliseconds even to search an empty table. So a node
+//! searches only for tasks to which it has led connections. The numbers of attributes are from
+//! `linux/netfilter/nfnetlink_conntrack.h`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -58,8 +60,8 @@ pub(super) type StoppedTasks = BTreeSet<(Protocol, IpAddr)>;
 pub(super) struct ConntrackCleaner {
     /// Changes since the last run.
     pending: Mutex<Changes>,
-    /// Locked while the kernel's table is read, which takes long if the table is large. Callers that arrive meanwhile share
-    /// the next run.
+    /// Locked while the kernel's table is read, which takes long if the table is large. Callers that arrive
+    /// meanwhile share the next run.
     socket: Mutex<Socket>,
     /// Set once a failure was logged.
     failure_logged: AtomicBool,
@@ -151,8 +153,8 @@ fn delete_entries(socket: &mut Socket, changes: &Changes) -> nix::Result<()> {
     Ok(())
 }
 
-/// Returns the request that deletes exactly this entry. Without its addresses, the kernel would delete all entries. The id
-/// spares a later entry with the same addresses.
+/// Returns the request that deletes exactly this entry. Without its addresses, the kernel would delete all
+/// entries. The id spares a later entry with the same addresses.
 fn create_deletion(family: u8, entry: &[u8]) -> Option<Message> {
     let original = encode_nested(ORIGINAL, &[find_attribute(entry, &[ORIGINAL])?.to_vec()]);
     let copy =
@@ -227,7 +229,8 @@ mod tests {
 
     #[test]
     fn only_entries_that_lead_to_wrong_targets_are_deleted() {
-        // Protocol and options, destination and its port, target, and the round in which the entry is deleted.
+        // Protocol and options, destination and its port, target, and the round in which the entry is
+        // deleted.
         let table = [
             ("tcp --state SYN_SENT", "10.64.0.5", 80, "10.64.1.9", Some(1)),
             ("tcp --state SYN_SENT --orig-zone 5", "10.64.0.5", 80, "10.64.1.9", Some(1)),

@@ -35,18 +35,19 @@ pub(crate) const DIRECTORY: &str = "names";
 const SOCKET: &str = "socket";
 /// Timeout for receiving the sockets of a running process.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest time between two attempts to start a process, so that not every change of a task waits for a failure.
+/// Shortest time between two attempts to start a process, so that not every change of a task waits for a
+/// failure.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Request from an agent or a later server process, as one line of JSON. Another version may send `HandOver` and
-/// `Stop`, so their form must not change. `Update` only comes from the agent that started this process, which has the
-/// same version.
+/// Request from an agent or a later server process, as one line of JSON. Another version may send `HandOver`
+/// and `Stop`, so their form must not change. `Update` only comes from the agent that started this process,
+/// which has the same version.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request<'a> {
     /// Answer queries from new data. The response is `true`, and further requests may follow.
     Update(Box<DnsUpdate<'a>>),
-    /// Send the sockets, and exit when the next byte arrives. If the connection closes before that, the successor has
-    /// failed and this process continues.
+    /// Send the sockets, and exit when the next byte arrives. If the connection closes before that, the
+    /// successor has failed and this process continues.
     HandOver,
     /// Exit. Sent as `End`.
     #[serde(rename = "End")]
@@ -102,7 +103,8 @@ enum ServerState {
     NotRunning,
     /// A start has failed at this time.
     Failed(Instant),
-    /// The process is running and has received this data. The connection stays open, because a new one costs more than an update.
+    /// The process is running and has received this data. The connection stays open, because a new one costs
+    /// more than an update.
     Running(Connection, Arc<DnsData>),
     /// The process has been stopped and must not be started again.
     Stopped,
@@ -119,8 +121,8 @@ impl Supervisor {
         self.trouble.lock().clone()
     }
 
-    /// Sends the latest data to the process, starting it if needed. If several callers wait, one message serves all of
-    /// them. A failed start is recorded in [`Supervisor::trouble`].
+    /// Sends the latest data to the process, starting it if needed. If several callers wait, one message
+    /// serves all of them. A failed start is recorded in [`Supervisor::trouble`].
     pub(crate) async fn update(self: &Arc<Self>) {
         let mut state = self.state.lock().await;
         let current = self.data.borrow().clone();
@@ -160,7 +162,8 @@ impl Supervisor {
         let DnsServerOptions { program, directory, address, upstream } = &self.options;
         let failed = || directory.display().to_string();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).with_context(failed)?;
-        let (log, address) = (format!("wharf_agent={}", LevelFilter::current()), address.to_string());
+        let log = format!("wharf_agent={}", LevelFilter::current());
+        let address = address.to_string();
         let args = ["--log", &log, "names"].map(OsStr::new);
         let process_args = [directory.as_os_str(), address.as_ref(), upstream.as_os_str()];
         let child = start(program.as_deref(), args.into_iter().chain(process_args)).await?;
@@ -172,8 +175,8 @@ impl Supervisor {
         // With its first data, the process starts to answer queries and tells all previous processes to exit.
         send_data(&mut connection, data, None).await.with_context(failed)?;
         fs::rename(&socket, directory.join(SOCKET)).with_context(failed)?;
-        // Delete the sockets that other processes left because their agent stopped while it started them. These processes
-        // were told to exit too.
+        // Delete the sockets that other processes left because their agent stopped while it started them.
+        // These processes were told to exit too.
         let entries = fs::read_dir(directory).with_context(failed)?.flatten();
         for entry in entries.filter(|entry| entry.file_name() != SOCKET) {
             fs::remove_file(entry.path()).with_context(failed)?;
@@ -214,8 +217,8 @@ pub(super) async fn choose_port(run_dir: &Path, bridge: &str, gateway: Ipv4Addr)
     if needs_standard_port { DNS_PORT } else { OWN_DNS_PORT }
 }
 
-/// Returns the address at which a running process of any version listens. The process continues, because the handover is
-/// not completed.
+/// Returns the address at which a running process of any version listens. The process continues, because the
+/// handover is not completed.
 fn ask_for_address(socket: &Path) -> io::Result<SocketAddr> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(HANDOVER_TIMEOUT))?;
@@ -224,8 +227,8 @@ fn ask_for_address(socket: &Path) -> io::Result<SocketAddr> {
     UdpSocket::from(sockets.into_iter().next().ok_or(io::ErrorKind::InvalidData)?).local_addr()
 }
 
-/// Copies the log of a DNS server process to the agent's log. Starts another process if this one exits without being
-/// replaced.
+/// Copies the log of a DNS server process to the agent's log. Starts another process if this one exits
+/// without being replaced.
 fn supervise(supervisor: Weak<Supervisor>, mut child: Child) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         if let Some(mut log) = child.stderr.take() {

@@ -1,5 +1,5 @@
-//! Sets up the encryption of traffic to other nodes: by the kernel's WireGuard, or by a separate process if the kernel has
-//! none.
+//! Sets up the encryption of traffic to other nodes: by the kernel's WireGuard, or by a separate process if
+//! the kernel has none.
 
 mod kernel;
 mod peers;
@@ -32,7 +32,8 @@ const PROPAGATION_TIME: Duration = Duration::from_secs(60);
 /// Options for encryption.
 #[derive(Debug)]
 pub(super) struct EncryptionOptions {
-    /// Program `wharf-agent`, which also runs as the encryption process. By default it is the program of this process.
+    /// Program `wharf-agent`, which also runs as the encryption process. By default it is the program of this
+    /// process.
     pub(super) program: Option<PathBuf>,
     /// Directory for keys, which is accessible to this user only.
     pub(super) directory: PathBuf,
@@ -77,8 +78,8 @@ impl Encryption {
         *connected_since = is_connected.then(|| connected_since.unwrap_or_else(Instant::now));
     }
 
-    /// Sets the WireGuard device's peers, creating it if needed. Returns whether it was created. Packets of other nodes
-    /// arrive at `node_address`, through a link with `underlay_mtu`.
+    /// Sets the WireGuard device's peers, creating it if needed. Returns whether it was created. Packets of
+    /// other nodes arrive at `node_address`, through a link with `underlay_mtu`.
     ///
     /// # Errors
     /// If neither the kernel nor a process can encrypt.
@@ -98,12 +99,13 @@ impl Encryption {
             Request::SetPeers { tunnel_address, node_address, peers: peers.nodes.clone(), key_lifetime };
         let client = ProcessClient(&self.options);
         let mut previous_key = None;
-        // A process of an older version is replaced only if that is necessary, because the new one has another key.
+        // A process of an older version is replaced only if that is necessary, because the new one has
+        // another key.
         let passes_nat = peers.needs_process || peers.nodes.iter().any(|peer| peer.way.passes_nat());
         let is_usable = !passes_nat || client.send_if_running(&Request::ConfirmNatSupport).await.is_some();
         let running = if is_usable { client.send_if_running(&request).await } else { None };
-        // An encryption process accepts all packets of a node from its address on the device. The kernel needs a source
-        // address for each key ([`derive_key_address`]).
+        // An encryption process accepts all packets of a node from its address on the device. The kernel
+        // needs a source address for each key ([`derive_key_address`]).
         let (keys, source, is_created) = if let Some(key) = running {
             (Keys::from(key), tunnel_address, false)
         } else {
@@ -112,9 +114,10 @@ impl Encryption {
                 tracing::warn!("the WireGuard device is missing: repairing it");
             }
             create_directory(&self.options.directory).map_err(failed)?;
-            let kernel_device = match peers.needs_process {
-                true => netlink.delete_link(WIREGUARD_DEVICE).await.map(|_| KernelWireguard::Unavailable)?,
-                false => netlink.create_wireguard(WIREGUARD_DEVICE).await?,
+            let kernel_device = if peers.needs_process {
+                netlink.delete_link(WIREGUARD_DEVICE).await.map(|_| KernelWireguard::Unavailable)?
+            } else {
+                netlink.create_wireguard(WIREGUARD_DEVICE).await?
             };
             if kernel_device != KernelWireguard::Unavailable {
                 let mut kernel = KernelDevice::open(&self.options.directory).map_err(failed)?;
@@ -127,12 +130,14 @@ impl Encryption {
         };
         let device =
             WireguardDevice { address: tunnel_address, source, mtu: calculate_wireguard_mtu(underlay_mtu) };
-        // The kernel also reports settings that stay the same, and each report causes a comparison of all networks.
+        // The kernel also reports settings that stay the same, and each report causes a comparison of all
+        // networks.
         if is_created || self.device() != Some(device) {
             netlink.configure_wireguard(WIREGUARD_DEVICE, device).await?;
             *self.device.lock() = Some(device);
         }
-        // The route now has the address of the new key as its source, so nothing uses the previous address any more.
+        // The route now has the address of the new key as its source, so nothing uses the previous address
+        // any more.
         if let Some(key) = previous_key {
             netlink
                 .remove_address(netlink.link_index(WIREGUARD_DEVICE).await?, derive_key_address(key).into())
@@ -143,16 +148,17 @@ impl Encryption {
         Ok(is_created)
     }
 
-    /// Returns the age at which the next key replaces the current one, or `None` while other nodes may not know it yet.
-    /// If keys live shorter than [`PROPAGATION_TIME`], a connection for the lifetime of a key is enough.
+    /// Returns the age at which the next key replaces the current one, or `None` while other nodes may not
+    /// know it yet. If keys live shorter than [`PROPAGATION_TIME`], a connection for the lifetime of a key is
+    /// enough.
     fn max_key_age(&self) -> Option<Duration> {
         let key_lifetime = self.options.key_lifetime;
         let connected_since = (*self.connected_since.lock())?;
         (connected_since.elapsed() >= PROPAGATION_TIME.min(key_lifetime)).then_some(key_lifetime)
     }
 
-    /// Makes the next call of [`Encryption::set_peers`] check whether the device still exists and whether a key must be
-    /// replaced.
+    /// Makes the next call of [`Encryption::set_peers`] check whether the device still exists and whether a
+    /// key must be replaced.
     pub(super) async fn schedule_check(&self) {
         *self.configured_peers.lock().await = None;
     }
@@ -182,7 +188,8 @@ fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> NetworkError {
     NetworkError::Other(format!("{effect}: {}", error.into()))
 }
 
-/// Stops the encryption process, and deletes the WireGuard device and the directory of its keys, if they exist.
+/// Stops the encryption process, and deletes the WireGuard device and the directory of its keys, if they
+/// exist.
 ///
 /// # Errors
 /// If the kernel refuses an operation.

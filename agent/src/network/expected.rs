@@ -1,5 +1,6 @@
-//! Lists the links, entries and sysctls that the node's networks consist of, and finds what the kernel lacks. The router adds
-//! the same lists when it configures a network, so it compares exactly what it has set up. This module does no I/O.
+//! Lists the links, entries and sysctls that the node's networks consist of, and finds what the kernel lacks.
+//! The router adds the same lists when it configures a network, so it compares exactly what it has set up.
+//! This module does no I/O.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -26,14 +27,14 @@ pub(super) fn list_tunnel_sysctls(name: &str, network: &NetworkConfig) -> Vec<Sy
     ipv4.into_iter().chain(ipv6).collect()
 }
 
-/// Returns the entries of a network without its peers. The node's addresses are on the VXLAN device `tunnel`, or on the
-/// bridge if the network only has containers of this node.
+/// Returns the entries of a network without its peers. The node's addresses are on the VXLAN device `tunnel`,
+/// or on the bridge if the network only has containers of this node.
 pub(super) fn list_network_entries(network: &NetworkConfig, bridge: u32, tunnel: Option<u32>) -> Vec<Entry> {
     let mut entries = Vec::new();
     for address in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
         entries.push(Entry::host_address(tunnel.unwrap_or(bridge), address));
-        // Virtual IPs have no routes of their own. The packet filter translates packets that the node itself sends to
-        // them.
+        // Virtual IPs have no routes of their own. The packet filter translates packets that the node itself
+        // sends to them.
         let route = Route::on_link(Cidr::of_subnet(network.subnet, address), bridge);
         entries.push(Entry::Route(Route { source: Some(address), ..route }));
         if network.is_ingress && tunnel.is_some() {
@@ -43,16 +44,17 @@ pub(super) fn list_network_entries(network: &NetworkConfig, bridge: u32, tunnel:
     entries
 }
 
-/// Returns the entries that lead through the VXLAN device `link` to the subnet of another node, which has the first address
-/// of the subnet itself: a route through this address, a neighbour entry with the node's hardware address, and the endpoint
-/// of the tunnel for this hardware address.
+/// Returns the entries that lead through the VXLAN device `link` to the subnet of another node, which has the
+/// first address of the subnet itself: a route through this address, a neighbour entry with the node's
+/// hardware address, and the endpoint of the tunnel for this hardware address.
 pub(super) fn list_peer_entries(network: &NetworkConfig, link: u32, peer: &PeerNode) -> Vec<Entry> {
     let mac_address = derive_mac_address(peer.subnet.network_address());
     let mut entries = vec![Entry::TunnelEndpoint { link, mac_address, endpoint: peer.address }];
     for gateway in dual_stack_addresses(peer.subnet.network_address(), network.ipv6) {
         entries.push(Entry::Neighbour { link, address: gateway, mac_address });
         if gateway.is_ipv6() {
-            // Unlike IPv4, IPv6 rejects a gateway that has a better route by another link, even with the onlink flag.
+            // Unlike IPv4, IPv6 rejects a gateway that has a better route by another link, even with the
+            // onlink flag.
             entries.push(Entry::Route(Route::on_link(Cidr::host(gateway), link)));
         }
         let route = Route::through(gateway, Cidr::of_subnet(peer.subnet, gateway), link);
@@ -71,7 +73,8 @@ pub(super) fn list_peer_entries(network: &NetworkConfig, link: u32, peer: &PeerN
     entries
 }
 
-/// Returns the routes to an address of another node's container that is not in `peer_subnet`, the node's subnet.
+/// Returns the routes to an address of another node's container that is not in `peer_subnet`, the node's
+/// subnet.
 pub(super) fn list_fixed_address_routes(
     network: &NetworkConfig,
     link: u32,
@@ -170,7 +173,9 @@ impl<'a> Comparison<'a> {
         let sysctls =
             [Sysctl::forward_ipv4()].into_iter().chain(has_ipv6.then(Sysctl::forward_ipv6)).collect();
         let mut comparison = Comparison { kernel, bridge, link_differences, sysctls, entries, filter };
-        let (name, subnet, gateway) = (&bridge.name, bridge.subnet, bridge.subnet.gateway());
+        let name = &bridge.name;
+        let subnet = bridge.subnet;
+        let gateway = bridge.subnet.gateway();
         let settings = LinkSettings {
             mac_address: Some(derive_mac_address(gateway)),
             mtu: Some(DEFAULT_MTU),
@@ -234,7 +239,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Adds a network with its peers. `choose_transport` tells how a VXLAN device reaches other nodes, if it can.
+    /// Adds a network with its peers. `choose_transport` tells how a VXLAN device reaches other nodes, if it
+    /// can.
     pub(super) fn add_network(
         &mut self,
         vni: u32,
@@ -273,8 +279,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Adds the node's end of a container's link. The other end belongs to the container, which may change it on purpose, as
-    /// the client of a VPN does.
+    /// Adds the node's end of a container's link. The other end belongs to the container, which may change it
+    /// on purpose, as the client of a VPN does.
     pub(super) fn add_container(&mut self, end: &ContainerEnd) {
         let mac_address = Some(derive_mac_address(self.bridge.subnet.gateway()));
         let settings = LinkSettings { mac_address, group: Some(self.bridge.group), mtu: None };

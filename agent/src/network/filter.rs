@@ -1,5 +1,5 @@
-//! Applies the packet filter rules that the module [`rules`](super::rules) computes to the kernel. Changes go through
-//! netlink. `nft` writes the whole table at the start, and whenever it is not as it should be.
+//! Applies the packet filter rules that the module [`rules`](super::rules) computes to the kernel. Changes go
+//! through netlink. `nft` writes the whole table at the start, and whenever it is not as it should be.
 
 mod comparison;
 mod listing;
@@ -86,7 +86,8 @@ impl PacketFilter {
         Ok(filter)
     }
 
-    /// Applies the rules for the inputs that `current` returns. Returns the published UDP ports that now have other targets.
+    /// Applies the rules for the inputs that `current` returns. Returns the published UDP ports that now have
+    /// other targets.
     pub(super) async fn apply(
         &self,
         current: impl FnOnce() -> Inputs + Send,
@@ -95,7 +96,8 @@ impl PacketFilter {
         let previous = table.rules.inputs().clone();
         let update = table.rules.update(current());
         table.changed_targets.extend(update.udp_targets);
-        let (changes, nftables) = (update.changes, self.nftables.clone());
+        let changes = update.changes;
+        let nftables = self.nftables.clone();
         let is_small = changes.len() <= MAX_INLINE_CHANGES;
         // The table stays locked until the transaction has ended, also if this function is cancelled.
         let commit = move || {
@@ -131,7 +133,8 @@ impl PacketFilter {
         Ok(())
     }
 
-    /// Returns whether another program has changed any table since the agent's table was last compared or written.
+    /// Returns whether another program has changed any table since the agent's table was last compared or
+    /// written.
     pub(super) fn has_foreign_changes(&self) -> bool {
         self.nftables.count_foreign_transactions() != *self.known_foreign_changes.lock()
     }
@@ -150,7 +153,8 @@ impl PacketFilter {
 
     /// Deletes the records of the connections to stopped tasks. Returns the tasks that may have had any.
     pub(super) fn take_reached_tasks(&self, stopped: &BTreeSet<IpAddr>) -> StoppedTasks {
-        let (mut reached, mut deletions) = (StoppedTasks::new(), Vec::new());
+        let mut reached = StoppedTasks::new();
+        let mut deletions = Vec::new();
         for address in stopped {
             let is_unrecorded = self.unrecorded.lock().remove(address);
             for protocol in [Protocol::Tcp, Protocol::Udp] {
@@ -167,11 +171,12 @@ impl PacketFilter {
         reached
     }
 
-    /// Makes the next [`PacketFilter::apply`] write the whole table if another program has deleted or flushed it.
+    /// Makes the next [`PacketFilter::apply`] write the whole table if another program has deleted or flushed
+    /// it.
     pub(super) async fn check_guard_chain(&self) {
         let mut table = self.table.lock().await;
-        // The guard chain always has rules that end with `accept`, so without them the table was flushed. (The line with
-        // its policy ends with a semicolon.)
+        // The guard chain always has rules that end with `accept`, so without them the table was flushed.
+        // (The line with its policy ends with a semicolon.)
         if !self.guard_chain.read().await.is_ok_and(|rules| rules.contains("accept\n")) {
             let name = &self.bridge.name;
             tracing::warn!(
@@ -182,8 +187,8 @@ impl PacketFilter {
         }
     }
 
-    /// Compares the whole table with what it should be, unless nothing has changed since the last time. Writes it again if
-    /// it differs.
+    /// Compares the whole table with what it should be, unless nothing has changed since the last time.
+    /// Writes it again if it differs.
     pub(super) async fn repair_table(&self) -> Result<(), NetworkError> {
         *self.known_foreign_changes.lock() = self.nftables.count_foreign_transactions();
         let count = self.nftables.count_transactions().map(|transactions| transactions.all);
@@ -198,7 +203,8 @@ impl PacketFilter {
                 "the packet filter's table is wrong: creating it again"
             );
             let mut table = self.table.lock().await;
-            (table.rules, table.is_outdated) = (Rules::new(table.rules.inputs().clone()), true);
+            table.rules = Rules::new(table.rules.inputs().clone());
+            table.is_outdated = true;
             table.mark_all_targets_changed();
             self.write_table(&mut table).await?;
         }
@@ -206,14 +212,16 @@ impl PacketFilter {
         Ok(())
     }
 
-    /// Computes all rules again, and compares them with the result of the single changes, here and in the kernel.
+    /// Computes all rules again, and compares them with the result of the single changes, here and in the
+    /// kernel.
     async fn find_differences(&self) -> Result<Vec<String>, NetworkError> {
         let list = format!("list table inet {}\n", self.bridge.name);
         let table = self.table.lock().await;
         if !table.rules.is_equivalent_to(&Rules::new(table.rules.inputs().clone())) {
             return Ok(vec!["the agent has missed a change".to_owned()]);
         }
-        let (script, actual) = (table.rules.render(&self.bridge, table.byte_order), run_nft(&list).await?);
+        let script = table.rules.render(&self.bridge, table.byte_order);
+        let actual = run_nft(&list).await?;
         drop(table);
         comparison::list_differences(&script, &list, &actual).await
     }

@@ -1,8 +1,9 @@
-//! Other packet filters of the node. Each of them sees the packets of containers, and may drop packets that the agent's
-//! own table accepts.
+//! Other packet filters of the node. Each of them sees the packets of containers, and may drop packets that
+//! the agent's own table accepts.
 //!
-//! The agent opens iptables, which Docker, ufw and many cloud images use, with chains of its own ([`jumps`]). It does not
-//! change firewalld or tables that an administrator wrote. If these block containers ([`ruleset`]), the node is troubled.
+//! The agent opens iptables, which Docker, ufw and many cloud images use, with chains of its own ([`jumps`]).
+//! It does not change firewalld or tables that an administrator wrote. If these block containers
+//! ([`ruleset`]), the node is troubled.
 
 mod iptables;
 mod jumps;
@@ -82,8 +83,8 @@ impl Firewalls {
         self.trouble.lock().clone()
     }
 
-    /// Makes the other packet filters accept the traffic of containers, and updates [`Firewalls::trouble`]. `ipv6` states
-    /// whether containers have IPv6 addresses.
+    /// Makes the other packet filters accept the traffic of containers, and updates [`Firewalls::trouble`].
+    /// `ipv6` states whether containers have IPv6 addresses.
     pub(super) async fn accept_containers(&self, ipv6: bool) {
         let mut last_check = self.last_check.lock().await;
         let version = self.read_version(ipv6);
@@ -96,7 +97,8 @@ impl Firewalls {
             Some(last) => last.blockage.clone(),
             None => self.open_firewalls(ipv6).await,
         };
-        // Firewalls block everything for a moment while they reload, so only a second check confirms a new blockage.
+        // Firewalls block everything for a moment while they reload, so only a second check confirms a new
+        // blockage.
         let is_confirmed = last_check.as_ref().is_none_or(|last| last.blockage.is_some());
         self.report(blockage.as_ref().filter(|_| is_confirmed));
         *last_check = Some(Check { version, blockage });
@@ -139,7 +141,8 @@ impl Firewalls {
     /// Opens iptables. Returns the first firewall that still blocks containers.
     async fn open_firewalls(&self, ipv6: bool) -> Option<BlockingFirewall> {
         let chains = list_chains().await.inspect_err(|error| self.warn_of_unread_rules(error));
-        let (chains, mut blockage) = (chains.unwrap_or_default(), None);
+        let chains = chains.unwrap_or_default();
+        let mut blockage = None;
         for tool in Iptables::ALL {
             let is_in_use = match tool.backend {
                 Backend::Nftables => ["INPUT", "FORWARD", jumps::DOCKER_CHAIN]
@@ -177,7 +180,8 @@ impl Firewalls {
                 return None;
             }
         };
-        let (listing, mut blockage) = (Listing::parse(&listed), None);
+        let listing = Listing::parse(&listed);
+        let mut blockage = None;
         for own in self.list_own_chains(tool) {
             let Some(repair) = listing.plan_repair(&own) else { continue };
             match program.apply(&repair.commands).await {

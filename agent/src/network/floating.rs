@@ -1,7 +1,8 @@
 //! Keeps the cluster's floating address on one of the nodes in its network.
 //!
-//! The leader only names the nodes that may have the address. They agree among themselves by ARP, so the address also survives
-//! the loss of a machine that has the only controller. The kernel removes it when its agent stops renewing it.
+//! The leader only names the nodes that may have the address. They agree among themselves by ARP, so the
+//! address also survives the loss of a machine that has the only controller. The kernel removes it when its
+//! agent stops renewing it.
 
 mod arp;
 mod claim;
@@ -92,7 +93,8 @@ impl FloatingAddress {
 
     /// Takes the part that the leader has given this node. Without an address, the node has none.
     pub(crate) async fn assign(&self, order: &v1::FloatingAddress) {
-        let (mut part, address) = (self.part.lock().await, order.address.parse().ok());
+        let mut part = self.part.lock().await;
+        let address = order.address.parse().ok();
         if address.is_none() && part.is_none() {
             return;
         }
@@ -105,7 +107,8 @@ impl FloatingAddress {
         }
         if let Some(address) = address {
             let part = part.get_or_insert_with(|| Part::new(address, order.rank));
-            (part.rank, part.takes_over) = (order.rank, order.takes_over);
+            part.rank = order.rank;
+            part.takes_over = order.takes_over;
             self.has_new_part.notify_one();
         }
         let text = format!("{} {}", order.address, order.rank);
@@ -175,7 +178,8 @@ impl Part {
     /// Returns who has the address, if this tick shows it.
     async fn tick(&mut self, is_connected: bool) -> Result<Option<String>> {
         // The leader's request is out of date if it cannot be followed now.
-        let (address, takes_over) = (self.address, std::mem::take(&mut self.takes_over));
+        let address = self.address;
+        let takes_over = std::mem::take(&mut self.takes_over);
         let link = match &mut self.link {
             Some(link) => link,
             missing => missing.insert(Link::find(address).await?),

@@ -1,6 +1,6 @@
-//! Forwards ports of the machine to containers of a rootless agent, by copying the data between sockets in both
-//! networks. The process that does this (`rootless/holder.rs`) is in the agent's network namespace, except for one thread, which opens
-//! the sockets in the machine's network.
+//! Forwards ports of the machine to containers of a rootless agent, by copying the data between sockets in
+//! both networks. The process that does this (`rootless/holder.rs`) is in the agent's network namespace,
+//! except for one thread, which opens the sockets in the machine's network.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,8 +18,8 @@ use wharf_cluster::model::{AddressRange, Protocol};
 
 /// Timeout for connecting to a container.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time without responses after which the socket for a UDP client is closed. The client's next datagram is then
-/// forwarded from another port.
+/// Time without responses after which the socket for a UDP client is closed. The client's next datagram is
+/// then forwarded from another port.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum number of simultaneous clients of a UDP port. Datagrams of further clients are dropped.
 const MAX_CLIENTS: usize = 1024;
@@ -92,8 +92,8 @@ impl HostSocket {
     }
 }
 
-/// Forwards each connection to another address. Open connections continue when this future is dropped. Agents that run
-/// as root use this function for ports on the node's `::1`.
+/// Forwards each connection to another address. Open connections continue when this future is dropped. Agents
+/// that run as root use this function for ports on the node's `::1`.
 pub(crate) async fn forward_tcp(
     listener: TcpListener,
     to: SocketAddrV4,
@@ -109,7 +109,8 @@ pub(crate) async fn forward_tcp(
         }
         let mut limit = limit.clone();
         tokio::spawn(async move {
-            // If the target doesn't accept the connection, the client only sees that its own connection is closed.
+            // If the target doesn't accept the connection, the client only sees that its own connection is
+            // closed.
             if let Ok(Ok(mut container)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await {
                 let (_, _) = (client.set_nodelay(true), container.set_nodelay(true));
                 // A narrower limit also ends open connections. The end of the limit's sender does not.
@@ -125,15 +126,16 @@ pub(crate) async fn forward_tcp(
     }
 }
 
-/// Forwards datagrams to the container. Each client has its own socket there, so that the responses are sent to the
-/// right client. Agents that run as root use this function for ports on the node's `::1`.
+/// Forwards datagrams to the container. Each client has its own socket there, so that the responses are sent
+/// to the right client. Agents that run as root use this function for ports on the node's `::1`.
 pub(crate) async fn forward_udp(
     host_socket: Arc<UdpSocket>,
     to: SocketAddrV4,
     limit: watch::Receiver<SourceLimit>,
 ) {
     let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
-    // These tasks are aborted together with this function, so that none of them keeps the listening socket open.
+    // These tasks are aborted together with this function, so that none of them keeps the listening socket
+    // open.
     let mut response_tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {

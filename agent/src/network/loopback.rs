@@ -1,6 +1,7 @@
-//! Publishes ports on the node's `::1`, which `localhost` resolves to first. The kernel forwards no packets from this
-//! address (docs/adr/0014-ipv6-addresses-follow-ipv4.md), so the agent accepts these connections and datagrams, and
-//! forwards them to `127.0.0.1`. Only the node itself can use `::1`, and no limit of a port applies to it.
+//! Publishes ports on the node's `::1`, which `localhost` resolves to first. The kernel forwards no packets
+//! from this address (docs/adr/0014-ipv6-addresses-follow-ipv4.md), so the agent accepts these connections
+//! and datagrams, and forwards them to `127.0.0.1`. Only the node itself can use `::1`, and no limit of a
+//! port applies to it.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
@@ -33,7 +34,8 @@ impl LoopbackListener {
 }
 
 async fn forward_port(protocol: Protocol, port: u16) {
-    let (from, to) = ((Ipv6Addr::LOCALHOST, port), SocketAddrV4::new(Ipv4Addr::LOCALHOST, port));
+    let from = (Ipv6Addr::LOCALHOST, port);
+    let to = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
     match protocol {
         Protocol::Tcp => {
             if let Some(listener) = bind(|| TcpListener::bind(from)).await {

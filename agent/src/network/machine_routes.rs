@@ -17,13 +17,15 @@ use super::address::Subnet;
 pub use super::netlink::MachineRoute;
 use super::netlink::Netlink;
 
-/// Routes with this or a shorter prefix work like a default route. They do not tell which addresses are in use.
+/// Routes with this or a shorter prefix work like a default route. They do not tell which addresses are in
+/// use.
 const SUMMARY_PREFIX: u8 = 8;
 /// Longest prefix that is reported, so that routes to single machines share an entry.
 const MAX_PREFIX: u8 = 24;
 /// Largest number of subnets that are reported.
 const MAX_SUBNETS: usize = 100;
-/// Shortest and longest pause between two readings. After a slow reading, the pause is `PAUSE_FACTOR` times its duration.
+/// Shortest and longest pause between two readings. After a slow reading, the pause is `PAUSE_FACTOR` times
+/// its duration.
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 const PAUSE_FACTOR: u32 = 100;
@@ -36,7 +38,8 @@ pub struct RouteTable {
 }
 
 impl RouteTable {
-    /// Takes a new list of the kernel. A foreign route stays known for as long as a route of the agent has its place.
+    /// Takes a new list of the kernel. A foreign route stays known for as long as a route of the agent has
+    /// its place.
     pub fn update(&mut self, routes: Vec<MachineRoute>) {
         let (own, foreign): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.is_own);
         self.own = own.into_iter().map(|route| route.subnet).collect();
@@ -45,7 +48,8 @@ impl RouteTable {
         self.foreign.extend(foreign.into_iter().filter(|route| route.subnet.prefix() > SUMMARY_PREFIX));
     }
 
-    /// Returns the subnets that new networks should avoid. Private ones come first, because pools are private.
+    /// Returns the subnets that new networks should avoid. Private ones come first, because pools are
+    /// private.
     #[must_use]
     pub fn list_foreign_subnets(&self) -> Vec<Subnet> {
         let widen = |subnet: Subnet| Subnet::new(subnet.network_address(), subnet.prefix().min(MAX_PREFIX));

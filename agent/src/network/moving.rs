@@ -9,7 +9,8 @@ use wharf_cluster::ids::TaskId;
 
 use super::NetworkError;
 
-/// Keeps the connections of a container alive during its move. Calls do nothing for a task that is not attached.
+/// Keeps the connections of a container alive during its move. Calls do nothing for a task that is not
+/// attached.
 #[async_trait]
 pub trait MovingNetwork: Send + Sync {
     /// Keeps all packets from entering or leaving a container, or lets them pass again. The kernel of a
@@ -17,7 +18,8 @@ pub trait MovingNetwork: Send + Sync {
     /// killed container would reset the connections.
     async fn set_blocked(&self, task: TaskId, is_blocked: bool) -> Result<(), NetworkError>;
 
-    /// Returns the connections of a container to virtual IPs. Only its node knows which task each of them leads to.
+    /// Returns the connections of a container to virtual IPs. Only its node knows which task each of them
+    /// leads to.
     async fn list_connections(&self, task: TaskId) -> Result<Vec<ServiceConnection>, NetworkError>;
 
     /// Deletes the conntrack entries of these connections of a blocked container. Other entries stay, such as
@@ -33,8 +35,8 @@ pub trait MovingNetwork: Send + Sync {
         connections: &[ServiceConnection],
     ) -> Result<(), NetworkError>;
 
-    /// Routes the addresses of a container that has arrived to it. An agent that starts during the move routes them to the old
-    /// node.
+    /// Routes the addresses of a container that has arrived to it. An agent that starts during the move
+    /// routes them to the old node.
     async fn claim_routes(&self, task: TaskId) -> Result<(), NetworkError>;
 
     /// Gives a container the `addresses` that it lacks, without routes, or takes them away again. A socket

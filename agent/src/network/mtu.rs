@@ -7,11 +7,11 @@ use super::{Attachment, wireguard};
 
 /// Bytes that VXLAN over IPv4 adds to a packet (RFC 7348).
 const VXLAN_OVERHEAD: u32 = 50;
-/// Bytes that VXLAN over IPv6 adds to a packet. Encrypted networks use it, because the WireGuard device has IPv6
-/// addresses.
+/// Bytes that VXLAN over IPv6 adds to a packet. Encrypted networks use it, because the WireGuard device has
+/// IPv6 addresses.
 const VXLAN_IPV6_OVERHEAD: u32 = 70;
-/// Smallest MTU that IPv6 allows (RFC 8200, section 5). If the links between nodes cannot carry such a packet together
-/// with the added headers, packets are fragmented.
+/// Smallest MTU that IPv6 allows (RFC 8200, section 5). If the links between nodes cannot carry such a packet
+/// together with the added headers, packets are fragmented.
 const MIN_IPV6_MTU: u32 = 1280;
 /// MTU of the links between nodes if it cannot be determined.
 pub(super) const DEFAULT_MTU: u32 = 1500;
@@ -22,8 +22,9 @@ pub(super) fn calculate_network_mtu(mtu: u32, encrypted: bool, ipv6: bool) -> u3
     mtu.saturating_sub(overhead).max(if ipv6 { MIN_IPV6_MTU } else { 0 })
 }
 
-/// Returns the MTU of the WireGuard device, where `mtu` is the MTU of the links between nodes. The device always
-/// accepts the smallest MTU of IPv6 together with the headers of VXLAN, because encrypted networks may use IPv6.
+/// Returns the MTU of the WireGuard device, where `mtu` is the MTU of the links between nodes. The device
+/// always accepts the smallest MTU of IPv6 together with the headers of VXLAN, because encrypted networks may
+/// use IPv6.
 pub(super) fn calculate_wireguard_mtu(mtu: u32) -> u32 {
     mtu.saturating_sub(wireguard::OVERHEAD).max(MIN_IPV6_MTU + VXLAN_IPV6_OVERHEAD)
 }
@@ -33,8 +34,9 @@ pub(super) fn fit_route_mtu(mtu: u32, gateway: IpAddr) -> u32 {
     mtu.max(if gateway.is_ipv6() { MIN_IPV6_MTU } else { 0 })
 }
 
-/// Returns the MTU of a container: the smallest one of its networks and of their paths, or `mtu` (the MTU of the links between nodes) if
-/// it is in no network of the cluster. The option of a network only lowers it, because larger packets would not arrive.
+/// Returns the MTU of a container: the smallest one of its networks and of their paths, or `mtu` (the MTU of
+/// the links between nodes) if it is in no network of the cluster. The option of a network only lowers it,
+/// because larger packets would not arrive.
 pub(super) fn calculate_container_mtu(attached: &Attachment, mtu: u32, view: &ClusterView) -> u32 {
     if attached.addresses.is_empty() {
         return mtu;

@@ -55,8 +55,8 @@ impl Message {
     }
 }
 
-/// Connection to the network namespace of the thread that opens it. The kernel does its work while a request is sent or
-/// an answer is read, so nothing has to wait for it.
+/// Connection to the network namespace of the thread that opens it. The kernel does its work while a request
+/// is sent or an answer is read, so nothing has to wait for it.
 #[derive(Debug)]
 pub(super) struct Socket {
     socket: OwnedFd,
@@ -70,8 +70,8 @@ impl Socket {
         Ok(Socket { socket, buffer: vec![0; MAX_ANSWER_BYTES] })
     }
 
-    /// Sends messages together, and passes the address family and the attributes of each answer to `receive`. Fails with
-    /// the kernel's first error, or if it neither answers nor acknowledges anything.
+    /// Sends messages together, and passes the address family and the attributes of each answer to `receive`.
+    /// Fails with the kernel's first error, or if it neither answers nor acknowledges anything.
     pub(super) fn exchange(
         &mut self,
         messages: &[Message],
@@ -84,7 +84,8 @@ impl Socket {
                 setsockopt(&self.socket, sockopt::SndBufForce, &request.len().max(4 * SMALL_REQUEST_BYTES));
         }
         send(self.socket.as_raw_fd(), &request, MsgFlags::empty())?;
-        let (mut is_answered, mut failure) = (false, None);
+        let mut is_answered = false;
+        let mut failure = None;
         // All answers are read, so that none is left for the next request.
         loop {
             let mut rest = match recv(self.socket.as_raw_fd(), &mut self.buffer, MsgFlags::empty()) {

@@ -1,5 +1,5 @@
-//! Changes the kernel's links, addresses, routes and neighbour entries through netlink. The [`router`](super::router)
-//! decides what to change.
+//! Changes the kernel's links, addresses, routes and neighbour entries through netlink. The
+//! [`router`](super::router) decides what to change.
 
 mod containers;
 mod entries;
@@ -44,7 +44,8 @@ const MAX_LIST_ATTEMPTS: u32 = 10;
 #[derive(Debug, Clone)]
 pub(super) struct Netlink {
     handle: Handle,
-    /// Held while a list arrives. The kernel sends one at a time, and refuses further requests for lists meanwhile.
+    /// Held while a list arrives. The kernel sends one at a time, and refuses further requests for lists
+    /// meanwhile.
     listing: Arc<Mutex<()>>,
 }
 
@@ -80,7 +81,8 @@ impl Link {
             }),
             _ => None,
         };
-        let (index, is_up) = (message.header.index, message.header.flags.contains(LinkFlags::Up));
+        let index = message.header.index;
+        let is_up = message.header.flags.contains(LinkFlags::Up);
         let mut link = Link { index, is_up, ..Link::default() };
         for attribute in message.attributes {
             match attribute {
@@ -179,7 +181,8 @@ impl Netlink {
         objects: &str,
         request: impl Fn() -> S,
     ) -> Result<Vec<S::Ok>, NetworkError> {
-        let (_listing, mut attempts) = (self.listing.lock().await, 1);
+        let _listing = self.listing.lock().await;
+        let mut attempts = 1;
         loop {
             match request().try_collect().await {
                 Err(error) if has_errno(&error, libc::EBUSY) && attempts < MAX_LIST_ATTEMPTS => attempts += 1,
@@ -195,8 +198,8 @@ impl Netlink {
         let Some(index) = found.first().map(|message| message.header.index) else { return Ok(None) };
         let link = self.handle.link().get().match_index(index).execute().try_next().await;
         let link = link.map_err(failed(format!("read the link of {address}")))?;
-        // A node can have its address on the loopback interface, and announce it to routers. Packets to other nodes use another
-        // interface, whose MTU is lower.
+        // A node can have its address on the loopback interface, and announce it to routers. Packets to other
+        // nodes use another interface, whose MTU is lower.
         let link = link.filter(|link| !link.header.flags.contains(LinkFlags::Loopback));
         Ok(link.map(|link| Link::from_message(link).mtu))
     }
@@ -206,8 +209,8 @@ impl Netlink {
         self.handle.link().set(message).execute().await.map_err(failed(format!("set the MTU of {name}")))
     }
 
-    /// Creates a bridge, or updates an existing one. Its hardware address is fixed: otherwise the kernel would change
-    /// it with every interface that is added.
+    /// Creates a bridge, or updates an existing one. Its hardware address is fixed: otherwise the kernel
+    /// would change it with every interface that is added.
     pub(super) async fn add_bridge(&self, name: &str, subnet: Subnet) -> Result<(), NetworkError> {
         let action = format!("create bridge {name}");
         let message = LinkBridge::new(name).address(derive_mac_address(subnet.gateway()).to_vec()).build();
@@ -217,7 +220,8 @@ impl Netlink {
         }
         let deleted = || NetworkError::Other(format!("cannot {action}: it was deleted immediately"));
         let index = self.find_link(name).await?.ok_or_else(deleted)?;
-        let (address, prefix_length) = (subnet.gateway().into(), subnet.prefix());
+        let address = subnet.gateway().into();
+        let prefix_length = subnet.prefix();
         self.add_entry(Entry::Address { link: index, address, prefix_length }).await?;
         self.enable_link(index, name).await
     }
@@ -255,12 +259,14 @@ impl Netlink {
         Ok(of_link.map(|(address, prefix, _)| Subnet::new(address, prefix)).collect())
     }
 
-    /// Returns the addresses that this machine may use as the source of connections to other machines. Ignores links
-    /// whose names start with an excluded prefix, and temporary IPv6 addresses, which change too often to be reported.
+    /// Returns the addresses that this machine may use as the source of connections to other machines.
+    /// Ignores links whose names start with an excluded prefix, and temporary IPv6 addresses, which change
+    /// too often to be reported.
     pub(super) async fn source_addresses(&self, excluded: &[&str]) -> Result<BTreeSet<IpAddr>, NetworkError> {
         let mut by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
         for message in self.list("addresses", || self.handle.address().get().execute()).await? {
-            // The same flag marks secondary IPv4 addresses, which routes and programs may choose as the source.
+            // The same flag marks secondary IPv4 addresses, which routes and programs may choose as the
+            // source.
             let is_temporary = message.header.family == AddressFamily::Inet6
                 && message.header.flags.contains(AddressHeaderFlags::Secondary);
             if message.header.scope == AddressScope::Universe && !is_temporary {
@@ -315,8 +321,8 @@ impl Netlink {
     }
 }
 
-/// Derives a hardware address from an IP address, so that neighbour entries stay valid when a container is replaced.
-/// The first byte marks a locally administered address, and the second one is "W" in ASCII.
+/// Derives a hardware address from an IP address, so that neighbour entries stay valid when a container is
+/// replaced. The first byte marks a locally administered address, and the second one is "W" in ASCII.
 pub(crate) fn derive_mac_address(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x57, a, b, c, d]

@@ -34,14 +34,15 @@ impl NetworkNamespaces {
         Ok(names.filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Creates a task's namespace and returns the path of its file. A new thread enters the namespace, and ends before
-    /// this function returns.
+    /// Creates a task's namespace and returns the path of its file. A new thread enters the namespace, and
+    /// ends before this function returns.
     pub(super) fn create(&self, task: TaskId) -> Result<PathBuf, NetworkError> {
         let path = self.path(task);
         File::create(&path).map_err(NetworkError::io("create", &path))?;
         let created = run_on_new_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
-            // The same values as with Docker: ports below 1024 and ping are allowed for every user of a container.
+            // The same values as with Docker: ports below 1024 and ping are allowed for every user of a
+            // container.
             for (name, value) in
                 [("ip_unprivileged_port_start", "0"), ("ping_group_range", &choose_ping_group_range())]
             {
@@ -58,12 +59,13 @@ impl NetworkNamespaces {
         Ok(path)
     }
 
-    /// Releases a namespace. The kernel deletes it, with its links, when it has no processes or connections left.
+    /// Releases a namespace. The kernel deletes it, with its links, when it has no processes or connections
+    /// left.
     pub(super) fn remove(&self, task: TaskId) -> Result<(), NetworkError> {
         let path = self.path(task);
         if is_network_namespace(&path) {
-            // The kernel would keep closing connections alive for minutes while it waits for replies that cannot arrive
-            // any more.
+            // The kernel would keep closing connections alive for minutes while it waits for replies that
+            // cannot arrive any more.
             let _ = run_in_namespace(&path, || fs::write("/proc/sys/net/ipv4/tcp_orphan_retries", "1"));
         }
         match umount2(&path, MntFlags::MNT_DETACH) {
@@ -75,7 +77,8 @@ impl NetworkNamespaces {
     }
 }
 
-/// Returns whether a network namespace is mounted at a path. A restart of the machine removes all these mounts.
+/// Returns whether a network namespace is mounted at a path. A restart of the machine removes all these
+/// mounts.
 pub(super) fn is_network_namespace(path: &Path) -> bool {
     nix::sys::statfs::statfs(path).is_ok_and(|fs| fs.filesystem_type() == nix::sys::statfs::NSFS_MAGIC)
 }

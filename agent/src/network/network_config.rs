@@ -1,9 +1,10 @@
-//! Decides how each network of the cluster is configured on this node: the desired state, and the steps to reach it from
-//! the current one. The router runs these steps (`router/reconcile.rs`). The functions are pure.
+//! Decides how each network of the cluster is configured on this node: the desired state, and the steps to
+//! reach it from the current one. The router runs these steps (`router/reconcile.rs`). The functions are
+//! pure.
 //!
-//! Containers reach those on other nodes through a VXLAN device for each network. The VXLAN packets of encrypted
-//! networks pass through the node's only WireGuard device. A plain network that has nodes in other sites has a second VXLAN
-//! device for them, which is like that of an encrypted network.
+//! Containers reach those on other nodes through a VXLAN device for each network. The VXLAN packets of
+//! encrypted networks pass through the node's only WireGuard device. A plain network that has nodes in other
+//! sites has a second VXLAN device for them, which is like that of an encrypted network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,8 +17,9 @@ use super::path_fault::PathFault;
 use super::view::{ClusterView, NodeNetwork, PeerNode, ViewChange};
 use super::wireguard;
 
-/// Bits of a connection's mark that identify the node that accepted it. Open connections keep their marks during an upgrade,
-/// so these bits must stay. Packets get [another mark](super::netlink::REPLY_MARK), because VPNs route by these bits.
+/// Bits of a connection's mark that identify the node that accepted it. Open connections keep their marks
+/// during an upgrade, so these bits must stay. Packets get [another mark](super::netlink::REPLY_MARK),
+/// because VPNs route by these bits.
 pub(super) const ORIGIN_MASK: u32 = 0xffff_0000;
 
 /// Returns the position of a node's subnet (`node_subnet`) in the ingress network (`network`).
@@ -51,8 +53,8 @@ pub(super) struct NetworkConfig {
 }
 
 impl NetworkConfig {
-    /// Returns the name of the network's VXLAN device. Devices of encrypted networks have another prefix, so that a
-    /// device for unencrypted packets is never reused for an encrypted network.
+    /// Returns the name of the network's VXLAN device. Devices of encrypted networks have another prefix, so
+    /// that a device for unencrypted packets is never reused for an encrypted network.
     pub(super) fn device_name(&self, vni: u32) -> String {
         format!("{}{vni}", if self.encrypted { "vxe" } else { "vx" })
     }
@@ -82,8 +84,8 @@ impl NetworkConfig {
 /// Networks by VNI.
 pub(super) type NetworkConfigs = BTreeMap<u32, NetworkConfig>;
 
-/// Returns the desired configuration of a node, which may or may not support IPv6. The ingress network has IPv6
-/// wherever possible, so that it needn't change when a service with IPv6 is created.
+/// Returns the desired configuration of a node, which may or may not support IPv6. The ingress network has
+/// IPv6 wherever possible, so that it needn't change when a service with IPv6 is created.
 pub(super) fn choose_networks(view: &ClusterView, has_ipv6: bool) -> NetworkConfigs {
     let configure = |(vni, network): (&u32, &NodeNetwork)| {
         let peers = network
@@ -111,8 +113,8 @@ pub(super) struct ChangedRoutes {
     pub(super) observed: NetworkConfigs,
 }
 
-/// Returns the routes to the nodes in which two views differ. `observed` is the configuration for `old`. Returns `None` if the
-/// change may concern more than the plain routes to these nodes.
+/// Returns the routes to the nodes in which two views differ. `observed` is the configuration for `old`.
+/// Returns `None` if the change may concern more than the plain routes to these nodes.
 pub(super) fn find_changed_routes(
     old: &ClusterView,
     new: &ClusterView,
@@ -127,7 +129,8 @@ pub(super) fn find_changed_routes(
     }
     let mut routes = ChangedRoutes { desired: NetworkConfigs::new(), observed: NetworkConfigs::new() };
     for ((vni, node), peer) in &change.peers {
-        let (network, config) = (old.networks.get(vni)?, observed.get(vni)?);
+        let network = old.networks.get(vni)?;
+        let config = observed.get(vni)?;
         // WireGuard gets all its peers at once, and a fixed address may move to a node that has not changed.
         let mut versions = network.peers.get(node).into_iter().chain(peer);
         if versions.any(|peer| network.encrypts(peer) || !peer.fixed_addresses.is_empty()) {
@@ -144,8 +147,8 @@ pub(super) fn find_changed_routes(
     Some(routes)
 }
 
-/// Returns what the routes to a peer depend on, and nothing else, so that they stay when anything else changes. Returns
-/// `None` if the peer cannot be reached.
+/// Returns what the routes to a peer depend on, and nothing else, so that they stay when anything else
+/// changes. Returns `None` if the peer cannot be reached.
 fn choose_route(view: &ClusterView, network: &NodeNetwork, id: NodeId, peer: &PeerNode) -> Option<PeerNode> {
     let address = match network.encrypts(peer) {
         // Packets between nodes use IPv4 only.
@@ -153,7 +156,8 @@ fn choose_route(view: &ClusterView, network: &NodeNetwork, id: NodeId, peer: &Pe
         false => peer.address,
         true => peer.keys.map(|_| wireguard::derive_tunnel_address(id).into())?,
     };
-    let (fixed_addresses, route_mtu) = (peer.fixed_addresses.clone(), view.find_path_mtu(network, id));
+    let fixed_addresses = peer.fixed_addresses.clone();
+    let route_mtu = view.find_path_mtu(network, id);
     Some(PeerNode { fixed_addresses, route_mtu, ..PeerNode::new(address, peer.subnet) })
 }
 
@@ -196,14 +200,15 @@ pub(super) enum Step {
     RemoveNetwork(u32, NetworkConfig),
     /// Add a network without peers.
     AddNetwork(u32, NetworkConfig),
-    /// Add the device for encrypted packets to a plain network, unless it exists. It stays as long as the network.
+    /// Add the device for encrypted packets to a plain network, unless it exists. It stays as long as the
+    /// network.
     AddSecondTunnel(u32, NetworkConfig),
     /// Remove the route to a peer.
     RemoveRoute(u32, NetworkConfig, PeerNode),
     /// Add the route to a peer. It has no fixed addresses yet.
     AddRoute(u32, NetworkConfig, PeerNode),
-    /// Remove the route to a fixed address of a peer: one that a user chose for a container there, outside the peer's
-    /// subnet.
+    /// Remove the route to a fixed address of a peer: one that a user chose for a container there, outside
+    /// the peer's subnet.
     RemoveAddress(u32, NetworkConfig, PeerNode, Ipv4Addr),
     /// Add the route to a fixed address of a peer.
     AddAddress(u32, NetworkConfig, PeerNode, Ipv4Addr),
@@ -245,9 +250,11 @@ pub(super) fn list_steps(desired: &NetworkConfigs, observed: &NetworkConfigs) ->
             steps.push(Step::AddSecondTunnel(*vni, target.select_tunnel(true)));
         }
         let current_peers = current.map(|current| current.peers.clone()).unwrap_or_default();
-        // An address can move from one peer to another, so all old routes are removed before the new ones are added.
+        // An address can move from one peer to another, so all old routes are removed before the new ones are
+        // added.
         for (id, peer) in &current_peers {
-            let (route, kept) = (peer.without_fixed_addresses(), find_same_route(&target.peers, *id, peer));
+            let route = peer.without_fixed_addresses();
+            let kept = find_same_route(&target.peers, *id, peer);
             for address in &peer.fixed_addresses {
                 if !kept.is_some_and(|kept| kept.fixed_addresses.contains(address)) {
                     steps.push(Step::RemoveAddress(
@@ -263,7 +270,8 @@ pub(super) fn list_steps(desired: &NetworkConfigs, observed: &NetworkConfigs) ->
             }
         }
         for (id, peer) in &target.peers {
-            let (route, known) = (peer.without_fixed_addresses(), find_same_route(&current_peers, *id, peer));
+            let route = peer.without_fixed_addresses();
+            let known = find_same_route(&current_peers, *id, peer);
             if known.is_none() {
                 steps.push(Step::AddRoute(*vni, target.find_tunnel_to(peer), route.clone()));
             }
@@ -380,9 +388,12 @@ mod tests {
 
     #[test]
     fn the_routes_of_the_changed_nodes_give_the_same_steps_as_all_routes() {
-        let (mut updates, mut view, mut steps) = (RandomUpdates::new(5), ClusterView::default(), 0);
+        let mut updates = RandomUpdates::new(5);
+        let mut view = ClusterView::default();
+        let mut steps = 0;
         for _ in 0..500 {
-            let (old, observed) = (view.clone(), choose_networks(&view, true));
+            let old = view.clone();
+            let observed = choose_networks(&view, true);
             view.apply_update(updates.create_update());
             if let Some(routes) = find_changed_routes(&old, &view, &observed) {
                 let expected = list_steps(&choose_networks(&view, true), &observed);

@@ -17,14 +17,16 @@ use super::rules::VXLAN_PORT;
 use super::view::{ClusterView, TaskEndpoint, list_changes};
 use super::wireguard::WIREGUARD_PORT;
 
-/// Largest number of working paths whose check begins in one round. So a node's cost does not grow with the cluster.
+/// Largest number of working paths whose check begins in one round. So a node's cost does not grow with the
+/// cluster.
 const CHECKS_PER_ROUND: usize = 10;
 /// Largest number of broken paths whose check begins in one round. They have a share of their own, so that a
 /// repair is noticed soon.
 const RECHECKS_PER_ROUND: usize = 5;
 /// Rounds from the beginning of a path's check to the next one, unless there are too many paths.
 const ROUNDS_PER_CHECK: u64 = 2;
-/// Failed checks in a row after which users learn of a path. Together they take longer than it takes to declare a node down.
+/// Failed checks in a row after which users learn of a path. Together they take longer than it takes to
+/// declare a node down.
 const FAILURES_TO_REPORT: u8 = 3;
 
 /// Everything that the check of a path needs.
@@ -64,8 +66,8 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
     targets
 }
 
-/// Follows which tasks are behind broken paths. The path to a lost node stays broken for long, so a change of one task must
-/// not examine all others meanwhile.
+/// Follows which tasks are behind broken paths. The path to a lost node stays broken for long, so a change of
+/// one task must not examine all others meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableTasks {
     /// Nodes that a network does not reach, each after its VNI.
@@ -80,8 +82,9 @@ pub(super) struct UnreachableTasks {
 }
 
 impl UnreachableTasks {
-    /// Returns the view in which tasks behind a broken path or on a damaged node count as not healthy yet, so that they get
-    /// no new connections. A service with no other tasks keeps them: a firewall may drop only the packets of the check.
+    /// Returns the view in which tasks behind a broken path or on a damaged node count as not healthy yet, so
+    /// that they get no new connections. A service with no other tasks keeps them: a firewall may drop only
+    /// the packets of the check.
     pub(super) fn avoid_broken_paths(&mut self, view: &ClusterView) -> ClusterView {
         let mut broken = BTreeSet::new();
         for (vni, network) in &view.networks {
@@ -169,7 +172,8 @@ impl Schedule {
         let chosen =
             broken.into_iter().take(RECHECKS_PER_ROUND).chain(working.into_iter().take(CHECKS_PER_ROUND));
         let begin = |(path, progress): (&Path, &mut Progress)| {
-            (progress.due, progress.is_running) = (round + ROUNDS_PER_CHECK, true);
+            progress.due = round + ROUNDS_PER_CHECK;
+            progress.is_running = true;
             *path
         };
         chosen.map(begin).collect()
@@ -197,8 +201,9 @@ mod tests {
 
     #[test]
     fn the_avoided_tasks_do_not_depend_on_earlier_views() {
-        let (mut updates, mut view, mut detours) =
-            (RandomUpdates::new(3), ClusterView::default(), UnreachableTasks::default());
+        let mut updates = RandomUpdates::new(3);
+        let mut view = ClusterView::default();
+        let mut detours = UnreachableTasks::default();
         view.path_faults =
             [2, 3].map(|node| (Path { node: NodeId(node), encrypted: false }, PathFault::Broken)).into();
         let mut avoided = 0;
@@ -219,7 +224,8 @@ mod tests {
     fn every_path_gets_its_turn_at_a_fixed_cost() {
         let paths: BTreeSet<Path> =
             (0..1000).map(|node| Path { node: NodeId(node), encrypted: false }).collect();
-        let (mut schedule, mut checked) = (Schedule::default(), BTreeSet::new());
+        let mut schedule = Schedule::default();
+        let mut checked = BTreeSet::new();
         for _ in 0..100 {
             let round = schedule.begin_round(&paths);
             assert!(round.len() <= 15, "{round:?}");

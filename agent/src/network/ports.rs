@@ -1,5 +1,5 @@
-//! Published ports of the node. Each of them is bound to a socket, so that no other program of the node can use a port
-//! that is forwarded to a container.
+//! Published ports of the node. Each of them is bound to a socket, so that no other program of the node can
+//! use a port that is forwarded to a container.
 
 mod listeners;
 mod taken;
@@ -22,13 +22,14 @@ pub(super) use listeners::list_listening_ports;
 pub(crate) use taken::MAX_ABSENCE;
 use taken::TakenPorts;
 
-/// Range for published ports whose number the user has not chosen. Above it, the controllers assign ports for all nodes
-/// (30000 to 32767), and the kernel assigns ports of outgoing connections (from 32768).
+/// Range for published ports whose number the user has not chosen. Above it, the controllers assign ports for
+/// all nodes (30000 to 32767), and the kernel assigns ports of outgoing connections (from 32768).
 const DEFAULT_RANGE: PortRange = PortRange { first: 28_000, last: 29_999 };
 
 /// Port of DNS servers.
 pub(crate) const DNS_PORT: u16 = 53;
-/// Port to which the packet filter leads the DNS queries of containers, so that port 53 stays free for other name servers.
+/// Port to which the packet filter leads the DNS queries of containers, so that port 53 stays free for other
+/// name servers.
 pub(crate) const OWN_DNS_PORT: u16 = 7453;
 /// Default port at which nodes get images from each other.
 pub(crate) const DEFAULT_IMAGE_PORT: u16 = 7483;
@@ -53,8 +54,8 @@ pub trait PortBinder: Send + Sync + 'static {
     ) -> Result<Self::Binding, Errno>;
 }
 
-/// Reserves ports by binding sockets that never listen: the packet filter redirects packets to the containers before
-/// they reach a socket.
+/// Reserves ports by binding sockets that never listen: the packet filter redirects packets to the containers
+/// before they reach a socket.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SocketBinder;
 
@@ -80,14 +81,15 @@ impl PortBinder for SocketBinder {
             Protocol::Udp => SockType::Datagram,
         };
         let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
-        // Other processes may bind the same port: the node's DNS server binds one of two. Of a rootless agent, the
-        // process that keeps the namespaces binds every published port, too, to forward it from the machine's network.
+        // Other processes may bind the same port: the node's DNS server binds one of two. Of a rootless
+        // agent, the process that keeps the namespaces binds every published port, too, to forward it from
+        // the machine's network.
         let is_rootless = is_rootless();
         setsockopt(&socket, ReusePort, &(is_rootless || [DNS_PORT, OWN_DNS_PORT].contains(&port)))?;
         let address = std::net::SocketAddrV4::new(host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port);
         match bind(socket.as_raw_fd(), &SockaddrIn::from(address)) {
-            // Connections of a program that no longer listens, such as the proxy, must not keep the port. Afterwards the option is
-            // cleared, because it would let others share the port.
+            // Connections of a program that no longer listens, such as the proxy, must not keep the port.
+            // Afterwards the option is cleared, because it would let others share the port.
             Err(Errno::EADDRINUSE) if protocol == Protocol::Tcp => {
                 setsockopt(&socket, ReuseAddr, &true)?;
                 bind(socket.as_raw_fd(), &SockaddrIn::from(address))?;
@@ -95,8 +97,8 @@ impl PortBinder for SocketBinder {
             }
             result => result?,
         }
-        // The packet filter cannot forward packets to `::1`, so a listener accepts them. The machine's `::1` is not in the
-        // network namespace of a rootless agent.
+        // The packet filter cannot forward packets to `::1`, so a listener accepts them. The machine's `::1`
+        // is not in the network namespace of a rootless agent.
         let serves_loopback = host_ip.is_none() && !is_rootless;
         Ok(BoundPort {
             _socket: socket,
@@ -112,8 +114,8 @@ type PortKey = (Protocol, u16, Option<Ipv4Addr>);
 #[derive(Debug)]
 pub struct PortAllocator<B: PortBinder> {
     binder: B,
-    /// Task and reservation of each port. The reservation is missing if another program bound the port while no agent
-    /// was running; the container keeps the port anyway.
+    /// Task and reservation of each port. The reservation is missing if another program bound the port while
+    /// no agent was running; the container keeps the port anyway.
     allocated: BTreeMap<PortKey, (TaskId, Option<B::Binding>)>,
     /// Ports that every node publishes. The reservation is missing while another socket has the port.
     ingress_ports: BTreeMap<NodePort, Option<B::Binding>>,
@@ -170,8 +172,8 @@ impl<B: PortBinder> PortAllocator<B> {
         self.reserve_ingress_ports(missing.map(|(port, _)| *port).collect(), list_listening);
     }
 
-    /// A port that cannot be bound is published anyway if that takes nothing from a program. Its socket may be an outgoing
-    /// connection, or listen on an address that published ports spare.
+    /// A port that cannot be bound is published anyway if that takes nothing from a program. Its socket may
+    /// be an outgoing connection, or listen on an address that published ports spare.
     fn reserve_ingress_ports(
         &mut self,
         ports: Vec<NodePort>,
@@ -180,7 +182,8 @@ impl<B: PortBinder> PortAllocator<B> {
         if ports.is_empty() {
             return;
         }
-        let (listening, now) = (list_listening(), Instant::now());
+        let listening = list_listening();
+        let now = Instant::now();
         for port @ (protocol, number) in ports {
             // A task that had the port with `mode: host` is being replaced. The socket is this agent's.
             let is_own = self.find_conflicting_task(None, protocol, number).is_some();
@@ -195,8 +198,8 @@ impl<B: PortBinder> PortAllocator<B> {
         self.taken.list()
     }
 
-    /// Allocates the ports that a task publishes on its own node: all of them or none. Ports that every node publishes
-    /// are left out, because [`PortAllocator::set_ingress_ports`] reserves them.
+    /// Allocates the ports that a task publishes on its own node: all of them or none. Ports that every node
+    /// publishes are left out, because [`PortAllocator::set_ingress_ports`] reserves them.
     ///
     /// # Errors
     /// If one of the ports is in use already.
@@ -265,8 +268,8 @@ impl<B: PortBinder> PortAllocator<B> {
         port: &Port,
     ) -> Result<u16, NetworkError> {
         let range = port.published_range.unwrap_or(DEFAULT_RANGE);
-        // In the default range, continue after the last allocated port, because clients may still send requests to a
-        // port that was released recently.
+        // In the default range, continue after the last allocated port, because clients may still send
+        // requests to a port that was released recently.
         let start = if port.published_range.is_some() { range.first } else { self.next_port };
         for number in (start..=range.last).chain(range.first..start) {
             if self.find_conflicting_task(host_ip, port.protocol, number).is_none()
@@ -284,7 +287,8 @@ impl<B: PortBinder> PortAllocator<B> {
         Err(NetworkError::NoFreePort { target: port.target, range })
     }
 
-    /// Returns the task that uses a port. A port on all addresses conflicts with the same port on any single address.
+    /// Returns the task that uses a port. A port on all addresses conflicts with the same port on any single
+    /// address.
     fn find_conflicting_task(
         &self,
         host_ip: Option<Ipv4Addr>,

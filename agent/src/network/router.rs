@@ -1,5 +1,5 @@
-//! Connects a node's containers in the network namespace that the agent runs in. Every container has a link to the
-//! node, which routes packets between its containers, to other nodes, and to the outside
+//! Connects a node's containers in the network namespace that the agent runs in. Every container has a link
+//! to the node, which routes packets between its containers, to other nodes, and to the outside
 //! (docs/adr/0012-networks-are-routed.md).
 
 mod attach;
@@ -66,7 +66,8 @@ use view_file::ViewFile;
 pub struct RouterOptions {
     /// Name of the bridge that has the node's address, and of the packet filter's table.
     pub name: String,
-    /// Subnet for containers that are in no network of the cluster. If this is `None`, a free subnet is chosen.
+    /// Subnet for containers that are in no network of the cluster. If this is `None`, a free subnet is
+    /// chosen.
     pub subnet: Option<Subnet>,
     /// Directory for namespaces and records. It must be empty after a restart of the machine.
     pub run_dir: PathBuf,
@@ -84,8 +85,8 @@ pub struct RouterOptions {
     pub guarded_ports: Vec<u16>,
     /// Lifetime of this node's key for encrypted networks; a day by default.
     pub key_lifetime: Option<Duration>,
-    /// Program `wharf-agent`, which runs the DNS server and the encryption process. By default it is the program of
-    /// this process.
+    /// Program `wharf-agent`, which runs the DNS server and the encryption process. By default it is the
+    /// program of this process.
     pub program: Option<PathBuf>,
     /// Directories for CNI plugins.
     pub cni: CniOptions,
@@ -108,13 +109,15 @@ pub struct Router {
     netlink: Netlink,
     /// Encryption of traffic to other nodes. `None` if the node has no known address.
     encryption: Option<Encryption>,
-    /// Nodes that are in encrypted networks but have reported no key, with the number of checks that found none.
+    /// Nodes that are in encrypted networks but have reported no key, with the number of checks that found
+    /// none.
     missing_keys: Mutex<BTreeMap<NodeId, u8>>,
     namespaces: NetworkNamespaces,
     attachment_store: AttachmentStore,
     /// The agent's own rules.
     packet_filter: PacketFilter,
-    /// Packet filters of other programs, which may drop packets of containers. The agent makes them accept these.
+    /// Packet filters of other programs, which may drop packets of containers. The agent makes them accept
+    /// these.
     firewalls: Firewalls,
     cni: CniRunner,
     conntrack: Arc<ConntrackCleaner>,
@@ -123,7 +126,8 @@ pub struct Router {
     released: Notify,
     /// Networks of the cluster as they are configured in the kernel.
     configured_networks: tokio::sync::Mutex<NetworkConfigs>,
-    /// View that `configured_networks` matches; `None` after a failure. It changes only while these are locked.
+    /// View that `configured_networks` matches; `None` after a failure. It changes only while these are
+    /// locked.
     configured_view: Mutex<Option<ClusterView>>,
     /// Data that names are resolved from.
     dns_data: watch::Sender<Arc<DnsData>>,
@@ -139,12 +143,13 @@ pub struct Router {
 
 /// Longest time for which a change waits until UDP clients use the current targets.
 const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Prefix of the names of the links to containers, which is followed by the id of the task. A task id has at most 13
-/// characters, so both fit into a link name.
+/// Prefix of the names of the links to containers, which is followed by the id of the task. A task id has at
+/// most 13 characters, so both fit into a link name.
 const LINK_PREFIX: &str = "wh";
 
 impl Router {
-    /// Sets up the node's networks, or takes over the networks and attached tasks of a previous agent process.
+    /// Sets up the node's networks, or takes over the networks and attached tasks of a previous agent
+    /// process.
     ///
     /// # Errors
     /// If the kernel refuses an operation, for example because the process isn't root.
@@ -156,8 +161,8 @@ impl Router {
             Netlink::open().map_err(NetworkError::io("open a netlink socket for", &options.run_dir))?;
         let name = options.name;
         let mut attached = attachment_store.load()?;
-        // Drops tasks whose namespace is gone, such as one that a killed agent process was detaching. `remove_leftovers`
-        // removes their records.
+        // Drops tasks whose namespace is gone, such as one that a killed agent process was detaching.
+        // `remove_leftovers` removes their records.
         attached.retain(|_, attached| is_network_namespace(&attached.netns));
         let (subnet, is_changed) = choose_subnet(&netlink, &name, options.subnet, &attached).await?;
         if is_changed {
@@ -200,8 +205,8 @@ impl Router {
             })
         });
         if encryption.is_none() {
-            // A previous agent process may have left its encryption process running. This process may have no address
-            // because it was only started to remove the node's networks.
+            // A previous agent process may have left its encryption process running. This process may have no
+            // address because it was only started to remove the node's networks.
             encryption::stop(&netlink, &keys).await?;
         }
         // Without the ingress network, such rules belong to another agent of the machine.
@@ -272,20 +277,21 @@ impl Router {
         address
     }
 
-    /// Returns this node's public keys for encrypted networks. There are none while the node is in no such network.
-    /// Returns `None` if the node has no known address, so that it cannot be in such a network.
+    /// Returns this node's public keys for encrypted networks. There are none while the node is in no such
+    /// network. Returns `None` if the node has no known address, so that it cannot be in such a network.
     pub fn public_keys(&self) -> Option<watch::Receiver<Option<Keys>>> {
         self.encryption.as_ref().map(Encryption::keys)
     }
 
-    /// Returns the source addresses that other machines may see on connections of this node and its containers.
+    /// Returns the source addresses that other machines may see on connections of this node and its
+    /// containers.
     ///
     /// # Errors
     /// If the kernel refuses to list them.
     pub async fn source_addresses(&self) -> Result<BTreeSet<IpAddr>, NetworkError> {
         self.netlink
-            // Links of the agent, and Docker's bridges: no connection to another machine has the address of such a
-            // link.
+            // Links of the agent, and Docker's bridges: no connection to another machine has the address of
+            // such a link.
             .source_addresses(&[
                 &self.bridge.name,
                 "vx",
@@ -297,7 +303,8 @@ impl Router {
             .await
     }
 
-    /// Removes the node's networks, the DNS server and all packet filter rules. No task may be attached any more.
+    /// Removes the node's networks, the DNS server and all packet filter rules. No task may be attached any
+    /// more.
     ///
     /// # Errors
     /// If the kernel refuses an operation.
@@ -319,7 +326,8 @@ impl Router {
     /// Removes namespaces, records and links of tasks that a killed agent process hadn't finished attaching.
     async fn remove_leftovers(&self) -> Result<(), NetworkError> {
         let attached = self.attachments();
-        let (namespaces, files) = (self.namespaces.list_tasks()?, self.attachment_store.list_tasks()?);
+        let namespaces = self.namespaces.list_tasks()?;
+        let files = self.attachment_store.list_tasks()?;
         for task in namespaces.into_iter().chain(files).filter(|task| !attached.contains_key(task)) {
             self.namespaces.remove(task)?;
             self.attachment_store.remove(task)?;
@@ -343,9 +351,10 @@ impl Router {
         Ok(())
     }
 
-    /// Makes UDP clients reach the current targets of published ports, and no `stopped` tasks. Waits for that, because such a
-    /// task is stopped as soon as all nodes have confirmed that they do not use it any more. The start or the end of a local task
-    /// may have applied the new targets first, so this also waits for the deletions of other callers.
+    /// Makes UDP clients reach the current targets of published ports, and no `stopped` tasks. Waits for
+    /// that, because such a task is stopped as soon as all nodes have confirmed that they do not use it any
+    /// more. The start or the end of a local task may have applied the new targets first, so this also waits
+    /// for the deletions of other callers.
     async fn delete_outdated_connections(&self, changed_targets: UdpTargets, stopped: StoppedTasks) {
         self.conntrack.add_changes(changed_targets, stopped);
         if self.conntrack.has_work() {
@@ -453,8 +462,8 @@ impl Network for Router {
     }
 }
 
-/// Chooses the subnet of the bridge: the requested, the current or a free one. Also returns whether the bridge must be
-/// created again.
+/// Chooses the subnet of the bridge: the requested, the current or a free one. Also returns whether the
+/// bridge must be created again.
 async fn choose_subnet(
     netlink: &Netlink,
     name: &str,
@@ -479,7 +488,8 @@ async fn choose_subnet(
         (_, Some(current)) => (current, false),
         (Some(requested), None) => (requested, false),
         (None, None) => {
-            // The bridge may have been deleted while containers use its address. Their links tell which address that is.
+            // The bridge may have been deleted while containers use its address. Their links tell which
+            // address that is.
             let links = netlink.links_in_group(link_group(name)).await?;
             let is_used = |candidate: &Subnet| {
                 links.iter().any(|link| link.mac_address == Some(derive_mac_address(candidate.gateway())))
@@ -508,11 +518,12 @@ async fn find_underlay_mtu(
     }
 }
 
-/// Longest wait for a previous agent process to release the bridge. Even after that process has ended, a child process
-/// that it has just started holds a copy of the socket until the child calls exec.
+/// Longest wait for a previous agent process to release the bridge. Even after that process has ended, a
+/// child process that it has just started holds a copy of the socket until the child calls exec.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reserves the bridge for this process by an abstract socket. Abstract socket names belong to a network namespace.
+/// Reserves the bridge for this process by an abstract socket. Abstract socket names belong to a network
+/// namespace.
 async fn reserve_bridge(bridge: &str) -> Result<UnixDatagram, NetworkError> {
     let message =
         format!("another agent uses bridge {bridge}; give each agent of a machine its own with --bridge");
@@ -527,9 +538,9 @@ async fn reserve_bridge(bridge: &str) -> Result<UnixDatagram, NetworkError> {
     }
 }
 
-/// Returns the group of the links to containers. It starts with "W" in ASCII. The rest is a hash of the name of the
-/// bridge, so that the agents of a machine have different groups. It is even, because the next number is the group of
-/// tunnels.
+/// Returns the group of the links to containers. It starts with "W" in ASCII. The rest is a hash of the name
+/// of the bridge, so that the agents of a machine have different groups. It is even, because the next number
+/// is the group of tunnels.
 fn link_group(bridge: &str) -> u32 {
     let sum = bridge.bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)));
     0x5700_0000 | (sum & 0xff_fffe)

@@ -1,9 +1,10 @@
-//! Computes the contents of the agent's nftables table. This module does no I/O. The table itself is written once. While
-//! the agent runs, only the elements of its maps and sets change, and the chains that these refer to.
+//! Computes the contents of the agent's nftables table. This module does no I/O. The table itself is written
+//! once. While the agent runs, only the elements of its maps and sets change, and the chains that these refer
+//! to.
 //!
-//! Connections to a service's virtual IP, or to a port that is published on every node, are distributed to its tasks in
-//! turn. Only the first packet of a connection is looked up in the maps: a task that was removed from them keeps its
-//! open connections.
+//! Connections to a service's virtual IP, or to a port that is published on every node, are distributed to
+//! its tasks in turn. Only the first packet of a connection is looked up in the maps: a task that was removed
+//! from them keeps its open connections.
 
 mod entries;
 mod limits;
@@ -30,8 +31,8 @@ use table::render_table;
 use targets::ChainTargets;
 pub(super) use udp::UdpTargets;
 
-/// UDP port of the VXLAN tunnels between nodes. It differs from VXLAN's default port, which other programs of the node
-/// may use.
+/// UDP port of the VXLAN tunnels between nodes. It differs from VXLAN's default port, which other programs of
+/// the node may use.
 pub(super) const VXLAN_PORT: u16 = 7481;
 
 /// Chain that always has a rule. If this rule is missing, another program has flushed the table.
@@ -41,8 +42,8 @@ pub(super) const REACHED_SET: &str = "reached";
 /// Map with the targets of all chains.
 const TARGETS_MAP: &str = "targets";
 
-/// Packet mark for connections of a container to itself through a service: "wh" in ASCII. It shares no bits with
-/// [`REPLY_MARK`](super::netlink::REPLY_MARK).
+/// Packet mark for connections of a container to itself through a service: "wh" in ASCII. It shares no bits
+/// with [`REPLY_MARK`](super::netlink::REPLY_MARK).
 const HAIRPIN_MARK: u32 = 0x7768;
 
 /// Properties of the node that the table depends on.
@@ -76,14 +77,14 @@ pub(super) struct Rules {
     chains: BTreeMap<Chain, ChainTargets>,
     /// Blocks of the map of targets that belong to chains.
     blocks: BTreeSet<u16>,
-    /// Block at which the search for a free one starts. Blocks are used in turn, because a packet that meets a
-    /// transaction must not find the tasks of another service through the rule of a deleted chain.
+    /// Block at which the search for a free one starts. Blocks are used in turn, because a packet that meets
+    /// a transaction must not find the tasks of another service through the rule of a deleted chain.
     next_block: u16,
     udp_targets: UdpTargets,
 }
 
-/// Order in which `nft` writes the bytes of the keys of targets. Old versions, such as 0.9.8, swap them, so that the kernel
-/// would find no target. They get swapped numbers.
+/// Order in which `nft` writes the bytes of the keys of targets. Old versions, such as 0.9.8, swap them, so
+/// that the kernel would find no target. They get swapped numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ByteOrder {
     Correct,
@@ -91,7 +92,8 @@ pub(super) enum ByteOrder {
 }
 
 impl ByteOrder {
-    /// Returns the `nft` command that adds a test element to the table, and the key that it has if the order is correct.
+    /// Returns the `nft` command that adds a test element to the table, and the key that it has if the order
+    /// is correct.
     pub(super) fn create_probe(table: &str) -> (String, Key) {
         let command = format!(
             "table inet {table} {{ map probe {{ typeof numgen inc mod 1 : ip daddr; }}; }}\n\
@@ -145,7 +147,8 @@ impl Rules {
 
     /// Follows a change of the inputs.
     pub(super) fn update(&mut self, inputs: Inputs) -> Update {
-        let (owners, mut differences) = (self.inputs.list_changed_owners(&inputs), BTreeMap::new());
+        let owners = self.inputs.list_changed_owners(&inputs);
+        let mut differences = BTreeMap::new();
         count_needs(&self.inputs, &owners, -1, &mut differences);
         count_needs(&inputs, &owners, 1, &mut differences);
         self.inputs = inputs;
@@ -278,7 +281,8 @@ impl Rules {
 
     /// Returns the `nft` commands that replace the table, whatever it contains.
     pub(super) fn render(&self, bridge: &BridgeConfig, order: ByteOrder) -> String {
-        let (table, mut script) = (&bridge.name, render_table(bridge));
+        let table = &bridge.name;
+        let mut script = render_table(bridge);
         for (chain, targets) in &self.chains {
             script += &format!("add chain inet {table} {chain}\n");
             let rules = targets.list_selections().into_iter().map(|selection| format_rule(chain, selection));

@@ -29,13 +29,14 @@ impl Sysctl {
         Sysctl { name: format!("ipv4/conf/{link}/forwarding"), value: "1" }
     }
 
-    /// Makes the check of source addresses loose. Connections that other nodes accepted have arbitrary source addresses.
+    /// Makes the check of source addresses loose. Connections that other nodes accepted have arbitrary source
+    /// addresses.
     pub(super) fn accept_any_source(link: &str) -> Self {
         Sysctl { name: format!("ipv4/conf/{link}/rp_filter"), value: "2" }
     }
 
-    /// Lets connections from the node's loopback addresses to published ports use a link. The packet filter prevents
-    /// containers from reaching these addresses.
+    /// Lets connections from the node's loopback addresses to published ports use a link. The packet filter
+    /// prevents containers from reaching these addresses.
     pub(super) fn route_localnet(link: &str) -> Self {
         Sysctl { name: format!("ipv4/conf/{link}/route_localnet"), value: "1" }
     }
@@ -98,8 +99,8 @@ pub(super) fn enable_ipv6(link: &str) -> Result<(), NetworkError> {
     Sysctl::enable_ipv6(link).set()
 }
 
-/// Prepares for IPv6 forwarding. By default, a host that forwards ignores router advertisements, and would lose its own
-/// routes; `accept_ra=2` makes it accept them anyway.
+/// Prepares for IPv6 forwarding. By default, a host that forwards ignores router advertisements, and would
+/// lose its own routes; `accept_ra=2` makes it accept them anyway.
 fn keep_router_advertisements() -> Result<(), NetworkError> {
     let links = Path::new(DIRECTORY).join("ipv6/conf");
     for link in std::fs::read_dir(&links).map_err(NetworkError::io("read", &links))?.flatten() {

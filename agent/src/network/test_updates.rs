@@ -1,5 +1,5 @@
-//! Random updates for tests, as node 1 might get them. Few ids and addresses exist, so that entries often replace and
-//! contradict each other.
+//! Random updates for tests, as node 1 might get them. Few ids and addresses exist, so that entries often
+//! replace and contradict each other.
 
 use fastrand::Rng;
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
@@ -24,7 +24,8 @@ impl RandomUpdates {
 
     /// Returns the next update. Most of them concern one task.
     pub(crate) fn create_update(&mut self) -> NetworkNews {
-        let (mut update, vni) = (NetworkNews::default(), VNIS[self.0.usize(..VNIS.len())]);
+        let mut update = NetworkNews::default();
+        let vni = VNIS[self.0.usize(..VNIS.len())];
         match self.0.u8(..40) {
             0 => {
                 update.full = true;
@@ -35,7 +36,8 @@ impl RandomUpdates {
             1 => update.gone_networks.push(vni),
             2..=5 => update.networks.push(self.create_network(vni)),
             6..=10 => {
-                let (peers, gone_nodes) = (vec![self.create_peer(vni)], vec![self.choose_peer().to_string()]);
+                let peers = vec![self.create_peer(vni)];
+                let gone_nodes = vec![self.choose_peer().to_string()];
                 update.peer_changes.push(PeerChanges { vni, peers, gone_nodes });
             }
             11 => update.gone_services.push(self.choose_service()),
@@ -93,7 +95,8 @@ impl RandomUpdates {
     }
 
     fn create_service(&mut self) -> ServiceEndpoint {
-        let (id, last) = (self.choose_service(), self.0.u8(2..7));
+        let id = self.choose_service();
+        let last = self.0.u8(2..7);
         let networks = VNIS.into_iter().filter(|_| self.0.u8(..4) > 0).map(|vni| ServiceNetwork {
             vni,
             address: format!("10.{vni}.0.{last}"),
@@ -106,7 +109,8 @@ impl RandomUpdates {
             protocol: if self.0.bool() { "tcp" } else { "udp" }.to_owned(),
         });
         let ports = ports.collect();
-        let (name, stack) = (format!("service{id}"), "shop".to_owned());
+        let name = format!("service{id}");
+        let stack = "shop".to_owned();
         ServiceEndpoint {
             id,
             stack,
@@ -120,7 +124,8 @@ impl RandomUpdates {
     }
 
     fn create_task(&mut self) -> TaskEndpoint {
-        let (node, last) = (self.0.u64(1..6), self.0.u8(2..12));
+        let node = self.0.u64(1..6);
+        let last = self.0.u8(2..12);
         let networks = VNIS.into_iter().filter(|_| self.0.u8(..6) > 0);
         TaskEndpoint {
             addresses: networks.map(|vni| (vni, format!("10.{vni}.{node}.{last}"))).collect(),

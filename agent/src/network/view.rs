@@ -1,6 +1,6 @@
-//! Networks, services and tasks of the cluster, as far as they concern this node. The controllers report them, and
-//! the agent configures the kernel and the DNS server accordingly. The view is also stored for the next agent process.
-//! This module does no I/O.
+//! Networks, services and tasks of the cluster, as far as they concern this node. The controllers report
+//! them, and the agent configures the kernel and the DNS server accordingly. The view is also stored for the
+//! next agent process. This module does no I/O.
 
 mod change;
 
@@ -40,10 +40,12 @@ pub struct ClusterView {
     /// Tasks that have not passed their health check yet, and canaries. Only their own names resolve to them.
     #[serde(default)]
     pub starting_tasks: OrdMap<TaskId, TaskEndpoint>,
-    /// Ports of these services that this node does not publish, because its programs keep them. The agent sets this itself.
+    /// Ports of these services that this node does not publish, because its programs keep them. The agent
+    /// sets this itself.
     #[serde(default)]
     pub taken_ports: BTreeSet<NodePort>,
-    /// Relays of this node, or the nodes whose relay it is. `None` stands for a node that has reported no key yet.
+    /// Relays of this node, or the nodes whose relay it is. `None` stands for a node that has reported no key
+    /// yet.
     #[serde(default)]
     pub relay_partners: BTreeMap<NodeId, Option<wireguard::Peer>>,
     /// Faults of the paths to other nodes. The agent finds these itself.
@@ -140,7 +142,9 @@ pub struct PeerNode {
 impl PeerNode {
     /// Creates a node of this site that has nothing but its subnet.
     pub(super) fn new(address: IpAddr, subnet: Subnet) -> Self {
-        let (addresses, fixed_addresses, way) = (Vec::new(), BTreeSet::new(), PeerPath::Plain);
+        let addresses = Vec::new();
+        let fixed_addresses = BTreeSet::new();
+        let way = PeerPath::Plain;
         PeerNode {
             address,
             addresses,
@@ -175,7 +179,8 @@ pub struct Service {
     pub ports: BTreeMap<(u16, Protocol), u16>,
     /// Set if a node sends connections to these ports to its own tasks, as long as it has any.
     pub local: bool,
-    /// Replaces `ports` if there are `allowed_sources`, so that an older agent does not publish them from the stored view.
+    /// Replaces `ports` if there are `allowed_sources`, so that an older agent does not publish them from the
+    /// stored view.
     #[serde(default, with = "pairs")]
     pub limited_ports: BTreeMap<(u16, Protocol), u16>,
     /// Addresses that may connect to `limited_ports`.
@@ -217,7 +222,8 @@ pub struct TaskEndpoint {
     pub hostname: String,
     /// Addresses of the task, by the VNI of the network.
     pub addresses: BTreeMap<u32, Ipv4Addr>,
-    /// Set if one of the task's networks has IPv6. The task then has an IPv6 address for published ports as well.
+    /// Set if one of the task's networks has IPv6. The task then has an IPv6 address for published ports as
+    /// well.
     #[serde(default)]
     pub ipv6: bool,
     /// Names that resolve to this task only, each with the VNI of its network.
@@ -239,8 +245,8 @@ impl TaskEndpoint {
 }
 
 impl ClusterView {
-    /// Applies an update from the controllers. A full update replaces everything. Any other update changes only the
-    /// entries that it contains. Entries that cannot be parsed are left out.
+    /// Applies an update from the controllers. A full update replaces everything. Any other update changes
+    /// only the entries that it contains. Entries that cannot be parsed are left out.
     pub fn apply_update(&mut self, update: v1::NetworkNews) {
         if update.full {
             *self =
@@ -280,7 +286,8 @@ impl ClusterView {
             }
         }
         for service in update.services {
-            let (stack, name) = (service.stack.clone(), service.name.clone());
+            let stack = service.stack.clone();
+            let name = service.name.clone();
             match read_service(service) {
                 Some((id, service)) => drop(self.services.insert(id, service)),
                 None => {
@@ -303,9 +310,10 @@ impl ClusterView {
                 );
                 continue;
             };
-            let (group, other) = match is_starting {
-                true => (&mut self.starting_tasks, &mut self.tasks),
-                false => (&mut self.tasks, &mut self.starting_tasks),
+            let (group, other) = if is_starting {
+                (&mut self.starting_tasks, &mut self.tasks)
+            } else {
+                (&mut self.tasks, &mut self.starting_tasks)
             };
             group.insert(id, task);
             other.remove(&id);
@@ -361,7 +369,8 @@ impl ClusterView {
         (networks.iter().filter(is_routed).copied().collect(), cni_networks)
     }
 
-    /// Returns the addresses that this node and the others have in the networks. Their proxies connect from these.
+    /// Returns the addresses that this node and the others have in the networks. Their proxies connect from
+    /// these.
     pub fn list_node_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let subnets = self
             .networks
@@ -414,27 +423,27 @@ mod pairs {
     }
 }
 
-/// Data that the DNS server answers from: the cluster's services and tasks, and this node's containers, which may
-/// query them.
+/// Data that the DNS server answers from: the cluster's services and tasks, and this node's containers, which
+/// may query them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsData {
     /// Networks, services and tasks of the cluster. The server gets their changes separately.
     #[serde(skip)]
     pub view: ClusterView,
-    /// VNIs of the networks of this node's containers, by each address of a container. If several of these networks
-    /// contain a queried name, the first one determines the addresses. A container without networks resolves external
-    /// names only; queries from other addresses are refused.
+    /// VNIs of the networks of this node's containers, by each address of a container. If several of these
+    /// networks contain a queried name, the first one determines the addresses. A container without networks
+    /// resolves external names only; queries from other addresses are refused.
     pub client_networks: BTreeMap<IpAddr, BTreeSet<u32>>,
-    /// Stacks of this node's containers, by the same addresses. Names in a container's own stack are found first, in
-    /// whichever of its networks they are.
+    /// Stacks of this node's containers, by the same addresses. Names in a container's own stack are found
+    /// first, in whichever of its networks they are.
     pub client_stacks: BTreeMap<IpAddr, String>,
     /// Names that only one container can look up, and the names that they stand for, by the same addresses.
     pub client_links: BTreeMap<IpAddr, BTreeMap<String, String>>,
-    /// Name servers from the `dns` key of a container, by the same addresses. They replace the node's name servers for
-    /// external names.
+    /// Name servers from the `dns` key of a container, by the same addresses. They replace the node's name
+    /// servers for external names.
     pub client_name_servers: BTreeMap<IpAddr, Vec<IpAddr>>,
-    /// Domains from the `dns_search` key of a container, by the same addresses. External names without a dot are searched
-    /// there.
+    /// Domains from the `dns_search` key of a container, by the same addresses. External names without a dot
+    /// are searched there.
     pub client_search_domains: BTreeMap<IpAddr, Vec<String>>,
 }
 
@@ -504,7 +513,8 @@ fn read_way(peer: &v1::NetworkPeer) -> PeerPath {
 
 /// Converts the description of a relay, or of a relay's client. Returns `None` if it is not valid.
 fn read_relay_partner(message: &v1::NetworkPeer) -> Option<(NodeId, Option<wireguard::Peer>)> {
-    let (node, address) = (message.node.parse().ok()?, message.address.parse().ok()?);
+    let node = message.node.parse().ok()?;
+    let address = message.address.parse().ok()?;
     let create = |keys| {
         wireguard::Peer::new(node, address, message.translated_address.parse().ok(), read_way(message), keys)
     };
@@ -513,7 +523,8 @@ fn read_relay_partner(message: &v1::NetworkPeer) -> Option<(NodeId, Option<wireg
 
 /// Converts the description of a network that CNI plugins create. Returns `None` if it is not valid.
 fn read_cni_network(message: v1::NodeNetwork) -> Option<(u32, CniNetwork)> {
-    let (subnet, node_subnet) = (message.subnet.parse().ok()?, message.own.parse().ok()?);
+    let subnet = message.subnet.parse().ok()?;
+    let node_subnet = message.own.parse().ok()?;
     Some((message.vni, CniNetwork { name: message.name, list: message.conf_list, subnet, node_subnet }))
 }
 
@@ -615,7 +626,8 @@ mod tests {
             ..Default::default()
         };
         let create_view = |peers| {
-            let (subnet, own) = ("10.64.0.0/18".to_owned(), "10.64.9.0/24".to_owned());
+            let subnet = "10.64.0.0/18".to_owned();
+            let own = "10.64.9.0/24".to_owned();
             let networks = vec![v1::NodeNetwork { vni: 7, subnet, own, peers, ..Default::default() }];
             let mut view = ClusterView::default();
             view.apply_update(v1::NetworkNews { networks, ..Default::default() });

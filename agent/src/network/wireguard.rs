@@ -1,9 +1,9 @@
-//! Encrypts traffic between nodes with WireGuard. If the kernel has no WireGuard, an encryption process that outlives
-//! the agent implements it (docs/adr/0013-networks-are-encrypted-by-wireguard.md).
+//! Encrypts traffic between nodes with WireGuard. If the kernel has no WireGuard, an encryption process that
+//! outlives the agent implements it (docs/adr/0013-networks-are-encrypted-by-wireguard.md).
 //!
-//! Each node has a WireGuard device that reaches the devices of the other nodes, and an address on it that follows from
-//! the node's id. The tunnels of encrypted networks use these addresses instead of the nodes' own. Apart from that,
-//! these tunnels are like the tunnels of unencrypted networks.
+//! Each node has a WireGuard device that reaches the devices of the other nodes, and an address on it that
+//! follows from the node's id. The tunnels of encrypted networks use these addresses instead of the nodes'
+//! own. Apart from that, these tunnels are like the tunnels of unencrypted networks.
 //!
 //! This module has the keys, the addresses and the encryption process. The agent configures the kernel or
 //! this process in `encryption.rs`.
@@ -33,7 +33,8 @@ pub(super) use endpoints::KEEPALIVE_SECONDS;
 pub(crate) const WIREGUARD_PORT: u16 = 7482;
 /// Name of the WireGuard device.
 pub(super) const WIREGUARD_DEVICE: &str = "wharf-wg";
-/// Addresses of nodes on the device: a unique local range (RFC 4193), which consists of `fd` and "wharf" in ASCII.
+/// Addresses of nodes on the device: a unique local range (RFC 4193), which consists of `fd` and "wharf" in
+/// ASCII.
 pub(super) const NODE_NETWORK: &str = "fd77:6861:7266::/48";
 /// Bytes that WireGuard over IPv4 adds to a packet: 20 for IPv4, 8 for UDP and 32 for WireGuard itself.
 pub(super) const OVERHEAD: u32 = 60;
@@ -58,9 +59,9 @@ pub(super) fn key_addresses() -> Cidr {
     Cidr { address: derive_key_address(Key([0; 32])).into(), prefix_length: 64 }
 }
 
-/// Returns the source address that a node with the kernel's WireGuard uses while it has this key. Each key needs an
-/// address of its own, because the kernel accepts an address from one key only, and other nodes learn late which key a
-/// node uses.
+/// Returns the source address that a node with the kernel's WireGuard uses while it has this key. Each key
+/// needs an address of its own, because the kernel accepts an address from one key only, and other nodes
+/// learn late which key a node uses.
 pub(super) fn derive_key_address(key: Key) -> Ipv6Addr {
     let [a, b, c, d] = [0, 2, 4, 6].map(|index| u16::from_be_bytes([key.0[index], key.0[index + 1]]));
     Ipv6Addr::new(0xfd77, 0x6861, 0x7266, 1, a, b, c, d)
@@ -71,8 +72,8 @@ pub(super) fn derive_key_address(key: Key) -> Ipv6Addr {
 pub struct Keys {
     /// Current key, which other nodes initiate handshakes with.
     pub key: Key,
-    /// Next key. Other nodes accept it in advance, because the node starts to use it before they receive a report of
-    /// that.
+    /// Next key. Other nodes accept it in advance, because the node starts to use it before they receive a
+    /// report of that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Key>,
 }
@@ -195,13 +196,13 @@ pub(super) struct Peers {
     pub(super) needs_process: bool,
 }
 
-/// Request to the encryption process, as one line of JSON. The process may be of an older version. So the names in the
-/// JSON text must not change, and new fields must be optional.
+/// Request to the encryption process, as one line of JSON. The process may be of an older version. So the
+/// names in the JSON text must not change, and new fields must be optional.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Exchange packets with exactly these nodes, and replace this node's key if it is older than `key_lifetime`. The
-    /// response is the key. If the process was started with other addresses, it exits instead of responding. Sent as
-    /// `Follow`.
+    /// Exchange packets with exactly these nodes, and replace this node's key if it is older than
+    /// `key_lifetime`. The response is the key. If the process was started with other addresses, it exits
+    /// instead of responding. Sent as `Follow`.
     #[serde(rename = "Follow")]
     SetPeers {
         /// This node's address on the device. Sent as `inside`.
@@ -227,8 +228,8 @@ pub(super) enum Request {
 pub(super) struct WireguardDevice {
     /// This node's address on the device.
     pub(super) address: Ipv6Addr,
-    /// Source address of its packets. If the kernel encrypts, it belongs to the node's current key; otherwise it is the same
-    /// as `address`.
+    /// Source address of its packets. If the kernel encrypts, it belongs to the node's current key; otherwise
+    /// it is the same as `address`.
     pub(super) source: Ipv6Addr,
     pub(super) mtu: u32,
 }

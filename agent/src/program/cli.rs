@@ -82,7 +82,8 @@ pub struct Cli {
     #[arg(long, env = "WHARF_ADVERTISE", value_name = "IP")]
     advertise: Option<IpAddr>,
 
-    /// Largest packet size that reaches other nodes; containers get less [default: that of the link with the node's address]
+    /// Largest packet size that reaches other nodes; containers get less [default: that of the link with the
+    /// node's address]
     #[arg(long, env = "WHARF_MTU", value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1000..=65535))]
     mtu: Option<u32>,
 
@@ -119,7 +120,8 @@ pub struct Cli {
     #[arg(long, value_name = "FILE")]
     registry_config: Option<PathBuf>,
 
-    /// PEM file of certificates to trust for registries, besides the cluster's and the system's; can be repeated
+    /// PEM file of certificates to trust for registries, besides the cluster's and the system's; can be
+    /// repeated
     #[arg(long, value_name = "FILE")]
     registry_ca: Vec<PathBuf>,
 
@@ -176,20 +178,21 @@ pub struct Cli {
           default_values = ["/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins"])]
     volume_plugins: Vec<PathBuf>,
 
-    /// Directory that has the same files on every node; services with a bind mount of it can move to other nodes; can be
-    /// repeated
+    /// Directory that has the same files on every node; services with a bind mount of it can move to other
+    /// nodes; can be repeated
     #[arg(long = "shared-dir", value_name = "DIR")]
     shared_dirs: Vec<PathBuf>,
 
-    /// Socket of the Docker Engine API for this node's containers; `none` disables it [default: docker.sock in
-    /// --run-dir]
+    /// Socket of the Docker Engine API for this node's containers; `none` disables it [default: docker.sock
+    /// in --run-dir]
     ///
-    /// Its users have the rights of root on this node: the agent's own user, and members of the group `wharf` if that
-    /// group exists when the agent starts.
+    /// Its users have the rights of root on this node: the agent's own user, and members of the group `wharf`
+    /// if that group exists when the agent starts.
     #[arg(long, env = "WHARF_DOCKER_SOCKET", value_name = "PATH")]
     docker_socket: Option<PathBuf>,
 
-    /// Serve this node's metrics by HTTP at this address, too. Controllers serve those of all nodes without this
+    /// Serve this node's metrics by HTTP at this address, too. Controllers serve those of all nodes without
+    /// this
     #[arg(
         long,
         env = "WHARF_AGENT_METRICS_LISTEN",
@@ -205,15 +208,15 @@ pub struct Cli {
 
     /// Seconds for containers to stop when the machine shuts down; 0 leaves stopping them to the machine
     ///
-    /// Services stop before the services that they depend on. TimeoutStopSec of the agent's systemd unit must be
-    /// longer.
+    /// Services stop before the services that they depend on. TimeoutStopSec of the agent's systemd unit must
+    /// be longer.
     #[arg(long, env = "WHARF_SHUTDOWN_SECONDS", value_name = "SECONDS", default_value_t = 60)]
     shutdown_seconds: u64,
 
     /// Print the interfaces, routes and packet filter rules of this node as a shell script, and exit
     ///
-    /// Does not change anything, and works while an agent is running. Give the same options as to the agent. To see
-    /// what exists now, use `ip` and `nft list table inet wharf0`.
+    /// Does not change anything, and works while an agent is running. Give the same options as to the agent.
+    /// To see what exists now, use `ip` and `nft list table inet wharf0`.
     #[arg(long, conflicts_with = "rootless")]
     network_plan: bool,
 
@@ -221,7 +224,8 @@ pub struct Cli {
     #[arg(long, env = "WHARF_LOG", default_value = "info", value_name = "FILTER")]
     pub log: String,
 
-    /// Path of the program wharf-shim; wharf-proxy must be in the same directory [default: in the directory of this program]
+    /// Path of the program wharf-shim; wharf-proxy must be in the same directory [default: in the directory
+    /// of this program]
     #[arg(long, global = true, value_name = "PATH")]
     shim: Option<PathBuf>,
 
@@ -233,12 +237,13 @@ pub struct Cli {
 /// Command to run instead of the agent.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Stop this node's containers and remove everything that the agent created, including images and identity
+    /// Stop this node's containers and remove everything that the agent created, including images and
+    /// identity
     ///
-    /// The agent must not be running. Remove the node from the cluster with `wharf node rm`. The files of containers and
-    /// their unnamed volumes are deleted. This machine may have the
-    /// only copy of its other volumes' data: they are listed, and deleted only if you confirm it. If this machine joins a
-    /// cluster again that uses volumes of the same names, their data is used again.
+    /// The agent must not be running. Remove the node from the cluster with `wharf node rm`. The files of
+    /// containers and their unnamed volumes are deleted. This machine may have the only copy of its other
+    /// volumes' data: they are listed, and deleted only if you confirm it. If this machine joins a cluster
+    /// again that uses volumes of the same names, their data is used again.
     Reset {
         /// Do not ask for confirmation; keeps volumes with data unless --delete-volumes is given too
         #[arg(long)]
@@ -258,15 +263,15 @@ pub enum Command {
     Names(DnsServerArgs),
 }
 
-/// Returns the agent's default directory. For root, it is below `system`. For other users, it is below the directory
-/// that `user` returns, or below `system` if there is none.
+/// Returns the agent's default directory. For root, it is below `system`. For other users, it is below the
+/// directory that `user` returns, or below `system` if there is none.
 fn choose_default_dir(system: &str, user: fn() -> Option<PathBuf>) -> PathBuf {
     let user = if geteuid().is_root() { None } else { user().map(|directory| directory.join("wharf")) };
     user.unwrap_or_else(|| system.into()).join("agent")
 }
 
-/// Reads a directory from the environment. Returns `None` if the variable is missing, or if the path is relative: the
-/// XDG specification says to ignore relative paths.
+/// Reads a directory from the environment. Returns `None` if the variable is missing, or if the path is
+/// relative: the XDG specification says to ignore relative paths.
 fn read_directory_variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
 }
@@ -298,8 +303,8 @@ fn parse_link_name(text: &str) -> Result<String> {
 }
 
 impl Cli {
-    /// Returns the action that this process performs. The hidden commands, with which the agent starts its background
-    /// processes, are handled before this function is called.
+    /// Returns the action that this process performs. The hidden commands, with which the agent starts its
+    /// background processes, are handled before this function is called.
     pub fn action(&self) -> Action {
         match self.command {
             Some(Command::Reset { yes, delete_volumes }) => Action::Reset { yes, delete_volumes },
@@ -381,8 +386,8 @@ impl Cli {
         }
     }
 
-    /// Returns the node's labels. A rootless agent has the label `rootless=true`, unless the user gives it another
-    /// value.
+    /// Returns the node's labels. A rootless agent has the label `rootless=true`, unless the user gives it
+    /// another value.
     fn labels(&self) -> BTreeMap<String, String> {
         let rootless = self.rootless.then(|| ("rootless".to_owned(), "true".to_owned()));
         rootless.into_iter().chain(self.labels.iter().cloned()).collect()

@@ -17,8 +17,8 @@ const BLOCKING_THREADS: usize = 64;
 const STACK_BYTES: usize = 2 << 20;
 /// Time for threads to finish their current work when the agent exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval at which freed memory is returned to the machine: short enough for other programs that need the memory, and
-/// long enough to cost little time.
+/// Interval at which freed memory is returned to the machine: short enough for other programs that need the
+/// memory, and long enough to cost little time.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the program with the arguments of the process. `version` is the text for `--version`.
@@ -33,11 +33,12 @@ pub fn run_program(version: &'static str) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
     let colours = std::io::stderr().is_terminal();
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours);
-    // If a log line cannot be written, this must not be reported on the same output: the second failure would end the
-    // thread.
+    // If a log line cannot be written, this must not be reported on the same output: the second failure would
+    // end the thread.
     log.log_internal_errors(false).with_writer(std::io::stderr).init();
     limit_arenas();
-    // The agent starts this program again with the first three commands, as separate processes for some of its work.
+    // The agent starts this program again with the first three commands, as separate processes for some of
+    // its work.
     match &cli.command {
         Some(Command::Hold(args)) => return rootless::holder::hold(args),
         Some(Command::Encrypt(args)) => return wireguard::process::run_wireguard(args),
@@ -45,8 +46,8 @@ pub fn run_program(version: &'static str) -> anyhow::Result<()> {
         Some(Command::Reset { .. }) | None => {}
     }
     let settings = cli.settings()?;
-    // This must happen before the first thread is started: a process with several threads cannot change its user
-    // namespace.
+    // This must happen before the first thread is started: a process with several threads cannot change its
+    // user namespace.
     let namespaces = if cli.rootless { Some(rootless::enter(&settings)?) } else { None };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -74,7 +75,8 @@ async fn trim_memory() {
     }
 }
 
-/// Limits the number of heaps. The C library creates up to eight for each processor, and keeps freed memory in each.
+/// Limits the number of heaps. The C library creates up to eight for each processor, and keeps freed memory
+/// in each.
 fn limit_arenas() {
     #[cfg(target_env = "gnu")]
     // SAFETY: only sets a number that the allocator reads when it creates its next arena.

@@ -36,8 +36,8 @@ use crate::tasks::reports::Reports;
 use crate::tasks::secrets::Secrets;
 use crate::worker::{Components, NodeConfig, Worker};
 
-/// Time without a session after which the node starts ended tasks again by itself. The election of a leader and the next
-/// session take a few seconds, or longer if some controllers do not respond.
+/// Time without a session after which the node starts ended tasks again by itself. The election of a leader
+/// and the next session take a few seconds, or longer if some controllers do not respond.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Directories, database and runtimes of the node. They exist before the node has an identity.
@@ -99,8 +99,8 @@ fn read_runtimes(settings: &Settings) -> Result<Runtimes> {
     Ok(runtimes)
 }
 
-/// Returns the parent cgroup of the node's containers. It is unique among agents on one machine, also if they belong to
-/// clusters that use the same node ids.
+/// Returns the parent cgroup of the node's containers. It is unique among agents on one machine, also if they
+/// belong to clusters that use the same node ids.
 pub(crate) fn build_cgroup_parent(identity: &Identity) -> String {
     format!("/wharf/{}.{}", identity.cluster, identity.id)
 }
@@ -114,8 +114,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Starts the components. The worker takes over the containers of an earlier agent. `address` is the local address at
-    /// which the packets of other nodes arrive.
+    /// Starts the components. The worker takes over the containers of an earlier agent. `address` is the
+    /// local address at which the packets of other nodes arrive.
     pub(crate) async fn start(
         settings: &Settings,
         namespaces: Option<&Namespaces>,
@@ -123,7 +123,8 @@ impl Node {
         credentials: &CredentialsCell,
         address: Option<IpAddr>,
     ) -> Result<Self> {
-        let (cell, renewals) = (credentials.clone(), credentials.subscribe());
+        let cell = credentials.clone();
+        let renewals = credentials.subscribe();
         let credentials = &credentials.get();
         let images = open_images(settings, &local.data_dir, credentials).await?;
         tokio::spawn(update_client_certificate(images.registry().clone(), renewals));
@@ -237,7 +238,8 @@ fn choose_mounter(snapshotter: Snapshotter, images_dir: &Path) -> Arc<dyn Mounte
     }
 }
 
-/// Starts the network of the node's containers. Without a network namespace of its own, a rootless agent has no router.
+/// Starts the network of the node's containers. Without a network namespace of its own, a rootless agent has
+/// no router.
 async fn start_network(
     settings: &Settings,
     namespaces: Option<&Namespaces>,
@@ -259,8 +261,8 @@ async fn start_network(
     Ok((network, Some(router)))
 }
 
-/// Returns the options of the router for containers. `node` is the node's id; `None` before the node has joined a
-/// cluster.
+/// Returns the options of the router for containers. `node` is the node's id; `None` before the node has
+/// joined a cluster.
 pub(crate) fn build_router_options(
     settings: &Settings,
     namespaces: Option<&Namespaces>,
@@ -300,7 +302,8 @@ async fn start_builder(
 ) -> Result<Builder> {
     let containers = NodeContainers::new(Arc::new(local.shims.clone()), network, node_config);
     containers.clean().await.context("cannot remove the containers of an earlier build")?;
-    let (root, scratch) = (local.data_dir.join("build"), local.run_dir.join("build"));
+    let root = local.data_dir.join("build");
+    let scratch = local.run_dir.join("build");
     let opened =
         tokio::task::spawn_blocking(move || Builder::open(images, Arc::new(containers), &root, &scratch));
     let builder = opened.await.context("cannot open the builder")?.context("cannot prepare for builds")?;

@@ -17,8 +17,8 @@ pub struct NodeIdentity {
     pub credentials: Credentials,
     /// Directory that contains the certificate and the key.
     pub directory: IdentityDirectory,
-    /// Controllers of the cluster, if the node has just joined. Otherwise, the caller uses the addresses that it has
-    /// stored.
+    /// Controllers of the cluster, if the node has just joined. Otherwise, the caller uses the addresses that
+    /// it has stored.
     pub controllers: Vec<String>,
 }
 
@@ -27,8 +27,8 @@ pub(crate) fn identity_dir(data_dir: &Path) -> PathBuf {
     data_dir.join(DIRECTORY)
 }
 
-/// Loads the stored identity, or joins the cluster if there is none or its certificate has expired. Retries for as long
-/// as no controller can be reached.
+/// Loads the stored identity, or joins the cluster if there is none or its certificate has expired. Retries
+/// for as long as no controller can be reached.
 ///
 /// # Errors
 /// If the node cannot join, or the stored identity cannot be used.

@@ -29,9 +29,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const CGROUP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Stops all containers of the node and removes the content of the data and run directories. Volumes with data are kept
-/// unless the user wants to delete them. After an error, the reset can be repeated. `yes` and `delete_volumes` are the
-/// options of the command `reset`.
+/// Stops all containers of the node and removes the content of the data and run directories. Volumes with
+/// data are kept unless the user wants to delete them. After an error, the reset can be repeated. `yes` and
+/// `delete_volumes` are the options of the command `reset`.
 ///
 /// # Errors
 /// If an agent is running, the user does not confirm, or something cannot be stopped or removed.
@@ -41,7 +41,8 @@ pub(crate) async fn reset(
     yes: bool,
     delete_volumes: bool,
 ) -> Result<()> {
-    // Without a data directory, there are no containers. Only background processes and the run directory may be left.
+    // Without a data directory, there are no containers. Only background processes and the run directory may
+    // be left.
     if !settings.data_dir.exists() {
         proxy::stop_all(&settings.run_dir.join(proxy::DIRECTORY)).await;
         dns_supervisor::stop_all(&settings.run_dir.join(dns_supervisor::DIRECTORY)).await;
@@ -52,7 +53,8 @@ pub(crate) async fn reset(
     let volumes = local.data_dir.join("volumes");
     let data =
         list_volumes_with_data(&volumes).with_context(|| format!("cannot read {}", volumes.display()))?;
-    // The question is asked on a thread of its own, so that Ctrl-C works while the program waits for the answer.
+    // The question is asked on a thread of its own, so that Ctrl-C works while the program waits for the
+    // answer.
     let confirmed = tokio::task::spawn_blocking(move || confirm(&data, yes, delete_volumes));
     let delete_volumes = confirmed.await??;
     proxy::stop_all(&local.run_dir.join(proxy::DIRECTORY)).await;
@@ -69,7 +71,8 @@ pub(crate) async fn reset(
         }
         remove_cgroups(&local.host, &build_cgroup_parent(credentials.identity())).await;
     }
-    let (data_dir, run_dir) = (local.data_dir.clone(), local.run_dir.clone());
+    let data_dir = local.data_dir.clone();
+    let run_dir = local.run_dir.clone();
     drop(local);
     release_namespaces(namespaces).await?;
     remove_run_dir(&run_dir)?;
@@ -79,8 +82,8 @@ pub(crate) async fn reset(
 /// Stops and removes all tasks of the node.
 async fn stop_tasks(node: &Node) -> Result<()> {
     let worker = &node.worker;
-    // A full assignment without tasks stops and removes all tasks. It keeps the generation, by which agents order the
-    // assignments of controllers.
+    // A full assignment without tasks stops and removes all tasks. It keeps the generation, by which agents
+    // order the assignments of controllers.
     worker
         .assign(AssignmentChange {
             generation: worker.generation(),
@@ -98,7 +101,8 @@ async fn stop_tasks(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Lists what would be lost and asks for confirmation, unless `yes` is set. Returns whether to delete volumes.
+/// Lists what would be lost and asks for confirmation, unless `yes` is set. Returns whether to delete
+/// volumes.
 fn confirm(volumes: &BTreeSet<String>, yes: bool, delete_volumes: bool) -> Result<bool> {
     if yes {
         return Ok(delete_volumes);
@@ -144,7 +148,8 @@ async fn release_namespaces(namespaces: Option<&Namespaces>) -> Result<()> {
 fn remove_run_dir(run_dir: &Path) -> Result<()> {
     secrets::unmount(&directories::secrets(run_dir));
     wharf_runtime::client::unmount_run_dir(&directories::containers(run_dir));
-    // Tasks have mounts of their volumes there. They are left if the identity or the data directory was deleted by hand.
+    // Tasks have mounts of their volumes there. They are left if the identity or the data directory was
+    // deleted by hand.
     unmount_all(run_dir).with_context(|| format!("cannot unmount volumes in {}", run_dir.display()))?;
     remove_dir(run_dir, None)
 }
@@ -174,8 +179,8 @@ fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     Ok(())
 }
 
-/// Removes the content of a directory except for the entries in `kept`, and the directory itself if nothing is kept and
-/// nothing is mounted on it.
+/// Removes the content of a directory except for the entries in `kept`, and the directory itself if nothing
+/// is kept and nothing is mounted on it.
 fn remove_dir(path: &Path, kept: Option<&BTreeSet<String>>) -> Result<()> {
     let is_kept = |entry: &Path| {
         let name = entry.file_name().and_then(|name| name.to_str());
@@ -205,8 +210,8 @@ fn remove_dir(path: &Path, kept: Option<&BTreeSet<String>>) -> Result<()> {
     }
 }
 
-/// Removes the cgroups of this node's containers from every hierarchy. A cgroup cannot be removed until the kernel has
-/// finished with its last process.
+/// Removes the cgroups of this node's containers from every hierarchy. A cgroup cannot be removed until the
+/// kernel has finished with its last process.
 async fn remove_cgroups(host: &HostFacts, parent: &str) {
     let deadline = Instant::now() + CGROUP_TIMEOUT;
     for mount in &host.cgroup_mounts {

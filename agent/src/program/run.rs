@@ -36,14 +36,14 @@ use crate::settings::{Action, Settings};
 use crate::worker::Worker;
 
 impl Action {
-    /// Runs the action until it ends, or SIGTERM or SIGINT stops it. `namespaces` are those that a rootless agent has
-    /// entered.
+    /// Runs the action until it ends, or SIGTERM or SIGINT stops it. `namespaces` are those that a rootless
+    /// agent has entered.
     ///
     /// # Errors
     /// If the action fails. The agent itself fails only while it starts.
     //
-    // This is a method because the compiler adds every `pub async fn` outside of an `impl` to the unit tests. With this one,
-    // which needs most of the crate, they would take twice as long to build.
+    // This is a method because the compiler adds every `pub async fn` outside of an `impl` to the unit tests.
+    // With this one, which needs most of the crate, they would take twice as long to build.
     pub async fn run(self, settings: &Settings, namespaces: Option<&Namespaces>) -> Result<()> {
         ensure!(
             nix::unistd::geteuid().is_root(),
@@ -61,7 +61,8 @@ impl Action {
                 }
             }
         };
-        // The session continues while containers are stopped: controllers receive the status of each stopped container.
+        // The session continues while containers are stopped: controllers receive the status of each stopped
+        // container.
         let stop = async {
             stop_signal.await;
             stop_containers_on_shutdown(worker.get(), settings.shutdown_timeout).await;
@@ -77,7 +78,8 @@ impl Action {
 /// Returns a future that completes at the first signal that stops the agent.
 fn listen_for_stop() -> Result<impl Future<Output = ()>> {
     let listen = |kind| signal(kind).context("cannot listen for signals");
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -86,8 +88,8 @@ fn listen_for_stop() -> Result<impl Future<Output = ()>> {
     })
 }
 
-/// Stops the containers if the machine shuts down and `timeout` is not 0. Otherwise they keep running. `worker` is absent
-/// until the agent has started it, and during other actions.
+/// Stops the containers if the machine shuts down and `timeout` is not 0. Otherwise they keep running.
+/// `worker` is absent until the agent has started it, and during other actions.
 async fn stop_containers_on_shutdown(worker: Option<&Arc<Worker>>, timeout: Duration) {
     if let Some(worker) = worker
         && !timeout.is_zero()
@@ -101,7 +103,8 @@ async fn stop_containers_on_shutdown(worker: Option<&Arc<Worker>>, timeout: Dura
     }
 }
 
-/// Joins the cluster if necessary, starts the node's components, and keeps a session with the leading controller.
+/// Joins the cluster if necessary, starts the node's components, and keeps a session with the leading
+/// controller.
 async fn run_agent(
     settings: &Settings,
     namespaces: Option<&Namespaces>,
@@ -112,7 +115,8 @@ async fn run_agent(
     // The address that the previous agent has left would expire while many containers are examined.
     let renewed = floating_address.clone();
     tokio::spawn(async move { renewed.run().await });
-    // The sockets of Docker's API are open from the start: clients that connect before the agent is ready wait.
+    // The sockets of Docker's API are open from the start: clients that connect before the agent is ready
+    // wait.
     let sockets = Sockets::open(settings, &local.run_dir, namespaces.is_some());
     let metrics_port = match &settings.metrics {
         Some((address, token_file)) => Some(MetricsPort::open(*address, token_file).await?),
@@ -152,7 +156,8 @@ async fn run_agent(
     let _ = started_worker.set(worker.clone());
     worker.start_standbys();
     let (description_sender, description) = watch::channel(description);
-    let (data_dir, store) = (local.data_dir.clone(), local.store.clone());
+    let data_dir = local.data_dir.clone();
+    let store = local.store.clone();
     description::spawn_updates(
         settings,
         data_dir,
@@ -207,7 +212,8 @@ async fn run_agent(
     match session.await.context("the session with the controllers has failed")? {}
 }
 
-/// Returns the node's description, the local address of its tunnels, and its address if the agent can follow changes of it.
+/// Returns the node's description, the local address of its tunnels, and its address if the agent can follow
+/// changes of it.
 fn describe_machine(
     settings: &Settings,
     namespaces: Option<&Namespaces>,
@@ -248,8 +254,8 @@ fn merge_addresses(lists: [Vec<String>; 3]) -> Vec<String> {
     merged
 }
 
-/// Prints the node's network configuration. Without an identity, the script lacks the parts that depend on the node's
-/// id.
+/// Prints the node's network configuration. Without an identity, the script lacks the parts that depend on
+/// the node's id.
 async fn print_network_plan(settings: &Settings) -> Result<()> {
     let identity = IdentityDirectory::new(node_identity::identity_dir(&settings.data_dir)).load()?;
     let node = identity.and_then(|credentials| credentials.identity().id.parse().ok());

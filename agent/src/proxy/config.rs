@@ -14,7 +14,8 @@ use wharf_routes::labels::parse_users_file;
 use wharf_routes::step::Step;
 use wharf_routes::table::Table;
 
-/// Routes, certificates and ports. A part that changes is replaced, so its address tells whether a process has it.
+/// Routes, certificates and ports. A part that changes is replaced, so its address tells whether a process
+/// has it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProxyConfig {
     /// Number of the last message in the current session.

@@ -12,7 +12,8 @@ const MAX_RESULT_BYTES: usize = 1 << 20;
 
 /// Returns the last lines, oldest first.
 pub(super) fn read_tail(directory: &Path, count: usize, only_problems: bool) -> Vec<u8> {
-    let (mut lines, mut size) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut size = 0;
     for name in LOG_FILES {
         if lines.len() >= count {
             break;

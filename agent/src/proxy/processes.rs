@@ -208,7 +208,8 @@ impl Processes {
 }
 
 impl Process {
-    /// Sends what has changed. Adds the sockets of a process that an earlier agent has started to `listening`.
+    /// Sends what has changed. Adds the sockets of a process that an earlier agent has started to
+    /// `listening`.
     async fn update(
         &mut self,
         socket: &Path,
@@ -251,7 +252,8 @@ fn list_sockets(directory: &Path) -> impl Iterator<Item = String> + use<> {
         .filter_map(|entry| entry.file_name().into_string().ok())
 }
 
-/// Sends a request to a process, and kills it if it does not answer. It would otherwise delay each change of the networks.
+/// Sends a request to a process, and kills it if it does not answer. It would otherwise delay each change of
+/// the networks.
 async fn call(
     socket: &Path,
     request: Request,

@@ -1,6 +1,6 @@
-//! Process that keeps a rootless agent's namespaces and forwards its published ports, even while no agent runs. The
-//! first agent with a run directory starts it, and `wharf-agent --rootless reset` stops it. An uplink, which is a program
-//! such as `pasta`, connects the network namespace to the machine's network.
+//! Process that keeps a rootless agent's namespaces and forwards its published ports, even while no agent
+//! runs. The first agent with a run directory starts it, and `wharf-agent --rootless reset` stops it. An
+//! uplink, which is a program such as `pasta`, connects the network namespace to the machine's network.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,8 +34,8 @@ use crate::network::ports::{BoundPort, PortBinder as _, SocketBinder};
 
 /// Cgroup of the agent's own processes, next to those of the containers.
 pub(super) const AGENT_CGROUP: &str = "wharf-agent";
-/// Line that the holder prints when it has created its user namespace. Its parent process must then map the user and
-/// group ids, because the holder itself cannot.
+/// Line that the holder prints when it has created its user namespace. Its parent process must then map the
+/// user and group ids, because the holder itself cannot.
 const UNMAPPED: &str = "unmapped";
 /// Size limit of a request in bytes.
 const MAX_REQUEST_SIZE: u64 = 4096;
@@ -85,9 +85,9 @@ pub(super) fn start(directory: &Path, setup: &Setup) -> Result<HolderClient> {
     HolderClient::find(directory).context("the holder of the agent's namespaces exited immediately")
 }
 
-/// Maps the ids of the holder's user namespace, and waits until the holder has created the other namespaces. After a
-/// failure, the holder's standard input stays open: at its end, the holder would report that the agent has exited, and so
-/// hide the real reason.
+/// Maps the ids of the holder's user namespace, and waits until the holder has created the other namespaces.
+/// After a failure, the holder's standard input stays open: at its end, the holder would report that the
+/// agent has exited, and so hide the real reason.
 fn create_namespaces(child: &mut Child, setup: &Setup) -> Result<()> {
     let pid = child.id();
     let (Some(stdin), Some(stdout)) = (child.stdin.as_mut(), child.stdout.take()) else {
@@ -111,7 +111,8 @@ fn send_continue(stdin: &mut ChildStdin) -> io::Result<()> {
 
 /// Maps the user to id 0 in the process's user namespace, and the user's range to the ids after it.
 fn map_ids(program: &str, pid: u32, user_id: u32, range: SubIdRange) -> Result<()> {
-    // After the process id, each mapping has three numbers: first id in the namespace, first id outside, and count.
+    // After the process id, each mapping has three numbers: first id in the namespace, first id outside, and
+    // count.
     let numbers = [pid, 0, user_id, 1, 1, range.first(), range.count()].map(|number| number.to_string());
     let output =
         Command::new(program).args(&numbers).output().with_context(|| format!("cannot run {program}"))?;
@@ -134,8 +135,8 @@ pub fn hold(args: &HoldArgs) -> Result<()> {
     setgroups(&[]).context("cannot drop the user's supplementary groups")?;
     let mut kinds = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWCGROUP;
     let socket_opener = if args.network {
-        // `HostSocketOpener` starts its thread before the current thread enters a new network namespace. So its thread
-        // stays in the machine's network.
+        // `HostSocketOpener` starts its thread before the current thread enters a new network namespace. So
+        // its thread stays in the machine's network.
         kinds |= CloneFlags::CLONE_NEWNET;
         Some(HostSocketOpener::start()?)
     } else {
@@ -148,7 +149,8 @@ pub fn hold(args: &HoldArgs) -> Result<()> {
     let listener =
         UnixListener::bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
     listener.set_nonblocking(true)?;
-    // Each forwarded connection takes two file descriptors, so the limit is raised as far as the kernel allows.
+    // Each forwarded connection takes two file descriptors, so the limit is raised as far as the kernel
+    // allows.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;
     report_ready(&open_null()?)?;
@@ -164,8 +166,8 @@ fn mount_filesystems(args: &HoldArgs) -> Result<()> {
     let cgroups = "/sys/fs/cgroup";
     mount(Some("cgroup2"), cgroups, Some("cgroup2"), MsFlags::empty(), none).context(cgroups)?;
     if args.cgroup {
-        // The kernel only enables controllers such as `memory` for child cgroups if the parent has no processes of its
-        // own. So this process moves to a child cgroup (0 stands for the writing process).
+        // The kernel only enables controllers such as `memory` for child cgroups if the parent has no
+        // processes of its own. So this process moves to a child cgroup (0 stands for the writing process).
         let group = Path::new(cgroups).join(AGENT_CGROUP);
         fs::create_dir_all(&group)
             .and_then(|()| fs::write(group.join("cgroup.procs"), "0"))
@@ -180,9 +182,9 @@ fn mount_filesystems(args: &HoldArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns the text of a `resolv.conf` without the name servers that are only reachable in the machine's own network:
-/// those on loopback addresses, and those with IPv6 addresses, because the uplink only carries IPv4. If none is left,
-/// queries go through the uplink.
+/// Returns the text of a `resolv.conf` without the name servers that are only reachable in the machine's own
+/// network: those on loopback addresses, and those with IPv6 addresses, because the uplink only carries IPv4.
+/// If none is left, queries go through the uplink.
 fn adapt_resolv_conf(machine_conf: &str) -> String {
     let mut adapted = String::new();
     let mut server_count = 0;
@@ -235,8 +237,8 @@ async fn serve(listener: UnixListener, socket_opener: Option<HostSocketOpener>) 
     let listener = tokio::net::UnixListener::from_std(listener)?;
     let mut forwards: BTreeMap<PortForward, OpenForward> = BTreeMap::new();
     loop {
-        // Forwarded connections may have taken all file descriptors. The holder continues, because containers need its
-        // namespaces and ports.
+        // Forwarded connections may have taken all file descriptors. The holder continues, because containers
+        // need its namespaces and ports.
         let Ok((mut stream, _)) = listener.accept().await else {
             sleep(ERROR_DELAY).await;
             continue;
@@ -299,14 +301,14 @@ async fn add_forward(
 struct OpenForward {
     task: JoinHandle<()>,
     limit: watch::Sender<SourceLimit>,
-    /// Reservation of the same port inside the namespace. The agent has one too, but only while it runs. Without any
-    /// reservation, `pasta` would bind the port, as it does with all ports that are in use on the machine, and the next
-    /// agent process could not reserve it again.
+    /// Reservation of the same port inside the namespace. The agent has one too, but only while it runs.
+    /// Without any reservation, `pasta` would bind the port, as it does with all ports that are in use on the
+    /// machine, and the next agent process could not reserve it again.
     reservation: BoundPort,
 }
 
-/// Forwards a port of the machine's network. Fails without a `socket_opener`: the holder then has no network namespace, and
-/// its agent uses the machine's network directly.
+/// Forwards a port of the machine's network. Fails without a `socket_opener`: the holder then has no network
+/// namespace, and its agent uses the machine's network directly.
 async fn start_forward(
     socket_opener: Option<&HostSocketOpener>,
     forward: PortForward,

@@ -1,6 +1,6 @@
-//! Client for the holder, the process that keeps the namespaces of a rootless agent ([`super::holder`]). Requests and
-//! responses are lines of JSON on a socket that exists as long as the holder runs. Their names must not change, because
-//! a holder of an earlier version may still run.
+//! Client for the holder, the process that keeps the namespaces of a rootless agent ([`super::holder`]).
+//! Requests and responses are lines of JSON on a socket that exists as long as the holder runs. Their names
+//! must not change, because a holder of an earlier version may still run.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -86,8 +86,9 @@ impl HolderClient {
         Ok(network_namespace(&self.pid.to_string())? != network_namespace("self")?)
     }
 
-    /// Moves this process into the holder's cgroup, if that was created for the agent. Without root, processes can only
-    /// be moved within a delegated part of the cgroup tree, which also contains the containers' cgroups.
+    /// Moves this process into the holder's cgroup, if that was created for the agent. Without root,
+    /// processes can only be moved within a delegated part of the cgroup tree, which also contains the
+    /// containers' cgroups.
     pub(super) fn join_cgroup(&self) -> Result<()> {
         let Some(group) = find_cgroup(&self.pid.to_string())?.filter(|path| path.ends_with(AGENT_CGROUP))
         else {

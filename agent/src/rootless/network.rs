@@ -1,6 +1,6 @@
-//! Networks for the tasks of a rootless agent. Tasks use a bridge in the agent's own network namespace, and the
-//! [holder](super::holder) process forwards published ports of the machine to them. If neither `pasta` nor
-//! `slirp4netns` connects this namespace to the machine's network, tasks get no network.
+//! Networks for the tasks of a rootless agent. Tasks use a bridge in the agent's own network namespace, and
+//! the [holder](super::holder) process forwards published ports of the machine to them. If neither `pasta`
+//! nor `slirp4netns` connects this namespace to the machine's network, tasks get no network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,8 +19,8 @@ use crate::network::forward::{PortForward, SourceLimit};
 use crate::network::ports::{MAX_ABSENCE, NodePort, protocol_name};
 use crate::network::{AttachOptions, Attachment, Network, NetworkError, RequestedNetwork};
 
-/// Maximum number of attempts to find a free port for a task: the bridge doesn't know which ports the machine's
-/// programs use.
+/// Maximum number of attempts to find a free port for a task: the bridge doesn't know which ports the
+/// machine's programs use.
 const MAX_ATTEMPTS: usize = 20;
 
 impl Namespaces {
@@ -49,14 +49,15 @@ struct ForwardingNetwork {
     ingress_ports: Mutex<BTreeMap<PortForward, Option<SourceLimit>>>,
     /// Ingress ports that other processes on the machine occupy.
     taken_ports: watch::Sender<BTreeSet<NodePort>>,
-    /// Tasks whose ports have yet to be forwarded to their current address: the one that their connections to the outside
-    /// come from.
+    /// Tasks whose ports have yet to be forwarded to their current address: the one that their connections to
+    /// the outside come from.
     outdated_tasks: Mutex<BTreeSet<TaskId>>,
 }
 
 impl ForwardingNetwork {
     fn new(bridge: Arc<dyn Network>, holder: HolderClient) -> Self {
-        let (ingress_ports, outdated_tasks) = (Mutex::default(), Mutex::default());
+        let ingress_ports = Mutex::default();
+        let outdated_tasks = Mutex::default();
         ForwardingNetwork {
             bridge,
             holder,
@@ -96,8 +97,8 @@ impl ForwardingNetwork {
         self.update_ingress_forwards().await
     }
 
-    /// Returns the forwards of the ports that every node publishes. Their target is the loopback address of the agent's
-    /// own network, where the packet filter distributes connections to the tasks of all nodes.
+    /// Returns the forwards of the ports that every node publishes. Their target is the loopback address of
+    /// the agent's own network, where the packet filter distributes connections to the tasks of all nodes.
     fn desired_ingress_forwards(&self) -> BTreeMap<PortForward, SourceLimit> {
         let ports = self.bridge.ingress_ports().into_iter();
         // The limits are read second, so that a port which was just added is never seen without its limit.
@@ -200,8 +201,8 @@ fn port_error(forward: &PortForward, error: &io::Error) -> NetworkError {
     NetworkError::PortInUse { port: forward.from.port(), protocol: protocol_name(forward.protocol), owner }
 }
 
-/// Changes the requested ports after a port of the machine was found in use: ranges continue after it. Returns `false`
-/// if another attempt would need the same port again, or a range has no more ports.
+/// Changes the requested ports after a port of the machine was found in use: ranges continue after it.
+/// Returns `false` if another attempt would need the same port again, or a range has no more ports.
 fn skip_port(ports: &mut [Port], used: u16, protocol: &str) -> bool {
     let mut same_protocol = ports.iter_mut().filter(|port| protocol_name(port.protocol) == protocol);
     same_protocol.all(|port| match (port.published, &mut port.published_range) {
@@ -415,11 +416,13 @@ mod tests {
         }
     }
 
-    /// Starts a holder that opens no ports. `results` are error numbers for its first ports, or 0. The others succeed.
+    /// Starts a holder that opens no ports. `results` are error numbers for its first ports, or 0. The others
+    /// succeed.
     fn start_holder(directory: &Path, results: Vec<i32>) -> HolderClient {
         let listener = UnixListener::bind(directory.join(SOCKET)).unwrap();
         std::thread::spawn(move || {
-            let (mut forwards, mut results) = (BTreeSet::new(), results.into_iter());
+            let mut forwards = BTreeSet::new();
+            let mut results = results.into_iter();
             for stream in listener.incoming() {
                 let mut stream = BufReader::new(stream.unwrap());
                 let mut line = String::new();
@@ -449,7 +452,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_fixed_port_that_is_in_use_is_reported_at_once() {
-        let (directory, bridge) = (tempfile::tempdir().unwrap(), Arc::new(Bridge::default()));
+        let directory = tempfile::tempdir().unwrap();
+        let bridge = Arc::new(Bridge::default());
         let network = ForwardingNetwork::new(
             bridge.clone(),
             start_holder(directory.path(), vec![libc::EADDRINUSE; 100]),
@@ -463,7 +467,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_change_of_ports_is_completed_later() {
-        let (directory, bridge) = (tempfile::tempdir().unwrap(), Arc::new(Bridge::default()));
+        let directory = tempfile::tempdir().unwrap();
+        let bridge = Arc::new(Bridge::default());
         let network = ForwardingNetwork::new(bridge, start_holder(directory.path(), vec![0, libc::EAGAIN]));
         let ports = [Port { published: Some(80), ..Port::default() }];
         let options = AttachOptions { ports: &ports, ..AttachOptions::default() };

@@ -1,4 +1,5 @@
-//! Decides how a rootless agent can run on a machine, and what the missing parts prevent. The functions are pure.
+//! Decides how a rootless agent can run on a machine, and what the missing parts prevent. The functions are
+//! pure.
 
 use std::fmt;
 
@@ -42,7 +43,8 @@ fn format_list(limitations: &[Limitation]) -> String {
 pub struct Setup {
     /// Ranges of user and group ids for containers, in addition to the user's own ids.
     pub ids: (SubIdRange, SubIdRange),
-    /// Program that connects the agent's network to the machine's. Without one, the agent uses the machine's network.
+    /// Program that connects the agent's network to the machine's. Without one, the agent uses the machine's
+    /// network.
     pub uplink: Option<Uplink>,
     /// Set if the agent can create cgroups.
     pub cgroups: bool,
@@ -88,8 +90,8 @@ pub fn choose_setup(host: &HostCapabilities) -> Result<Setup, MissingRequirement
     Ok(Setup { ids, uplink, cgroups, limitations })
 }
 
-/// Chooses the program that connects the agent's network to the machine's, if one can be used. Adds missing parts to
-/// `limitations`.
+/// Chooses the program that connects the agent's network to the machine's, if one can be used. Adds missing
+/// parts to `limitations`.
 fn choose_uplink(host: &HostCapabilities, limitations: &mut Vec<Limitation>) -> Option<Uplink> {
     let effect = "services get no network of their own, and only those with network_mode: host or none run on this node";
     let best = if host.pasta { Some(Uplink::Pasta) } else { host.slirp4netns.then_some(Uplink::Slirp4netns) };
@@ -186,8 +188,8 @@ mod tests {
     #[test]
     fn missing_parts_are_reported_with_their_effect_and_remedy() {
         type Change = fn(&mut HostCapabilities);
-        // Each case removes something from a complete machine. The expected values are the uplink, whether the agent
-        // can create cgroups, and words from the effect and the remedy in the message.
+        // Each case removes something from a complete machine. The expected values are the uplink, whether
+        // the agent can create cgroups, and words from the effect and the remedy in the message.
         let cases: [(Change, Option<Uplink>, bool, &str, &str); 7] = [
             (
                 |host| host.pasta = false,

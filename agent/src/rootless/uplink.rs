@@ -1,5 +1,5 @@
-//! Starts and stops the programs that connect the network namespace of a rootless agent to the machine's network:
-//! `pasta` or `slirp4netns`.
+//! Starts and stops the programs that connect the network namespace of a rootless agent to the machine's
+//! network: `pasta` or `slirp4netns`.
 
 use std::fs;
 use std::io::Read;
@@ -21,15 +21,15 @@ use crate::network::wireguard::WIREGUARD_PORT;
 const DEVICE: &str = "tap0";
 /// Address for DNS queries from inside the namespace. They are forwarded to the machine's own name server.
 pub(super) const NAME_SERVER: &str = "10.0.2.3";
-/// File with the process id of the program. The name must not change, because the program may have been started by an
-/// agent of an older version.
+/// File with the process id of the program. The name must not change, because the program may have been
+/// started by an agent of an older version.
 const PID_FILE: &str = "outlet.pid";
 
 /// Program that connects a network namespace to the machine's network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Uplink {
-    /// The faster program, from the package `passt`. It also forwards ports that programs in the namespace itself
-    /// listen on.
+    /// The faster program, from the package `passt`. It also forwards ports that programs in the namespace
+    /// itself listen on.
     Pasta,
     /// The older and slower program.
     Slirp4netns,
@@ -45,11 +45,11 @@ impl Uplink {
         }
     }
 
-    /// Connects the network namespace of the process `pid`. The program keeps running when this process exits. Its own
-    /// process id is stored in `directory`, so that [`stop`] finds it.
+    /// Connects the network namespace of the process `pid`. The program keeps running when this process
+    /// exits. Its own process id is stored in `directory`, so that [`stop`] finds it.
     ///
-    /// With `pasta`, traffic from containers on other nodes arrives at the machine's WireGuard port, if this port is
-    /// free. `slirp4netns` forwards no ports of the machine.
+    /// With `pasta`, traffic from containers on other nodes arrives at the machine's WireGuard port, if this
+    /// port is free. `slirp4netns` forwards no ports of the machine.
     pub(super) fn start(self, pid: i32, directory: &Path) -> Result<()> {
         let pid_file = directory.join(PID_FILE);
         match self {
@@ -59,13 +59,13 @@ impl Uplink {
     }
 }
 
-/// Starts `pasta`, which moves to the background when it is ready. Containers cannot reach the machine's 127.0.0.1.
-/// Processes in the namespace itself can, as with any agent.
+/// Starts `pasta`, which moves to the background when it is ready. Containers cannot reach the machine's
+/// 127.0.0.1. Processes in the namespace itself can, as with any agent.
 fn start_pasta(pid: i32, pid_file: &Path) -> Result<()> {
     let device = format!("--ns-ifname={DEVICE}");
     let name_server = format!("--dns-forward={NAME_SERVER}");
-    // This checks whether the port is free. Otherwise `pasta` would share it with the agent of another user and receive
-    // that agent's packets.
+    // This checks whether the port is free. Otherwise `pasta` would share it with the agent of another user
+    // and receive that agent's packets.
     let udp_ports = match UdpSocket::bind((Ipv4Addr::UNSPECIFIED, WIREGUARD_PORT)) {
         Ok(_) => format!("--udp-ports={WIREGUARD_PORT}"),
         Err(error) => {
@@ -113,8 +113,8 @@ fn start_slirp4netns(pid: i32, pid_file: &Path) -> Result<()> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .process_group(0);
-    // SAFETY: between fork and exec, this only calls fcntl, on a descriptor that stays open until the child has
-    // started.
+    // SAFETY: between fork and exec, this only calls fcntl, on a descriptor that stays open until the child
+    // has started.
     unsafe {
         command.pre_exec(move || {
             let writer = std::os::fd::BorrowedFd::borrow_raw(descriptor);
@@ -136,7 +136,8 @@ fn start_slirp4netns(pid: i32, pid_file: &Path) -> Result<()> {
         .with_context(|| format!("cannot write {}", pid_file.display()))
 }
 
-/// Returns whether the network namespace of a process is connected. The device exists only while the program runs.
+/// Returns whether the network namespace of a process is connected. The device exists only while the program
+/// runs.
 pub(super) fn is_connected(pid: i32) -> bool {
     let devices = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
     devices.lines().any(|line| line.trim_start().starts_with(&format!("{DEVICE}:")))

@@ -6,12 +6,13 @@ use wharf_cluster::model::Dns;
 
 /// Text that stands for the address of the node in a task's extra hosts, as in Docker.
 const HOST_GATEWAY: &str = "host-gateway";
-/// Resolver options of containers in the cluster's networks, unless the task specifies them. Names without a dot are
-/// looked up as they are. The short timeout bridges a restart of the DNS server.
+/// Resolver options of containers in the cluster's networks, unless the task specifies them. Names without a
+/// dot are looked up as they are. The short timeout bridges a restart of the DNS server.
 const NETWORK_OPTIONS: [&str; 3] = ["ndots:0", "timeout:1", "attempts:5"];
 
-/// Creates `/etc/hosts` for a container with its own network namespace. `address` is absent if it has no network.
-/// `gateway` is the node's address in the container's network; `extra` can refer to it as `host-gateway`.
+/// Creates `/etc/hosts` for a container with its own network namespace. `address` is absent if it has no
+/// network. `gateway` is the node's address in the container's network; `extra` can refer to it as
+/// `host-gateway`.
 pub fn create_hosts_file(
     address: Option<Ipv4Addr>,
     gateway: Option<Ipv4Addr>,
@@ -34,8 +35,8 @@ pub fn create_hosts_file(
     text
 }
 
-/// Creates lines for a task's extra hosts. Entries that are not a name and an address are ignored. `gateway` is the
-/// address that `host-gateway` stands for.
+/// Creates lines for a task's extra hosts. Entries that are not a name and an address are ignored. `gateway`
+/// is the address that `host-gateway` stands for.
 pub fn format_extra_hosts(gateway: Option<Ipv4Addr>, extra: &[(String, String)]) -> String {
     let mut text = String::new();
     for (name, address) in extra {
@@ -52,8 +53,8 @@ pub fn format_extra_hosts(gateway: Option<Ipv4Addr>, extra: &[(String, String)])
     text
 }
 
-/// Replaces the IPv4 address in each line of a hosts file for which `is_selected` is true. Its argument contains the
-/// names in the line, separated by spaces.
+/// Replaces the IPv4 address in each line of a hosts file for which `is_selected` is true. Its argument
+/// contains the names in the line, separated by spaces.
 pub fn replace_host_address(hosts: &str, address: Ipv4Addr, is_selected: impl Fn(&str) -> bool) -> String {
     let replace = |line: &str| match line.split_once('\t') {
         Some((old, names)) if old.parse::<Ipv4Addr>().is_ok() && is_selected(names) => {
@@ -70,9 +71,10 @@ pub fn remove_hosts(hosts: &str, names: &[&str]) -> String {
     hosts.lines().filter(is_kept).map(|line| format!("{line}\n")).collect()
 }
 
-/// Creates `/etc/resolv.conf` for a container in the cluster's networks. The container uses the DNS server of its node
-/// at the address `server`, which forwards queries for other names to the name servers in `dns`, or else to the node's.
-/// If `dns` contains a loopback address, the container runs its own DNS server and uses that.
+/// Creates `/etc/resolv.conf` for a container in the cluster's networks. The container uses the DNS server of
+/// its node at the address `server`, which forwards queries for other names to the name servers in `dns`, or
+/// else to the node's. If `dns` contains a loopback address, the container runs its own DNS server and uses
+/// that.
 pub fn create_network_resolv_conf(node: &str, server: IpAddr, dns: &Dns) -> String {
     let mut dns = dns.clone();
     let is_loopback = |server: &String| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());

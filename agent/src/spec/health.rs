@@ -1,4 +1,5 @@
-//! Determines a container's health check: the task's, the image's, or the image's command with the task's intervals.
+//! Determines a container's health check: the task's, the image's, or the image's command with the task's
+//! intervals.
 
 use wharf_cluster::model::{ContainerSpec, HealthCheck, HealthTest};
 use wharf_image::{Healthcheck, ImageConfig};

@@ -1,5 +1,5 @@
-//! Converts the settings that isolate a container from the node and from other containers, such as namespaces,
-//! capabilities and devices.
+//! Converts the settings that isolate a container from the node and from other containers, such as
+//! namespaces, capabilities and devices.
 
 use wharf_cluster::model::{self as cluster, ContainerSpec};
 use wharf_runtime::spec as runtime;
@@ -39,8 +39,9 @@ pub(super) fn set_isolation(container: &mut runtime::ContainerSpec, spec: &Conta
 /// Checks whether a container can have a user namespace.
 ///
 /// # Errors
-/// If the container is privileged, uses the node's network, or shares the PID or IPC namespace of the node or of another
-/// container. It can share the network of another container, which the shim enters before the user namespace.
+/// If the container is privileged, uses the node's network, or shares the PID or IPC namespace of the node or
+/// of another container. It can share the network of another container, which the shim enters before the user
+/// namespace.
 pub fn check_user_namespace(spec: &ContainerSpec) -> Result<(), SpecError> {
     let isolation = &spec.isolation;
     let shared = [

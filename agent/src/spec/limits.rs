@@ -44,22 +44,26 @@ pub fn convert_ulimit(name: &str, soft: i64, hard: i64) -> Result<runtime::Ulimi
             SpecError::new("ulimits", format!("{name}: {value} is negative; use -1 for unlimited"))
         }),
     };
-    let (soft, hard) = (value(soft)?, value(hard)?);
+    let soft = value(soft)?;
+    let hard = value(hard)?;
     Ok(runtime::Ulimit { name, soft, hard })
 }
 
-/// Returns the limits of the cgroup of a task's container. The runtime can change them while the container runs.
+/// Returns the limits of the cgroup of a task's container. The runtime can change them while the container
+/// runs.
 #[must_use]
 pub fn choose_cgroup_limits(task: &TaskAssignment) -> runtime::Resources {
     task.container.as_ref().map(|spec| convert_resources(task, &spec.kernel_settings)).unwrap_or_default()
 }
 
-/// Converts the limits of cpu, memory and processes. `kernel_settings` contains further limits, which few services use.
+/// Converts the limits of cpu, memory and processes. `kernel_settings` contains further limits, which few
+/// services use.
 fn convert_resources(task: &TaskAssignment, kernel_settings: &cluster::KernelSettings) -> runtime::Resources {
-    let (limits, reserved) = (&task.resources.limits, &task.resources.reservations);
+    let limits = &task.resources.limits;
+    let reserved = &task.resources.reservations;
     let signed = |value: i64| (value != 0).then_some(value);
-    // Every container has the default number of shares, plus the same number for each reserved processor, so that a
-    // reservation only increases the container's share when processors are busy.
+    // Every container has the default number of shares, plus the same number for each reserved processor, so
+    // that a reservation only increases the container's share when processors are busy.
     let shares_for =
         |nanos: u64| DEFAULT_CPU_SHARES + nanos.saturating_mul(DEFAULT_CPU_SHARES) / NANOS_PER_CPU;
     runtime::Resources {

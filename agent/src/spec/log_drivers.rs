@@ -1,5 +1,5 @@
-//! Parses the options of the log drivers that send logs to syslog, fluentd, Graylog (GELF) and Loki. They have the
-//! same names as in Docker.
+//! Parses the options of the log drivers that send logs to syslog, fluentd, Graylog (GELF) and Loki. They
+//! have the same names as in Docker.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,9 +20,9 @@ const DEFAULT_BUFFER_BYTES: u64 = 1 << 20;
 pub(super) struct DriverOptions<'a>(pub(super) &'a BTreeMap<String, String>);
 
 impl<'a> DriverOptions<'a> {
-    /// Rejects options that `fluentd`, `gelf` or `loki` do not have. The options of all drivers are checked when a user
-    /// creates a container or service. But stored specs with other drivers can run with unknown options, and their next
-    /// tasks must start, too.
+    /// Rejects options that `fluentd`, `gelf` or `loki` do not have. The options of all drivers are checked
+    /// when a user creates a container or service. But stored specs with other drivers can run with unknown
+    /// options, and their next tasks must start, too.
     pub(super) fn check(&self, driver: LogDriver) -> Result<()> {
         if !matches!(driver, LogDriver::Fluentd | LogDriver::Gelf | LogDriver::Loki) {
             return Ok(());
@@ -61,8 +61,8 @@ impl<'a> DriverOptions<'a> {
         self.parse(key, default, |text| humantime::parse_duration(text).ok().and_then(millis))
     }
 
-    /// Returns the size of the buffer for times without a connection to fluentd, or `None` without `fluentd-async`.
-    /// Without a buffer, the container waits until the connection works again.
+    /// Returns the size of the buffer for times without a connection to fluentd, or `None` without
+    /// `fluentd-async`. Without a buffer, the container waits until the connection works again.
     pub(super) fn parse_buffer_size(&self) -> Result<Option<u64>> {
         let limit = self.parse("fluentd-buffer-limit", DEFAULT_BUFFER_BYTES, parse_bytes)?;
         Ok(self.is_asynchronous()?.then_some(limit))
@@ -99,7 +99,8 @@ impl<'a> DriverOptions<'a> {
             }
             path => Ok(path.map(PathBuf::from)),
         };
-        let (certificate, key) = (parse_path("syslog-tls-cert")?, parse_path("syslog-tls-key")?);
+        let certificate = parse_path("syslog-tls-cert")?;
+        let key = parse_path("syslog-tls-key")?;
         if certificate.is_some() != key.is_some() {
             bail!("syslog-tls-cert and syslog-tls-key need each other: set both");
         }
@@ -166,8 +167,8 @@ impl<'a> DriverOptions<'a> {
         })
     }
 
-    /// Parses the options for Loki. `labels` are added to every stream. `expand` replaces variables such as `{{.Name}}`
-    /// in the values of labels.
+    /// Parses the options for Loki. `labels` are added to every stream. `expand` replaces variables such as
+    /// `{{.Name}}` in the values of labels.
     pub(super) fn parse_loki(
         &self,
         mut labels: BTreeMap<String, String>,
@@ -261,8 +262,8 @@ fn is_header_text(text: &str) -> bool {
     text.chars().all(|c| c.is_ascii_graphic() || c == ' ')
 }
 
-/// Returns `host:port`, with the default port if the address has none. Returns `None` for an invalid address, and for
-/// one without a port if there is no default.
+/// Returns `host:port`, with the default port if the address has none. Returns `None` for an invalid address,
+/// and for one without a port if there is no default.
 fn add_default_port(address: &str, default: Option<u16>) -> Option<String> {
     // The last colon of an IPv6 address without a port is inside of the brackets.
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));

@@ -114,7 +114,8 @@ impl<'a> LogFields<'a> {
             .collect()
     }
 
-    /// Replaces placeholders such as `{{.Name}}` in a tag or in the value of a label. Unknown ones stay unchanged.
+    /// Replaces placeholders such as `{{.Name}}` in a tag or in the value of a label. Unknown ones stay
+    /// unchanged.
     pub(super) fn expand(&self, pattern: &str) -> String {
         let mut expanded = String::new();
         let mut remaining = pattern;
@@ -131,7 +132,8 @@ impl<'a> LogFields<'a> {
     }
 
     fn find_value(&self, placeholder: &str) -> Option<String> {
-        let (source, image_id) = (&self.source, self.context.image_id.as_str());
+        let source = &self.source;
+        let image_id = self.context.image_id.as_str();
         let value = match placeholder {
             ".ID" => shorten_id(&source.id),
             ".FullID" | ".ContainerID" => &source.id,
@@ -163,7 +165,8 @@ fn select(
     names: Option<&str>,
     pattern: Option<&str>,
 ) -> Vec<(String, String)> {
-    // New specs have valid expressions. One that was stored without a check selects nothing, so that its tasks still start.
+    // New specs have valid expressions. One that was stored without a check selects nothing, so that its
+    // tasks still start.
     let pattern = pattern.and_then(|pattern| Regex::new(pattern).ok());
     let is_selected = |name: &str| {
         names.is_some_and(|names| names.split(',').any(|listed| listed.trim() == name))

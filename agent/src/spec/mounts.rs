@@ -1,5 +1,5 @@
-//! Determines the mounts of a container: the mounts of its task, and the volumes of the image that no mount of the task
-//! covers.
+//! Determines the mounts of a container: the mounts of its task, and the volumes of the image that no mount
+//! of the task covers.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -57,13 +57,14 @@ pub enum MountSource {
     },
 }
 
-/// Returns the directory for the data of a named volume. `volumes` is the directory of all volumes of the node.
+/// Returns the directory for the data of a named volume. `volumes` is the directory of all volumes of the
+/// node.
 pub fn volume_data_dir(volumes: &Path, name: &str) -> PathBuf {
     volumes.join(name).join("_data")
 }
 
-/// Mounts this agent's own socket where a container's spec names the endpoint of the cluster. The spec has the same
-/// path on all nodes.
+/// Mounts this agent's own socket where a container's spec names the endpoint of the cluster. The spec has
+/// the same path on all nodes.
 pub(crate) fn replace_cluster_socket(mut mounts: Vec<MountRequest>, socket: &Path) -> Vec<MountRequest> {
     for mount in &mut mounts {
         if let MountSource::Bind { path, .. } = &mut mount.source
@@ -75,7 +76,8 @@ pub(crate) fn replace_cluster_socket(mut mounts: Vec<MountRequest>, socket: &Pat
     mounts
 }
 
-/// Returns the directory for a task's anonymous volumes. No named volume can have a name that starts with a dot.
+/// Returns the directory for a task's anonymous volumes. No named volume can have a name that starts with a
+/// dot.
 pub fn anonymous_volumes_dir(volumes: &Path, task: TaskId) -> PathBuf {
     volumes.join(".anonymous").join(task.to_string())
 }
@@ -119,9 +121,10 @@ pub fn list_mount_requests(
             MountKind::Directory(directory) => MountSource::Volume {
                 directory: volume_data_dir(volumes, &directory.volume),
                 copy: false,
-                subpath: match directory.is_in_place {
-                    true => (!directory.subpath.is_empty()).then(|| PathBuf::from(&directory.subpath)),
-                    false => Some(join_paths(CONTENT_NAME, &directory.subpath).into()),
+                subpath: if directory.is_in_place {
+                    (!directory.subpath.is_empty()).then(|| PathBuf::from(&directory.subpath))
+                } else {
+                    Some(join_paths(CONTENT_NAME, &directory.subpath).into())
                 },
             },
             // The path is set when the node has created the files.

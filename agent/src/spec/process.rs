@@ -6,7 +6,8 @@ use wharf_image::ImageConfig;
 use super::SpecError;
 use crate::tasks::task::TaskAssignment;
 
-/// Returns the command with its arguments. As in Docker, an entrypoint in the task also replaces the image's command.
+/// Returns the command with its arguments. As in Docker, an entrypoint in the task also replaces the image's
+/// command.
 ///
 /// # Errors
 /// If there is no command.

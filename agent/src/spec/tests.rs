@@ -1,4 +1,5 @@
-//! Tests of the creation of a container's spec, from the assignment of a task and the configuration of its image.
+//! Tests of the creation of a container's spec, from the assignment of a task and the configuration of its
+//! image.
 
 use super::*;
 use std::collections::BTreeMap;
@@ -273,7 +274,8 @@ fn hosts_and_resolv_conf_fit_the_containers_network() {
     assert!(create_hosts_file(None, None, "web", Some("lan"), &[]).ends_with("127.0.0.1\tweb.lan web\n"));
     let node = "search lan\nnameserver 127.0.0.53\nnameserver 9.9.9.9\nnameserver ::1\n";
     let none = Dns::default();
-    // `true` stands for a container with a network namespace of its own, from which loopback addresses lead nowhere.
+    // `true` stands for a container with a network namespace of its own, from which loopback addresses lead
+    // nowhere.
     assert_eq!(adapt_resolv_conf(node, true, &none), "search lan\nnameserver 9.9.9.9\n");
     assert_eq!(adapt_resolv_conf(node, false, &none), node);
     let mut own = Dns { servers: words("1.1.1.1"), search: words("a b"), options: words("ndots:2") };

@@ -28,11 +28,12 @@ const RECORDS: TableDefinition<&str, &[u8]> = TableDefinition::new("records");
 pub(super) const GENERATION: &str = "generation";
 /// Record with the controllers' current addresses, as a controller has sent them.
 pub(super) const CONTROLLERS: &str = "controllers";
-/// Record with the addresses that were last given with `--join`. The agent tries them if no current address responds.
+/// Record with the addresses that were last given with `--join`. The agent tries them if no current address
+/// responds.
 pub(super) const JOIN_ADDRESSES: &str = "join";
 
-/// Size of the database's cache. A small cache is enough, because the database is small, is read when the agent starts,
-/// and is only written afterwards.
+/// Size of the database's cache. A small cache is enough, because the database is small, is read when the
+/// agent starts, and is only written afterwards.
 const CACHE_BYTES: usize = 1 << 20;
 
 pub(super) fn new_builder() -> Builder {

@@ -1,5 +1,5 @@
-//! Changes that are not on the disk yet. Only the latest value of each record is kept, so that a disk that rejects
-//! writes for a long time costs no more memory than the records themselves.
+//! Changes that are not on the disk yet. Only the latest value of each record is kept, so that a disk that
+//! rejects writes for a long time costs no more memory than the records themselves.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ impl PendingWrites {
         self.additions
     }
 
-    /// Takes all waiting changes, with the value of [`Self::count`] that they cover. Returns `None` if there are none.
+    /// Takes all waiting changes, with the value of [`Self::count`] that they cover. Returns `None` if there
+    /// are none.
     pub(super) fn take(&mut self) -> Option<(Batch, u64)> {
         (!self.changes.is_empty()).then(|| (std::mem::take(&mut self.changes), self.additions))
     }

@@ -36,15 +36,16 @@ struct Queue {
 type DatabaseOpener = Box<dyn Fn() -> Result<Database, StoreError> + Send>;
 
 struct Shared {
-    /// `None` after a failed write, until the database could be opened again: redb rejects further writes until then.
+    /// `None` after a failed write, until the database could be opened again: redb rejects further writes
+    /// until then.
     db: Mutex<Option<Database>>,
     queue: Mutex<Queue>,
     wake: Condvar,
     progress: watch::Sender<Progress>,
 }
 
-/// Sends changes to the thread. Dropping it writes the waiting changes, unless the disk rejects them, and ends the
-/// thread.
+/// Sends changes to the thread. Dropping it writes the waiting changes, unless the disk rejects them, and
+/// ends the thread.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -67,7 +68,8 @@ impl Writer {
             wake: Condvar::new(),
             progress: watch::Sender::default(),
         });
-        let (shared_with_thread, open): (_, DatabaseOpener) = (shared.clone(), Box::new(open));
+        let shared_with_thread = shared.clone();
+        let open: DatabaseOpener = Box::new(open);
         let thread = Builder::new().name("store".to_owned()).spawn(move || shared_with_thread.run(&open))?;
         Ok(Writer { shared, thread: Some(thread) })
     }

@@ -11,8 +11,8 @@ use super::secrets::Secrets;
 /// Largest size of the inserted values in bytes. Linux allows no larger environment by default.
 const MAX_BYTES: usize = 2 << 20;
 
-/// Replaces the marks in the `variables` of a container with these `files`. `tasks_dir` is in the run directory, to which the
-/// agent and the OCI runtime write the result.
+/// Replaces the marks in the `variables` of a container with these `files`. `tasks_dir` is in the run
+/// directory, to which the agent and the OCI runtime write the result.
 ///
 /// # Errors
 /// If the values would reach a disk, or cannot be read.
@@ -30,7 +30,8 @@ pub fn insert_encrypted_values(
         found.filesystem_type() == TMPFS_MAGIC,
         "encrypted variables would be written to the disk of {directory}; put the agent's --run-dir on a tmpfs"
     );
-    let (values, mut budget) = (decode_marked_values(&secrets.read(file)?), MAX_BYTES);
+    let values = decode_marked_values(&secrets.read(file)?);
+    let mut budget = MAX_BYTES;
     for variable in variables {
         let inserted = insert_marked_values(variable, &values, &mut budget);
         *variable = inserted.context("the encrypted variables have more than 2 MiB; use secrets")?;
@@ -48,9 +49,13 @@ mod tests {
     fn values_are_only_inserted_for_a_run_directory_in_memory() {
         let directory = tempfile::tempdir().unwrap();
         let secrets = Secrets::open(directory.path()).unwrap();
-        let (name, version, data) = ("a".to_owned(), "1".to_owned(), b"A\0hunter2\0".to_vec().into());
+        let name = "a".to_owned();
+        let version = "1".to_owned();
+        let data = b"A\0hunter2\0".to_vec().into();
         secrets.store(&AssignedFile { kind: "secret".into(), name, version, data }).unwrap();
-        let (source, version, target) = ("a".to_owned(), "1".to_owned(), ENVIRONMENT_TARGET.to_owned());
+        let source = "a".to_owned();
+        let version = "1".to_owned();
+        let target = ENVIRONMENT_TARGET.to_owned();
         let files = [FileUse { kind: FileKind::Secret, source, version, target, uid: 0, gid: 0, mode: 0 }];
         let mut variables = ["B=<encrypted:A>".to_owned()];
         let error =

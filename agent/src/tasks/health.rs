@@ -1,8 +1,8 @@
 //! Runs a container's health check for as long as the container runs.
 //!
 //! Only results of the check itself count. If this node cannot run a check or does not learn its result, the
-//! container's health stays the same, however often this happens. So an overloaded agent does not stop healthy
-//! containers.
+//! container's health stays the same, however often this happens. So an overloaded agent does not stop
+//! healthy containers.
 
 mod tracker;
 
@@ -57,23 +57,27 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// Runs checks until `on_change` returns a value. It is called when the container becomes healthy or unhealthy,
-    /// with the reason if the last check has failed.
+    /// Runs checks until `on_change` returns a value. It is called when the container becomes healthy or
+    /// unhealthy, with the reason if the last check has failed.
     pub async fn run<T>(mut self, mut on_change: impl FnMut(ContainerHealth, &str) -> Option<T>) -> T {
         let mut tracker = HealthTracker::new(&self.check, self.health);
         if self.is_awaited {
             tracker.check_early();
         }
-        // The time is measured with an `Instant`, because the system time may be changed while the container runs.
-        let (monitoring_since, age_at_start) = (Instant::now(), self.started.elapsed().unwrap_or_default());
+        // The time is measured with an `Instant`, because the system time may be changed while the container
+        // runs.
+        let monitoring_since = Instant::now();
+        let age_at_start = self.started.elapsed().unwrap_or_default();
         loop {
             tokio::time::sleep(tracker.delay(age_at_start + monitoring_since.elapsed())).await;
-            let (age, previous_health) = (age_at_start + monitoring_since.elapsed(), tracker.health());
+            let age = age_at_start + monitoring_since.elapsed();
+            let previous_health = tracker.health();
             self.pauses.mark_unchanged();
             let started = now_millis();
             let output = match self.run_check().await {
                 Ok(output) => output,
-                // The task's runner handles the end of the container. The health of a paused container is unknown.
+                // The task's runner handles the end of the container. The health of a paused container is
+                // unknown.
                 Err(RuntimeError::NotRunning(_) | RuntimeError::NotFound(_) | RuntimeError::Paused(_)) => {
                     continue;
                 }
@@ -104,12 +108,14 @@ impl HealthMonitor {
         let args = match &self.check.test {
             HealthTest::Exec(words) => words.clone(),
             HealthTest::Shell(line) => vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()],
-            // Cannot occur: disabled checks are not monitored, and `Image` was replaced with the image's own check.
+            // Cannot occur: disabled checks are not monitored, and `Image` was replaced with the image's own
+            // check.
             HealthTest::Disabled | HealthTest::Image => {
                 return Ok(ExecOutput { code: Some(0), output: Vec::new() });
             }
         };
-        // Because of `is_read_only`, a check that takes too long can reap its killed child processes before it is killed.
+        // Because of `is_read_only`, a check that takes too long can reap its killed child processes before
+        // it is killed.
         let command = ExecSpec { is_read_only: true, ..ExecSpec::new(args) };
         self.runtime.exec(&self.id, command, Duration::from_millis(self.check.timeout)).await
     }

@@ -10,8 +10,8 @@ use wharf_runtime::spec::User;
 
 use crate::tasks::health::format_output;
 
-/// Runs hooks one after another, with one timeout for all of them. If one fails, the remaining ones do not run. `kind`
-/// names them in messages, such as `post_start`. `on_success` is called after each hook.
+/// Runs hooks one after another, with one timeout for all of them. If one fails, the remaining ones do not
+/// run. `kind` names them in messages, such as `post_start`. `on_success` is called after each hook.
 ///
 /// # Errors
 /// If a hook fails, cannot be run, or exceeds the timeout. Returns a message for users.

@@ -1,5 +1,6 @@
-//! Standalone containers: they exist until they are removed, and their program can be started several times. This
-//! module holds what the agent stores about them, and decides when a program starts again. The functions are pure.
+//! Standalone containers: they exist until they are removed, and their program can be started several times.
+//! This module holds what the agent stores about them, and decides when a program starts again. The functions
+//! are pure.
 //!
 //! ```text
 //! Created --start--> Running --exit, and the policy or a user restarts it--> Restarting
@@ -26,7 +27,8 @@ use wharf_proto::{
 
 use crate::tasks::task::TaskAssignment;
 
-/// Delays between restarts, as in Docker. A program that ran for `STABLE_TIME` starts again after the first delay.
+/// Delays between restarts, as in Docker. A program that ran for `STABLE_TIME` starts again after the first
+/// delay.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(60);
 const STABLE_TIME: Duration = Duration::from_secs(10);
@@ -41,7 +43,8 @@ pub struct ContainerRecord {
     pub started: u64,
     /// Set if a user has stopped the program since its last start.
     pub is_stopped_by_user: bool,
-    /// Delay before the last restart by the restart policy; 0 if there was none since the last start by a user.
+    /// Delay before the last restart by the restart policy; 0 if there was none since the last start by a
+    /// user.
     pub restart_delay: Duration,
     /// Settings that a user changed after the creation.
     pub changes: SettingsChange,
@@ -95,8 +98,8 @@ impl ContainerRestartPolicy {
         self.max_retries == 0 || record.state.restarts < self.max_retries
     }
 
-    /// Returns whether the program of a container that was started before starts when the node has started. `code` is
-    /// the code of its last exit.
+    /// Returns whether the program of a container that was started before starts when the node has started.
+    /// `code` is the code of its last exit.
     #[must_use]
     pub fn starts_with_node(&self, record: &ContainerRecord, code: i32) -> bool {
         record.state.phase != ContainerPhase::Created
@@ -118,8 +121,8 @@ impl ContainerRecord {
         ContainerRecord { started: at, ..ContainerRecord::default() }
     }
 
-    /// Records an exit, and whether the restart policy starts the program again. `ran_for` is the time between start
-    /// and exit.
+    /// Records an exit, and whether the restart policy starts the program again. `ran_for` is the time
+    /// between start and exit.
     pub fn record_exit(
         &mut self,
         policy: ContainerRestartPolicy,
@@ -145,8 +148,8 @@ impl ContainerRecord {
         self.state.phase = ContainerPhase::Restarting;
     }
 
-    /// Decides whether the program starts with the node, after the machine was restarted. `code` is the code of its
-    /// last exit.
+    /// Decides whether the program starts with the node, after the machine was restarted. `code` is the code
+    /// of its last exit.
     pub fn record_node_start(&mut self, policy: ContainerRestartPolicy, code: i32) {
         let starts = policy.starts_with_node(self, code);
         self.state.health = None;
@@ -180,8 +183,8 @@ impl SettingsChange {
         self.mac_address = later.mac_address.or(self.mac_address.take());
     }
 
-    /// Returns the task with the changed settings. `lifecycle` is not applied: [`ContainerRecord::restart_policy`] reads it
-    /// from the change.
+    /// Returns the task with the changed settings. `lifecycle` is not applied:
+    /// [`ContainerRecord::restart_policy`] reads it from the change.
     #[must_use]
     pub fn apply(&self, task: &TaskAssignment) -> TaskAssignment {
         let mut changed = task.clone();

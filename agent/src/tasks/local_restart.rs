@@ -1,5 +1,6 @@
-//! Restarts of tasks by their node, while no controller answers. The program of a task then starts again by the restart policy
-//! of its service. For the controllers, the task runs all the time. The functions are pure.
+//! Restarts of tasks by their node, while no controller answers. The program of a task then starts again by
+//! the restart policy of its service. For the controllers, the task runs all the time. The functions are
+//! pure.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ pub struct LocalRestarts {
 }
 
 impl LocalRestarts {
-    /// Returns when the program may start again; `None` if the policy allows no restart. The task has `ended` in this state,
-    /// after its program ran for `run_time` milliseconds.
+    /// Returns when the program may start again; `None` if the policy allows no restart. The task has `ended`
+    /// in this state, after its program ran for `run_time` milliseconds.
     #[must_use]
     pub fn find_next_start(
         &self,

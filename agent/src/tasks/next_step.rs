@@ -1,5 +1,5 @@
-//! Decides the next step for a task from its desired state and what exists on the node. The functions are pure: the
-//! worker takes the step, observes the result and asks again, until the step is to wait.
+//! Decides the next step for a task from its desired state and what exists on the node. The functions are
+//! pure: the worker takes the step, observes the result and asks again, until the step is to wait.
 //!
 //! ```text
 //! Accept --> Prepare --> Start --> Monitor --> Stop --> Finish --> CleanUp --> Wait --> Remove
@@ -9,8 +9,8 @@
 //!                          +--- HandleExit     only standalone containers
 //! ```
 //!
-//! A prepared task waits before `Start` until its desired state is `running`. A task that is rejected or fails
-//! before its start has its final state already, and continues with `CleanUp`. An unassigned task skips
+//! A prepared task waits before `Start` until its desired state is `running`. A task that is rejected or
+//! fails before its start has its final state already, and continues with `CleanUp`. An unassigned task skips
 //! `Finish`. No step is remembered, so a restarted agent continues from what it observes.
 //!
 //! The order matters:
@@ -24,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{DesiredState, TaskState};
 
-/// State of a task's container in the runtime. The runtime has a standalone container (see [`ProgramGoal`]) only from a start
-/// of its program until the exit is handled.
+/// State of a task's container in the runtime. The runtime has a standalone container (see [`ProgramGoal`])
+/// only from a start of its program until the exit is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ObservedContainer {
     /// The runtime has no container for the task.
@@ -36,8 +36,8 @@ pub enum ObservedContainer {
     Ended,
 }
 
-/// Goal of the agent for the program of a standalone container: one of `docker run` or `docker create`, which stays on its
-/// node until it is removed, and whose program can be started again.
+/// Goal of the agent for the program of a standalone container: one of `docker run` or `docker create`, which
+/// stays on its node until it is removed, and whose program can be started again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ProgramGoal {
     /// Leave it stopped until a user starts it.
@@ -57,11 +57,11 @@ pub struct Observed {
     pub container: ObservedContainer,
     /// Set once everything that the container needs to start has been created.
     pub is_prepared: bool,
-    /// Set while the node still has something that an ended task does not need: a container, a root filesystem or a
-    /// network.
+    /// Set while the node still has something that an ended task does not need: a container, a root
+    /// filesystem or a network.
     pub has_leftovers: bool,
-    /// Goal for the program of a standalone container, once its image and root filesystem are prepared. `None` for other
-    /// tasks.
+    /// Goal for the program of a standalone container, once its image and root filesystem are prepared.
+    /// `None` for other tasks.
     pub program: Option<ProgramGoal>,
 }
 
@@ -85,8 +85,8 @@ impl Observed {
 pub enum Step {
     /// Check whether this node can run the task, and report `accepted` or `rejected`.
     Accept,
-    /// Pull the image, and create the root filesystem and the network. A standalone container gets its network
-    /// only when it starts.
+    /// Pull the image, and create the root filesystem and the network. A standalone container gets its
+    /// network only when it starts.
     Prepare,
     /// Start the container.
     Start,
@@ -216,7 +216,8 @@ mod tests {
             Step::Prepare => {
                 set_state(TaskState::Preparing);
                 set_state(if succeeds { TaskState::Ready } else { TaskState::Failed });
-                (observed.has_leftovers, observed.is_prepared) = (true, succeeds);
+                observed.has_leftovers = true;
+                observed.is_prepared = succeeds;
             }
             Step::Start if succeeds => observed.container = ObservedContainer::Running,
             Step::Start => set_state(TaskState::Failed),

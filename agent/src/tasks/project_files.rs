@@ -1,7 +1,9 @@
-//! Files of Compose projects on this node. Like secrets, they are kept in memory, and only while an assigned task uses them.
+//! Files of Compose projects on this node. Like secrets, they are kept in memory, and only while an assigned
+//! task uses them.
 //!
-//! The node asks a controller for the chunks that it lacks. The names in the directory begin with the version or the digest to
-//! which they belong: `VERSION` is a listing, `DIGEST` a chunk, and `VERSION.UID.GID.NUMBER` a file that tasks share.
+//! The node asks a controller for the chunks that it lacks. The names in the directory begin with the version
+//! or the digest to which they belong: `VERSION` is a listing, `DIGEST` a chunk, and `VERSION.UID.GID.NUMBER`
+//! a file that tasks share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -32,7 +34,8 @@ const MAX_PROJECT_OWNER: u32 = 65_535;
 /// Time between attempts, unless the agent has a new connection earlier.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Space in bytes that the files of projects leave to secrets, unless that is more than a quarter of the file system.
+/// Space in bytes that the files of projects leave to secrets, unless that is more than a quarter of the file
+/// system.
 const SECRETS_RESERVE: u64 = 64 << 20;
 
 /// User of a container, from whom the owners of its files follow.
@@ -45,8 +48,8 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// Returns the node's ids for the owner of an entry. A program that starts as root may change to the user who owns the entry
-    /// in the project.
+    /// Returns the node's ids for the owner of an entry. A program that starts as root may change to the user
+    /// who owns the entry in the project.
     fn find_ids(self, entry: &ProjectEntry) -> (u32, u32) {
         let is_valid =
             |owner: &ProjectOwner| self.user.0 == 0 && owner.user.max(owner.group) <= MAX_PROJECT_OWNER;
@@ -151,8 +154,8 @@ impl ProjectFiles {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Fails unless there is room for more files. The secrets of all stacks are in the same file system, and the limits of the
-    /// controllers count each container alone.
+    /// Fails unless there is room for more files. The secrets of all stacks are in the same file system, and
+    /// the limits of the controllers count each container alone.
     fn check_room(&self, bytes: u64) -> io::Result<()> {
         let space = rustix::fs::statvfs(&self.directory)?;
         let [free, total] =
@@ -184,10 +187,12 @@ impl ProjectFiles {
         missing.map(|(digest, size)| (digest.to_owned(), size)).collect()
     }
 
-    /// Creates the files of a version at `path`, which is in the same file system and will be mounted read-only. Each task has
-    /// directories of its own, which get the mount points of its other mounts. Blocks.
+    /// Creates the files of a version at `path`, which is in the same file system and will be mounted
+    /// read-only. Each task has directories of its own, which get the mount points of its other mounts.
+    /// Blocks.
     pub(crate) fn link_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
-        let (listing, _writing) = (self.read_listing(version)?, self.writing.lock());
+        let listing = self.read_listing(version)?;
+        let _writing = self.writing.lock();
         listing.write_to(path, &mut |number, entry, path| {
             let (user, group) = owner.find_ids(entry);
             let shared = self.directory.join(format!("{version}.{user}.{group}.{number}"));
@@ -201,12 +206,14 @@ impl ProjectFiles {
         set_owner(&listing, path, owner)
     }
 
-    /// Creates `path` with the files of a version, unless anything is there. It appears only when it is complete. Blocks.
+    /// Creates `path` with the files of a version, unless anything is there. It appears only when it is
+    /// complete. Blocks.
     pub(crate) fn copy_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
         if if_exists(fs::symlink_metadata(path))?.is_some() {
             return Ok(());
         }
-        let (listing, parent) = (self.read_listing(version)?, wharf_files::parent(path));
+        let listing = self.read_listing(version)?;
+        let parent = wharf_files::parent(path);
         fs::create_dir_all(parent)?;
         let staging = tempfile::Builder::new()
             .prefix(".wharf-new-")
@@ -264,7 +271,8 @@ impl ProjectFiles {
         *retained = None;
         let mut needed = used.clone();
         for version in &used {
-            // A version that is still to be downloaded may need any chunk of the previous one. The next assignment removes them.
+            // A version that is still to be downloaded may need any chunk of the previous one. The next
+            // assignment removes them.
             let Ok(listing) = self.read_listing(version) else { return };
             needed.extend(listing.chunks().map(|(digest, _)| digest.to_owned()));
         }
@@ -304,7 +312,8 @@ mod tests {
     #[test]
     fn the_copies_for_many_users_leave_room_for_secrets() {
         let directory = tempfile::tempdir().unwrap();
-        let (files, chunk) = (ProjectFiles::new(directory.path().to_owned()), vec![7; 128 << 10]);
+        let files = ProjectFiles::new(directory.path().to_owned());
+        let chunk = vec![7; 128 << 10];
         let entry = ProjectEntry {
             path: "file".to_owned(),
             size: chunk.len() as u64,

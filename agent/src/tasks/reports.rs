@@ -1,5 +1,5 @@
-//! States of the node's tasks, and which of them are still to be sent to the controller. The worker sets them, and the
-//! session sends them.
+//! States of the node's tasks, and which of them are still to be sent to the controller. The worker sets
+//! them, and the session sends them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -11,8 +11,8 @@ use wharf_proto::v1::TaskReport;
 
 use crate::tasks::task::Status;
 
-/// Latest status of each task, and the set of tasks whose status must still be sent. Intermediate states need not be
-/// sent: states only move forward, and a controller accepts a state that skips others.
+/// Latest status of each task, and the set of tasks whose status must still be sent. Intermediate states need
+/// not be sent: states only move forward, and a controller accepts a state that skips others.
 #[derive(Debug, Default)]
 pub struct Reports {
     state: Mutex<ReportState>,
@@ -31,7 +31,8 @@ struct ReportState {
     sent: BTreeSet<TaskId>,
     /// Tasks whose current status the controllers have stored.
     known: BTreeSet<TaskId>,
-    /// Tasks that this node is about to start again without controllers. Their ends are not reported until that has failed.
+    /// Tasks that this node is about to start again without controllers. Their ends are not reported until
+    /// that has failed.
     held_back: BTreeSet<TaskId>,
     /// Set while there is a session with a controller.
     is_connected: bool,
@@ -69,9 +70,9 @@ impl Reports {
         self.has_unsent.notify_one();
     }
 
-    /// Keeps back the status of a task that this node starts again without controllers, until the next status or
-    /// [`Reports::release`]. Returns false if there is a session with a controller, if the controllers have stored the status,
-    /// or if one of them may have received it and `may_be_known` is false.
+    /// Keeps back the status of a task that this node starts again without controllers, until the next status
+    /// or [`Reports::release`]. Returns false if there is a session with a controller, if the controllers
+    /// have stored the status, or if one of them may have received it and `may_be_known` is false.
     pub fn hold_back(&self, task: TaskId, may_be_known: bool) -> bool {
         let mut state = self.state.lock();
         let is_allowed = !state.is_connected
@@ -111,7 +112,8 @@ impl Reports {
         self.has_unsent.notify_one();
     }
 
-    /// Records that the controllers have stored all statuses that were taken. The session takes no others before that.
+    /// Records that the controllers have stored all statuses that were taken. The session takes no others
+    /// before that.
     pub fn mark_stored(&self) {
         let mut state = self.state.lock();
         // A status that was set meanwhile has yet to be sent.
@@ -134,7 +136,8 @@ impl Reports {
         state.unsent.union(&state.unacknowledged).copied().collect()
     }
 
-    /// Waits until the controllers have stored the current status of a task. Returns at once without a controller.
+    /// Waits until the controllers have stored the current status of a task. Returns at once without a
+    /// controller.
     pub async fn wait_until_stored(&self, task: TaskId) {
         loop {
             // Waits from here on, so that no notification is lost between the check and `await`.

@@ -1,8 +1,8 @@
 //! Secrets and configs on this node. They are kept in memory only, and only while an assigned task uses them.
 //!
-//! They are files in a tmpfs of the run directory, so that an agent that restarts without any controller still has
-//! them, and a machine that is switched off does not. Configs may be programs (`mode: 0755`), even if `/run` is mounted
-//! with `noexec`.
+//! They are files in a tmpfs of the run directory, so that an agent that restarts without any controller
+//! still has them, and a machine that is switched off does not. Configs may be programs (`mode: 0755`), even
+//! if `/run` is mounted with `noexec`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
@@ -35,15 +35,15 @@ const PROJECTS_DIR: &str = "projects";
 #[derive(Debug)]
 pub struct Secrets {
     directory: PathBuf,
-    /// Files that could not be written, by their paths, with the reasons. Tasks that wait for files are notified of each
-    /// arrival.
+    /// Files that could not be written, by their paths, with the reasons. Tasks that wait for files are
+    /// notified of each arrival.
     failures: watch::Sender<BTreeMap<PathBuf, FsError>>,
     project_files: ProjectFiles,
 }
 
 impl Secrets {
-    /// Opens the files in a directory in memory. If the directory is not on a tmpfs, this function mounts a tmpfs
-    /// there.
+    /// Opens the files in a directory in memory. If the directory is not on a tmpfs, this function mounts a
+    /// tmpfs there.
     ///
     /// # Errors
     /// If the directory cannot be created or mounted.
@@ -98,10 +98,11 @@ impl Secrets {
         convert::check_content(kind, &file.data)?;
         let path = self.content_path(kind, &file.name, &file.version);
         // The content of a version never changes, so an existing file stays.
-        let written = match path.exists() {
-            true => Ok(()),
-            false => write_atomically(&path, &file.data, 0o600, Durability::None)
-                .map_err(|error| FsError::new("write", &path, error)),
+        let written = if path.exists() {
+            Ok(())
+        } else {
+            write_atomically(&path, &file.data, 0o600, Durability::None)
+                .map_err(|error| FsError::new("write", &path, error))
         };
         self.failures.send_modify(|failures| {
             match &written {
@@ -115,7 +116,8 @@ impl Secrets {
     /// Waits until all of these files are stored.
     ///
     /// # Errors
-    /// If one of them has arrived but could not be written. Controllers send it again with the next task that uses it.
+    /// If one of them has arrived but could not be written. Controllers send it again with the next task that
+    /// uses it.
     pub async fn wait_for_files(&self, files: &[FileUse]) -> Result<(), FsError> {
         let mut failures = self.failures.subscribe();
         let path = |file: &FileUse| self.content_path(file.kind, &file.source, &file.version);
@@ -129,8 +131,8 @@ impl Secrets {
         ended.ok().and_then(|failures| check(&failures)).unwrap_or(Ok(()))
     }
 
-    /// Writes the files of a task, and returns the mounts for them. `first_host_id` is the node's id for user 0 of the
-    /// container.
+    /// Writes the files of a task, and returns the mounts for them. `first_host_id` is the node's id for user
+    /// 0 of the container.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -174,8 +176,8 @@ impl Secrets {
         fs::read(&path).map_err(|error| FsError::new("read", &path, error))
     }
 
-    /// Lets user 0 of a container with a user namespace pass through the directories to the files of its task. The OCI runtime
-    /// mounts them as this user, whose id on the node is `first_host_id`.
+    /// Lets user 0 of a container with a user namespace pass through the directories to the files of its
+    /// task. The OCI runtime mounts them as this user, whose id on the node is `first_host_id`.
     ///
     /// # Errors
     /// If the permissions of a directory cannot be changed.
@@ -228,7 +230,8 @@ impl Secrets {
     }
 }
 
-/// Unmounts what [`Secrets::open_in_memory`] has mounted, if anything: a tmpfs, or the directory itself without `noexec`.
+/// Unmounts what [`Secrets::open_in_memory`] has mounted, if anything: a tmpfs, or the directory itself
+/// without `noexec`.
 pub fn unmount(directory: &Path) {
     unmount_programs(directory);
 }

@@ -18,8 +18,8 @@ use crate::tasks::lifecycle::ContainerRecord;
 /// Number of digits of a container's id that are its default host name, as in Docker.
 const SHORT_ID_LENGTH: usize = 12;
 
-/// A task as a controller assigned it. Only `desired`, `awaits_release`, `drain`, `moving`, `allowed_sources`, the names and the
-/// networks in `container` may change later.
+/// A task as a controller assigned it. Only `desired`, `awaits_release`, `drain`, `moving`,
+/// `allowed_sources`, the names and the networks in `container` may change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
     /// Id of the task.
@@ -38,12 +38,13 @@ pub struct TaskAssignment {
     pub desired: DesiredState,
     /// Spec of the container, or why it is not valid: such a task is rejected, without an effect on others.
     pub container: Result<ContainerSpec, Invalid>,
-    /// Name of the image as a client of Docker wrote it in the service. The spec can name a copy in the cluster's registry.
+    /// Name of the image as a client of Docker wrote it in the service. The spec can name a copy in the
+    /// cluster's registry.
     pub image_name: Option<String>,
     /// Limits and reservations of resources.
     pub resources: Resources,
-    /// Options (`driver_opts`) of named volumes whose data is on a file server, another disk or in another directory,
-    /// by the volumes' names.
+    /// Options (`driver_opts`) of named volumes whose data is on a file server, another disk or in another
+    /// directory, by the volumes' names.
     pub volume_options: BTreeMap<String, BTreeMap<String, String>>,
     /// Size limits of named volumes in bytes, by the volumes' names.
     pub volume_limits: BTreeMap<String, u64>,
@@ -55,20 +56,23 @@ pub struct TaskAssignment {
     pub standby_volumes: Vec<String>,
     /// Full names of the services that this service depends on.
     pub depends_on: Vec<String>,
-    /// Tasks whose namespaces this one uses, by the names of their services within the stack. Sent under the name
-    /// `hosts`.
+    /// Tasks whose namespaces this one uses, by the names of their services within the stack. Sent under the
+    /// name `hosts`.
     pub namespace_owners: BTreeMap<String, TaskId>,
     /// Full names of the devices that are reserved for the task.
     pub devices: Vec<String>,
-    /// The container must not reach the metadata service of the machine's cloud. Applies from its next attachment.
+    /// The container must not reach the metadata service of the machine's cloud. Applies from its next
+    /// attachment.
     pub blocks_metadata: bool,
     /// Requests may wait for the task, so its health is checked often until a check passes.
     pub is_awaited: bool,
-    /// Other nodes may still send connections to the task: it is stopped only after they have stopped doing so.
+    /// Other nodes may still send connections to the task: it is stopped only after they have stopped doing
+    /// so.
     pub awaits_release: bool,
     /// Time for which it may finish the requests of proxies after its release.
     pub drain: std::time::Duration,
-    /// Policy by which this node restarts the task's program while no controller answers. `None` if it must not.
+    /// Policy by which this node restarts the task's program while no controller answers. `None` if it must
+    /// not.
     pub restart: Option<RestartPolicy>,
     /// Present while the task is being moved from or to this node.
     pub moving: Option<AssignedMove>,
@@ -117,7 +121,8 @@ impl TaskAssignment {
         self.container.as_ref().ok()?.lifecycle.as_ref()
     }
 
-    /// Returns whether the task's program must never start a second time, as for a run of a job without a restart policy.
+    /// Returns whether the task's program must never start a second time, as for a run of a job without a
+    /// restart policy.
     pub fn starts_once(&self) -> bool {
         self.restart
             .as_ref()
@@ -145,7 +150,8 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
                 spec.environment.insert("CSI_ENDPOINT".to_owned(), format!("unix://{CSI_DIR}/{CSI_SOCKET}"));
             }
         }
-        let (mut volume_options, mut plugin_volumes) = (BTreeMap::new(), BTreeMap::new());
+        let mut volume_options = BTreeMap::new();
+        let mut plugin_volumes = BTreeMap::new();
         let mut volume_limits = BTreeMap::new();
         for (name, v1::VolumeSpec { driver, options, .. }) in message.volumes {
             if let Some(bytes) = wharf_cluster::model::find_size_limit(&driver, &options) {
@@ -207,8 +213,8 @@ fn set_default_hostname(spec: &mut ContainerSpec, task: TaskId) {
 pub struct Status {
     /// State.
     pub state: TaskState,
-    /// Time at which the task reached the state, in milliseconds since 1970. For a standalone container, the time
-    /// of its last start.
+    /// Time at which the task reached the state, in milliseconds since 1970. For a standalone container, the
+    /// time of its last start.
     pub at: u64,
     /// Reason, for users; often empty.
     pub message: String,
@@ -248,7 +254,8 @@ impl Status {
         Status { state, at: now_millis(), message: message.into(), ..Status::default() }
     }
 
-    /// Returns whether the program has ended, or has not been started yet, so that the log is complete for now.
+    /// Returns whether the program has ended, or has not been started yet, so that the log is complete for
+    /// now.
     pub fn has_ended(&self) -> bool {
         let phase = self.container.as_ref().map(|record| record.state.phase);
         self.state.is_final() || phase.is_some_and(|phase| phase != ContainerPhase::Running)

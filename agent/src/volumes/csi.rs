@@ -1,4 +1,5 @@
-//! Makes the calls to CSI plugins that the leader requests, and remembers which tasks may use the mounted volumes.
+//! Makes the calls to CSI plugins that the leader requests, and remembers which tasks may use the mounted
+//! volumes.
 //!
 //! * `client`: the calls of the specification; `mounts`: the directories in which plugins mount volumes
 //! * `grants`: the tasks that the leader has admitted
@@ -72,8 +73,8 @@ impl CsiVolumes {
         self.locks.lock(volume.to_owned()).await
     }
 
-    /// Makes a call while the caller has the volume's lock. `plugin` is `None` if the node has none. `is_active` tells whether a
-    /// task may have processes or mounts.
+    /// Makes a call while the caller has the volume's lock. `plugin` is `None` if the node has none.
+    /// `is_active` tells whether a task may have processes or mounts.
     pub(crate) async fn call(
         &self,
         call: &CsiCall,
@@ -130,7 +131,8 @@ impl CsiVolumes {
         let dirs = VolumeDirs::new(&self.volumes_dir, &call.driver, &call.key);
         let failed = |error: io::Error| Status::unavailable(format!("cannot clean up the mount: {error}"));
         if let Some(grant) = self.read_own_grant(call, &dirs.target) {
-            // For the leader, a task on a node that was declared down has ended. Only the node knows if that is true.
+            // For the leader, a task on a node that was declared down has ended. Only the node knows if that
+            // is true.
             let deadline = Instant::now() + CLEANUP_TIMEOUT;
             while let Some(task) = grant.tasks.iter().find(|task| is_active(**task)) {
                 if Instant::now() > deadline {

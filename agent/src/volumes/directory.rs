@@ -3,12 +3,15 @@
 //! The volume's `_data` has everything that moves and backups have to keep:
 //!
 //! * `content`: the file or directory that containers see
-//! * `delivered.json`: the files that the project or an upload has brought. Whatever differs from them was written by a container
+//! * `delivered.json`: the files that the project or an upload has brought. Whatever differs from them was
+//!   written by a container
 //! * `conflicts/content`: the project's versions of the files that a container has changed or deleted
-//! * `conflicts/removed/content`: an empty file for each file that a container has changed, and the project has removed
+//! * `conflicts/removed/content`: an empty file for each file that a container has changed, and the project
+//!   has removed
 //!
-//! The file `unwritten` beside `_data` marks a copy that the cluster need not know, because any node can make it again.
-//! Containers can change all of `_data` at any time, so no path follows a link, and the record is input like any other.
+//! The file `unwritten` beside `_data` marks a copy that the cluster need not know, because any node can make
+//! it again. Containers can change all of `_data` at any time, so no path follows a link, and the record is
+//! input like any other.
 
 mod merge;
 mod remaining_version;
@@ -149,7 +152,8 @@ impl DirectoryCopy {
         File::open(self.volume.join("_data")).map(DataRoot)
     }
 
-    /// Creates the volume if it is missing. An empty one counts as unwritten, unless the cluster has placed it on this node.
+    /// Creates the volume if it is missing. An empty one counts as unwritten, unless the cluster has placed
+    /// it on this node.
     ///
     /// # Errors
     /// If the disk cannot be written.
@@ -176,7 +180,8 @@ impl DirectoryCopy {
         }
     }
 
-    /// Looks for the first write, and remembers it. Returns whether the copy is still unwritten. It reads no file's content.
+    /// Looks for the first write, and remembers it. Returns whether the copy is still unwritten. It reads no
+    /// file's content.
     ///
     /// # Errors
     /// If the write cannot be recorded.
@@ -184,7 +189,8 @@ impl DirectoryCopy {
         if !self.is_unwritten() {
             return Ok(false);
         }
-        // A file that vanishes while it is examined was written, too. Any other doubt only costs freedom of placement.
+        // A file that vanishes while it is examined was written, too. Any other doubt only costs freedom of
+        // placement.
         let is_unchanged = matches!(self.is_as_delivered(), Ok(true));
         if !is_unchanged {
             self.mark_written()?;
@@ -192,7 +198,8 @@ impl DirectoryCopy {
         Ok(is_unchanged)
     }
 
-    /// Directories, owners and modes do not count: runtimes create mount points, and many images call `chown` at their start.
+    /// Directories, owners and modes do not count: runtimes create mount points, and many images call `chown`
+    /// at their start.
     fn is_as_delivered(&self) -> io::Result<bool> {
         let Some(root) = if_exists(self.open_root())? else { return Ok(true) };
         let mut record = root.read_record()?;
@@ -255,8 +262,8 @@ impl DirectoryCopy {
         self.open_root().and_then(|root| root.open(path)).is_ok()
     }
 
-    /// Creates the mount point for another mount at a path in `_data`. The runtime could not in a read-only mount, and its file
-    /// would look like a write.
+    /// Creates the mount point for another mount at a path in `_data`. The runtime could not in a read-only
+    /// mount, and its file would look like a write.
     ///
     /// # Errors
     /// If a link or a file is on the way.

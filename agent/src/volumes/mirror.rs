@@ -28,7 +28,8 @@ pub(crate) trait UpdateSink {
     /// Receives a change.
     fn send(&mut self, update: FileUpdate) -> io::Result<()>;
 
-    /// Lets the copy of a file share the data of `original`. Returns false if that is not possible. The copy may be empty then.
+    /// Lets the copy of a file share the data of `original`. Returns false if that is not possible. The copy
+    /// may be empty then.
     fn clone_data(&mut self, _path: &Bytes, _original: &File) -> io::Result<bool> {
         Ok(false)
     }

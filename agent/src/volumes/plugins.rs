@@ -2,8 +2,8 @@
 //!
 //! * `discovery`: finds plugins; `client`: their protocol
 //!
-//! The directory of such a volume stays empty, except for a file with the name of the plugin. Each mount is recorded on the disk
-//! before the plugin is called, so that it is undone after a crash, too.
+//! The directory of such a volume stays empty, except for a file with the name of the plugin. Each mount is
+//! recorded on the disk before the plugin is called, so that it is undone after a crash, too.
 
 mod client;
 mod discovery;
@@ -29,7 +29,8 @@ pub(crate) use discovery::PluginList;
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
 /// File in the directory of a volume that contains the name of its plugin.
 const PLUGIN_FILE: &str = "plugin";
-/// Directory with a subdirectory for each task, and in that a file for each mounted volume. It contains the name of the plugin.
+/// Directory with a subdirectory for each task, and in that a file for each mounted volume. It contains the
+/// name of the plugin.
 const MOUNTS_DIR: &str = ".plugin-mounts";
 
 /// Number of refusals after which an unmount is given up. After its restart, a plugin may not know the mount.
@@ -42,7 +43,8 @@ pub(crate) struct PluginVolumes {
     volumes_dir: PathBuf,
     /// A plugin gets one call for a volume at a time.
     locks: KeyedLocks<String>,
-    /// Mounts that no task needs any more, and that their plugin has not undone, with the number of its refusals.
+    /// Mounts that no task needs any more, and that their plugin has not undone, with the number of its
+    /// refusals.
     abandoned: Mutex<BTreeMap<(String, TaskId), u32>>,
     /// Directory and device of each mount that this agent has made.
     mounted: Mutex<BTreeMap<(String, TaskId), (PathBuf, u64)>>,
@@ -94,7 +96,8 @@ impl PluginVolumes {
             return Ok(path);
         }
         self.abandoned.lock().remove(&mount);
-        // An earlier mount may have ended with the machine or with the plugin, and would then be an empty directory.
+        // An earlier mount may have ended with the machine or with the plugin, and would then be an empty
+        // directory.
         if let Err(error @ PluginError::NoAnswer(_)) = self.undo_mount(task, name).await {
             return Err(failed(error));
         }
@@ -122,7 +125,8 @@ impl PluginVolumes {
         Ok(path)
     }
 
-    /// Unmounts the volumes of a task. If that fails, [`PluginVolumes::retry_unmounts`] asks the plugin again.
+    /// Unmounts the volumes of a task. If that fails, [`PluginVolumes::retry_unmounts`] asks the plugin
+    /// again.
     pub(crate) async fn unmount(&self, task: TaskId) {
         for name in list_names(&self.find_mounts_dir(task)) {
             if self.abandoned.lock().contains_key(&(name.clone(), task)) {

@@ -21,7 +21,8 @@ impl Work {
         let io = fs::read_to_string(format!("{directory}/io")).ok()?;
         let find = |name| io.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
         let stat = fs::read_to_string(format!("{directory}/stat")).ok()?;
-        // The name of the program can contain spaces. `utime` and `stime` are the 12th and 13th field after it.
+        // The name of the program can contain spaces. `utime` and `stime` are the 12th and 13th field after
+        // it.
         let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(2);
         let ticks = times.map(|time| time.parse::<u64>().ok()).sum::<Option<u64>>()?;
         Some(Work { bytes: find("rchar: ")?.max(find("wchar: ")?), ticks })

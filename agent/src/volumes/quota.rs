@@ -1,6 +1,6 @@
-//! Size limits of directories, which the file system enforces: project quotas on XFS and ext4, and quota groups on btrfs. A
-//! file counts only if it was created in such a directory, so the directory is prepared while it is empty. All functions
-//! block.
+//! Size limits of directories, which the file system enforces: project quotas on XFS and ext4, and quota
+//! groups on btrfs. A file counts only if it was created in such a directory, so the directory is prepared
+//! while it is empty. All functions block.
 
 mod btrfs;
 mod project;
@@ -88,7 +88,8 @@ impl Method {
     }
 }
 
-/// Creates an empty directory that can get a limit later. It has none yet, so a copy to it never fails halfway.
+/// Creates an empty directory that can get a limit later. It has none yet, so a copy to it never fails
+/// halfway.
 pub(crate) fn create_directory(directory: &Path) -> Result<(), QuotaError> {
     let _guard = CHANGES.lock();
     let parent = open_parent(directory)?;

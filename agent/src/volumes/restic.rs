@@ -78,7 +78,8 @@ impl Restic {
         if !request.create && !request.must_exist {
             return Ok(restic);
         }
-        // This removes only the locks of processes that have ended, which would prevent the deletion of old backups.
+        // This removes only the locks of processes that have ended, which would prevent the deletion of old
+        // backups.
         match restic.launcher.run(&["unlock"], None).await {
             Ok(_) => {}
             // Before version 0.17, `init` overwrites the key of a repository in S3 that it cannot read.
@@ -101,8 +102,8 @@ impl Restic {
         Ok(restic)
     }
 
-    /// Runs a command that locks the repository, and waits up to `lock_timeout` for the locks of other programs. restic can do so only
-    /// since version 0.16.
+    /// Runs a command that locks the repository, and waits up to `lock_timeout` for the locks of other
+    /// programs. restic can do so only since version 0.16.
     async fn run_with_lock(
         &self,
         args: &[&str],
@@ -141,7 +142,8 @@ impl Restic {
         };
         // With `--force`, restic reads all files. Their times do not show all writes to mapped memory.
         let time = jiff::Timestamp::from_millisecond(request.at.cast_signed())?;
-        let (host, time) = (name_host(&request.cluster), time.strftime("%F %T").to_string());
+        let host = name_host(&request.cluster);
+        let time = time.strftime("%F %T").to_string();
         // A label can name the stack, and restic splits tags at commas.
         let is_plain = request.stack.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         let stack = format!("{STACK_TAG}{}", if is_plain { &request.stack } else { "" });
@@ -235,7 +237,8 @@ impl Restic {
         let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target", "."];
         args.extend(plan.skips_zeros.then_some("--sparse").into_iter().chain(["--", id]));
         self.launcher.run(&args, Some(directory)).await?;
-        // For a volume with a limit, `_data` has existed before. Other files show that it is not the content of the backup.
+        // For a volume with a limit, `_data` has existed before. Other files show that it is not the content
+        // of the backup.
         let is_alone = std::fs::read_dir(directory).is_ok_and(|entries| {
             entries.flatten().filter(|entry| entry.file_name() != EXTRAS_FILE).count() == 1
         });

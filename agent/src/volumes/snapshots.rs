@@ -1,4 +1,5 @@
-//! Snapshots of a volume: directories beside its data, which have the same structure as the volume's own directory.
+//! Snapshots of a volume: directories beside its data, which have the same structure as the volume's own
+//! directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -29,8 +30,8 @@ impl Snapshots {
         let Some(entries) = if_exists(fs::read_dir(&self.directory))? else { return Ok(Vec::new()) };
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
-            let (id, created) =
-                (entry.file_name().to_string_lossy().into_owned(), entry.metadata()?.modified()?);
+            let id = entry.file_name().to_string_lossy().into_owned();
+            let created = entry.metadata()?.modified()?;
             Ok(SavedCopy {
                 volume: self.volume.clone(),
                 id,

@@ -1,9 +1,12 @@
-//! This node's part in the standbys of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md). The rules are in
-//! [`wharf_cluster::standby`].
+//! This node's part in the standbys of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md). The
+//! rules are in [`wharf_cluster::standby`].
 //!
-//! * `unit`: the record and the lease of a set of volumes; `store`: its file system; `leader`: gets the orders
-//! * `duties`: brings the disk in line with the order; `placement`: moves the data of a volume into a store and out of it
-//! * `sender`: rounds and requests of a writer; `receiver`: the answers of a standby; `link`: their connection
+//! * `unit`: the record and the lease of a set of volumes; `store`: its file system; `leader`: gets the
+//!   orders
+//! * `duties`: brings the disk in line with the order; `placement`: moves the data of a volume into a store
+//!   and out of it
+//! * `sender`: rounds and requests of a writer; `receiver`: the answers of a standby; `link`: their
+//!   connection
 //! * `stream`: checks what a writer sends; `size_limit`: the quota of a store
 
 mod duties;
@@ -49,7 +52,8 @@ pub(crate) struct Standbys {
     leases: PathBuf,
     units: Mutex<BTreeMap<String, Arc<Unit>>>,
     access: Mutex<Access>,
-    /// Held while a volume is removed, and from the check of a marker to the end of the short change that relies on it.
+    /// Held while a volume is removed, and from the check of a marker to the end of the short change that
+    /// relies on it.
     markers: Mutex<()>,
     leader: Mutex<Option<Channel>>,
     /// Notified when the leader has news, or has to get some.
@@ -160,8 +164,9 @@ impl Standbys {
         self.units.lock().values().cloned().collect()
     }
 
-    /// Returns the files with the leases that a container with these volumes needs, or why it has to wait. `expected` are the
-    /// volumes that should be in a unit. The answer holds for a task that counts as a user of the volumes before this call.
+    /// Returns the files with the leases that a container with these volumes needs, or why it has to wait.
+    /// `expected` are the volumes that should be in a unit. The answer holds for a task that counts as a user
+    /// of the volumes before this call.
     pub(crate) fn admit<'a>(
         &self,
         names: impl Iterator<Item = &'a str>,
@@ -205,7 +210,8 @@ impl Standbys {
         }
     }
 
-    /// Keeps the data of a volume in its place during a job, such as a backup. Waits while the data is being moved.
+    /// Keeps the data of a volume in its place during a job, such as a backup. Waits while the data is being
+    /// moved.
     pub(crate) async fn begin_job(&self, name: &str) -> Result<Claim> {
         let deadline = tokio::time::Instant::now() + JOB_TIMEOUT;
         loop {
@@ -221,7 +227,8 @@ impl Standbys {
     }
 
     fn claim_for_job(&self, name: &str) -> Option<Claim> {
-        let (mut access, claim) = (self.access.lock(), Claim::default());
+        let mut access = self.access.lock();
+        let claim = Claim::default();
         if access.closed.contains(name) {
             return None;
         }
@@ -237,7 +244,8 @@ impl Standbys {
 
     /// Lets no further task or job use these volumes. Returns `None` while a job uses one.
     fn close(&self, names: &[String]) -> Option<Claim> {
-        let (mut access, claim) = (self.access.lock(), Claim::default());
+        let mut access = self.access.lock();
+        let claim = Claim::default();
         if names.iter().any(|name| access.jobs.contains(name)) {
             return None;
         }
@@ -245,7 +253,8 @@ impl Standbys {
         Some(claim)
     }
 
-    /// Copies new data for a volume that is in a unit beside its present data. Returns `None` for other volumes. Blocks.
+    /// Copies new data for a volume that is in a unit beside its present data. Returns `None` for other
+    /// volumes. Blocks.
     pub(crate) fn prepare_replacement(&self, name: &str, source: &Path) -> io::Result<Option<Replacement>> {
         let Some(id) = find_unit(&self.volumes, name) else { return Ok(None) };
         let unit = self.find(&id).filter(|unit| unit.admit(name).is_ok());
@@ -284,7 +293,8 @@ impl Standbys {
     }
 }
 
-/// Runs work that blocks. It goes on if the future is dropped, so callers that hold the lock of a disk must not be cancelled.
+/// Runs work that blocks. It goes on if the future is dropped, so callers that hold the lock of a disk must
+/// not be cancelled.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
     let (sender, result) = tokio::sync::oneshot::channel();
     // With a box, the compiler needs the code of a blocking task only once.

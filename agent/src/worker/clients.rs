@@ -1,5 +1,5 @@
-//! Clients, such as `docker run`, that attach to the program of a standalone container. If they attach before the
-//! program starts, they wait for it, and receive its output from the first byte.
+//! Clients, such as `docker run`, that attach to the program of a standalone container. If they attach before
+//! the program starts, they wait for it, and receive its output from the first byte.
 
 use tokio::sync::oneshot;
 use wharf_cluster::ids::TaskId;
@@ -36,8 +36,8 @@ impl Clients {
 pub(crate) enum Registration {
     /// The program runs: attach to it now.
     Running,
-    /// The program does not run. The receiver gets the streams of the next start, or an error if the container is
-    /// removed.
+    /// The program does not run. The receiver gets the streams of the next start, or an error if the
+    /// container is removed.
     Waiting(oneshot::Receiver<AttachResult>),
 }
 

@@ -54,8 +54,9 @@ impl Worker {
         self.session.send_modify(|session| session.is_refused = true);
     }
 
-    /// Stops the tasks of services, because the node was removed from the cluster. They stay assigned, so their logs and
-    /// anonymous volumes are kept. Standalone containers continue, because no other node replaces them.
+    /// Stops the tasks of services, because the node was removed from the cluster. They stay assigned, so
+    /// their logs and anonymous volumes are kept. Standalone containers continue, because no other node
+    /// replaces them.
     pub(crate) async fn stop_service_tasks(self: &Arc<Self>) -> anyhow::Result<()> {
         let assigned = self.assignments();
         let active = assigned
@@ -88,16 +89,16 @@ impl Worker {
         let _ = self.session.subscribe().wait_for(|session| session.is_connected).await;
     }
 
-    /// Returns whether this node may start ended tasks again when no controller answers. After a restart of the machine, they
-    /// may have been replaced on other nodes.
+    /// Returns whether this node may start ended tasks again when no controller answers. After a restart of
+    /// the machine, they may have been replaced on other nodes.
     pub(super) fn may_restart_tasks(&self) -> bool {
         *self.is_assignment_confirmed.borrow()
             && !self.session.borrow().is_refused
             && !self.is_shutting_down()
     }
 
-    /// Waits until there has been no session for so long that the cluster seems to have no leader. An agent finds a new leader
-    /// much faster.
+    /// Waits until there has been no session for so long that the cluster seems to have no leader. An agent
+    /// finds a new leader much faster.
     pub(super) async fn wait_until_controllers_are_missing(&self) {
         let since = self.session.borrow().since;
         sleep_until(since + self.components.node_config.controller_timeout).await;
@@ -131,8 +132,9 @@ impl Worker {
 }
 
 impl Runner {
-    /// After a restart of the machine, waits for the assignment before a task of a service is started. Returns whether that
-    /// was necessary: the task may have to stop now. Standalone containers belong to this node, unless they are being moved.
+    /// After a restart of the machine, waits for the assignment before a task of a service is started.
+    /// Returns whether that was necessary: the task may have to stop now. Standalone containers belong to
+    /// this node, unless they are being moved.
     pub(super) async fn wait_for_confirmation(&mut self, step: Step) -> bool {
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
         // The container may run on its new node already.

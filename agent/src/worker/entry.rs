@@ -1,5 +1,5 @@
-//! Data that the worker stores for each task: its assignment, the channels to its runner (which starts and stops the
-//! container), and the state for the next runner.
+//! Data that the worker stores for each task: its assignment, the channels to its runner (which starts and
+//! stops the container), and the state for the next runner.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -33,18 +33,18 @@ pub(super) struct TaskEntry {
     pub(super) assignment: watch::Sender<Assignment>,
     /// Notified when the container is paused or resumed.
     pub(super) pauses: watch::Sender<()>,
-    /// Each reader of the task's log holds a receiver. The removal of the task waits for a limited time until there are
-    /// none, before it deletes the log.
+    /// Each reader of the task's log holds a receiver. The removal of the task waits for a limited time until
+    /// there are none, before it deletes the log.
     pub(super) log_readers: watch::Sender<()>,
-    /// Slot of the task. Present while a process of the task that writes to volumes may be running: no other task of
-    /// the slot may start then.
+    /// Slot of the task. Present while a process of the task that writes to volumes may be running: no other
+    /// task of the slot may start then.
     pub(super) writer: Option<SlotWriter>,
     /// Present while the task has no runner.
     pub(super) idle: Option<IdleTask>,
     /// Requests of users to a standalone container.
     pub(super) requests: mpsc::UnboundedSender<ContainerRequest>,
-    /// Options of the last request to stop the program of a standalone container. They also apply to a stop that
-    /// has begun, so that a user can shorten it.
+    /// Options of the last request to stop the program of a standalone container. They also apply to a stop
+    /// that has begun, so that a user can shorten it.
     pub(super) stop_options: watch::Sender<StopOptions>,
     /// Clients of a standalone container.
     pub(super) clients: Clients,
@@ -81,7 +81,8 @@ impl TaskEntry {
         }
     }
 
-    /// Creates the entry of a task that is assigned to this node for the first time. `state` is set if it was rejected.
+    /// Creates the entry of a task that is assigned to this node for the first time. `state` is set if it was
+    /// rejected.
     pub(super) fn for_new_task(state: Option<TaskState>) -> Self {
         let mut entry = TaskEntry::new(Assignment::default(), Observed { state, ..Observed::EMPTY }, None);
         if let Some(idle) = &mut entry.idle {

@@ -12,8 +12,8 @@ use crate::spec;
 use crate::tasks::task::TaskAssignment;
 
 impl Worker {
-    /// Writes the files. `extra_hosts` are other names and their addresses. `attached` is the container's connection to
-    /// networks, if it has one.
+    /// Writes the files. `extra_hosts` are other names and their addresses. `attached` is the container's
+    /// connection to networks, if it has one.
     pub(super) fn write_etc_files(
         &self,
         directory: &Path,

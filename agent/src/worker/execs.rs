@@ -1,5 +1,5 @@
-//! Commands that users run in containers (`docker exec`). Later requests refer to them, for example to resize their
-//! terminal. They end when their owner loses access.
+//! Commands that users run in containers (`docker exec`). Later requests refer to them, for example to resize
+//! their terminal. They end when their owner loses access.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ impl Worker {
 
     /// Lists the owners of running commands, with their tasks.
     pub(crate) async fn list_owned_commands(&self) -> Vec<OwnedCommand> {
-        let (entered, mut commands) = (self.entered_tasks.lock().clone(), Vec::new());
+        let entered = self.entered_tasks.lock().clone();
+        let mut commands = Vec::new();
         for task in entered {
             // A command that starts during the listing marks its task again.
             self.entered_tasks.lock().remove(&task);
@@ -32,9 +33,9 @@ impl Worker {
         commands
     }
 
-    /// Makes a command available to [`Self::find_exec`] under the `id` that the user has chosen. Only the connection of
-    /// the user who started the command keeps `process` alive. Once this connection has ended, the command is not found
-    /// any more.
+    /// Makes a command available to [`Self::find_exec`] under the `id` that the user has chosen. Only the
+    /// connection of the user who started the command keeps `process` alive. Once this connection has ended,
+    /// the command is not found any more.
     pub(crate) fn register_exec(&self, task: TaskId, id: String, process: &Arc<dyn Process>) {
         if let Some(entry) = self.tasks.lock().get_mut(&task) {
             // Forget the commands whose connections have ended.
@@ -43,8 +44,8 @@ impl Worker {
         }
     }
 
-    /// Returns a command that a user runs in a container, by the id that the user has chosen. Returns `None` if there
-    /// is no such command, or no longer.
+    /// Returns a command that a user runs in a container, by the id that the user has chosen. Returns `None`
+    /// if there is no such command, or no longer.
     pub(crate) fn find_exec(&self, task: TaskId, id: &str) -> Option<Arc<dyn Process>> {
         self.tasks.lock().get(&task)?.execs.get(id)?.upgrade()
     }

@@ -1,7 +1,9 @@
-//! Starts the program of an ended task again while no controller answers. [`crate::tasks::local_restart`] applies the restart policy.
+//! Starts the program of an ended task again while no controller answers. [`crate::tasks::local_restart`]
+//! applies the restart policy.
 //!
-//! The end of the task is not reported meanwhile, so that the controllers never see a task that goes back from an end. If one
-//! of them answers before the program runs again, the end is reported, and the controllers decide.
+//! The end of the task is not reported meanwhile, so that the controllers never see a task that goes back
+//! from an end. If one of them answers before the program runs again, the end is reported, and the
+//! controllers decide.
 
 use std::time::Duration;
 
@@ -12,8 +14,8 @@ use crate::tasks::next_step::{Observed, ObservedContainer};
 use crate::tasks::task::{Status, TaskAssignment, now_millis};
 
 impl Runner {
-    /// Waits until the program of an ended task may start again without controllers. Returns false if only the controllers can
-    /// replace the task. Otherwise, the runner has to decide on the next step again.
+    /// Waits until the program of an ended task may start again without controllers. Returns false if only
+    /// the controllers can replace the task. Otherwise, the runner has to decide on the next step again.
     pub(super) async fn restart_without_controllers(&mut self) -> bool {
         let Some(task) = self.assignment.borrow().0.clone() else { return false };
         let Some((status, start)) = self.find_local_start(&task) else { return false };
@@ -35,8 +37,9 @@ impl Runner {
                 tokio::time::sleep(Duration::from_millis(start.saturating_sub(now_millis()))).await;
             } => {}
         }
-        // If the controllers know of the end, they may have replaced the task. A task with local data only has its successor
-        // here, where both cannot run at the same time. Data on other machines could get two writers.
+        // If the controllers know of the end, they may have replaced the task. A task with local data only
+        // has its successor here, where both cannot run at the same time. Data on other machines could get
+        // two writers.
         let may_be_known = task.volume_options.is_empty() && task.plugin_volumes.is_empty();
         if !worker.may_restart_tasks() || !worker.reports().hold_back(self.id, may_be_known) {
             return worker.is_connected();
@@ -44,13 +47,16 @@ impl Runner {
         tracing::info!(task = %self.id, name = task.name, "no controller answers: starting an ended task again");
         self.local_restarts.record(now_millis(), status.at);
         self.is_restarting = true;
-        (self.exit, self.started, self.failure) = (None, None, None);
+        self.exit = None;
+        self.started = None;
+        self.failure = None;
         self.end_message.clear();
         self.observed = Observed { state: Some(TaskState::Accepted), ..Observed::EMPTY };
         true
     }
 
-    /// Returns the status of an ended task, and when it may start again without controllers. Returns `None` if it may not.
+    /// Returns the status of an ended task, and when it may start again without controllers. Returns `None`
+    /// if it may not.
     fn find_local_start(&self, task: &TaskAssignment) -> Option<(Status, u64)> {
         let policy = task
             .restart

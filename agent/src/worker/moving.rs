@@ -2,9 +2,10 @@
 //! standalone containers. `TaskMove` in `agent.proto` has the rule by which only one node lets a moved
 //! container run.
 //!
-//! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`, `page_stream`: omit unchanged
-//!   memory; `warm_memory`: shortens the pauses
-//! * `departure`: holds and saves a container on its old node; `arrival`: restores and releases it on its new node
+//! * `job`: takes the steps that the leader requests; `parts`: the files that it copies; `pages`,
+//!   `page_stream`: omit unchanged memory; `warm_memory`: shortens the pauses
+//! * `departure`: holds and saves a container on its old node; `arrival`: restores and releases it on its new
+//!   node
 //! * `checkpoints`: `docker checkpoint`
 //!
 //! ```text
@@ -50,7 +51,8 @@ const MOVES_DIR: &str = "moves";
 const SAVED_TASK: &str = "task.json";
 /// File among the requirements of a move with the digest of the image's configuration.
 const IMAGE_ID: &str = "image.json";
-/// Value of a container's exits when it is killed because it runs on another node. No program has this exit code.
+/// Value of a container's exits when it is killed because it runs on another node. No program has this exit
+/// code.
 pub(crate) const MOVED_AWAY: i32 = -1;
 /// Longest wait for the clean-up after an earlier move of the same task.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);

@@ -61,7 +61,8 @@ impl Worker {
         }
     }
 
-    /// Connects a task to the networks of its assignment. If its addresses change, updates its hosts file and `state`.
+    /// Connects a task to the networks of its assignment. If its addresses change, updates its hosts file and
+    /// `state`.
     async fn update_networks(
         &self,
         task: &TaskAssignment,
@@ -85,8 +86,8 @@ impl Worker {
     }
 }
 
-/// Updates the address of the task's own name. The file is mounted into the container, so it is overwritten and not
-/// replaced by another file.
+/// Updates the address of the task's own name. The file is mounted into the container, so it is overwritten
+/// and not replaced by another file.
 fn update_hosts_file(hosts: &Path, name: &str, attached: &Attachment) -> std::io::Result<()> {
     let old_text = std::fs::read_to_string(hosts)?;
     let is_own = |names: &str| names.split(' ').any(|known_name| known_name == name);

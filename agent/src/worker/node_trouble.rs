@@ -1,5 +1,6 @@
-//! Marks failures of tasks that this node has caused, because its disk is full, or its machine shuts down or was restarted. Such a failure says
-//! nothing about the task's service, so the controllers do not stop an update because of it.
+//! Marks failures of tasks that this node has caused, because its disk is full, or its machine shuts down or
+//! was restarted. Such a failure says nothing about the task's service, so the controllers do not stop an
+//! update because of it.
 
 use std::error::Error;
 
@@ -30,8 +31,8 @@ pub enum FailureCause {
 }
 
 impl FailureCause {
-    /// Returns the cause that the types of an error and of its sources show. The failed operation may have freed the space on a
-    /// full disk again, so a later check cannot replace this.
+    /// Returns the cause that the types of an error and of its sources show. The failed operation may have
+    /// freed the space on a full disk again, so a later check cannot replace this.
     pub(super) fn of(error: &anyhow::Error) -> Self {
         if error.chain().any(is_lack_of_storage) { FailureCause::Node } else { FailureCause::Unknown }
     }
@@ -62,9 +63,10 @@ impl Worker {
             return;
         }
         let data_dir = &self.components.node_config.data_dir;
-        let trouble = match is_disk_full(data_dir).await {
-            true => Some(describe_full_disk(data_dir)),
-            false => self.components.store.write_error().map(|reason| reason.to_string()),
+        let trouble = if is_disk_full(data_dir).await {
+            Some(describe_full_disk(data_dir))
+        } else {
+            self.components.store.write_error().map(|reason| reason.to_string())
         };
         if let Some(trouble) = trouble {
             status.node_trouble = true;

@@ -1,5 +1,5 @@
-//! Rules between tasks: `slot` (one task runs at a time), `permit` (number of starts at the same time), `shared_namespaces`,
-//! `links`, and `shutdown` (order of the stops).
+//! Rules between tasks: `slot` (one task runs at a time), `permit` (number of starts at the same time),
+//! `shared_namespaces`, `links`, and `shutdown` (order of the stops).
 
 pub(super) mod links;
 pub(super) mod permit;

@@ -1,5 +1,6 @@
-//! Record of what was prepared for a task. With it, a restarted agent can start and monitor the container. The record
-//! lies beside the files that are mounted into the container, and like them is lost when the machine restarts.
+//! Record of what was prepared for a task. With it, a restarted agent can start and monitor the container.
+//! The record lies beside the files that are mounted into the container, and like them is lost when the
+//! machine restarts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -39,7 +40,8 @@ pub struct PreparedContainer {
     /// Addresses in the cluster's networks, by the networks' numbers (VNI).
     #[serde(default)]
     pub addresses: BTreeMap<u32, Ipv4Addr>,
-    /// Slot of the task, if it writes to volumes that outlive it. Only one task of a slot may write at a time.
+    /// Slot of the task, if it writes to volumes that outlive it. Only one task of a slot may write at a
+    /// time.
     #[serde(default)]
     pub writer: Option<SlotWriter>,
     /// Digest of the image's manifest; empty if an earlier version of the agent prepared the task.

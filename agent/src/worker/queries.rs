@@ -36,8 +36,8 @@ impl Worker {
         self.components.reports.clone()
     }
 
-    /// Finds an assigned task by its id or name. Returns its id and name, or `None` if this node has no such task. The tasks
-    /// of a slot have the same name, which means the one that runs.
+    /// Finds an assigned task by its id or name. Returns its id and name, or `None` if this node has no such
+    /// task. The tasks of a slot have the same name, which means the one that runs.
     pub fn find_task(&self, id_or_name: &str) -> Option<(TaskId, String)> {
         let tasks = self.tasks.lock();
         let assigned =
@@ -60,8 +60,8 @@ impl Worker {
         })
     }
 
-    /// Waits until `check` returns a value. `check` is called at once, and then whenever a task is assigned or changes
-    /// its state.
+    /// Waits until `check` returns a value. `check` is called at once, and then whenever a task is assigned
+    /// or changes its state.
     pub(crate) async fn wait_until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.task_changed.notified());
@@ -143,7 +143,8 @@ impl Worker {
 
     /// Returns the hardware address of a task's interface in the node's network, if it has one there.
     pub(crate) fn mac_address(&self, task: TaskId) -> Option<String> {
-        let (address, assigned) = (self.address(task)?, self.assignment(task)?);
+        let address = self.address(task)?;
+        let assigned = self.assignment(task)?;
         let requested = spec::parse_mac_address(assigned.container.as_ref().ok()?).ok()?;
         Some(format_mac_address(requested.unwrap_or_else(|| derive_mac_address(address))))
     }
@@ -154,8 +155,9 @@ impl Worker {
         log.map(|log| log.lock().clone()).unwrap_or_default()
     }
 
-    /// Finds an assigned task by its id or name. A task that is being removed, or was removed, is found only by its id. The removal of
-    /// the task waits for a limited time until the returned receiver is dropped, before it deletes the log.
+    /// Finds an assigned task by its id or name. A task that is being removed, or was removed, is found only
+    /// by its id. The removal of the task waits for a limited time until the returned receiver is dropped,
+    /// before it deletes the log.
     pub(crate) fn open_log(&self, id_or_name: &str) -> Option<(TaskId, String, watch::Receiver<()>)> {
         let (task, name) = self
             .find_task(id_or_name)

@@ -1,5 +1,5 @@
-//! Finds what exists on this node when the agent starts: the stored assignment, and what earlier agents created, also
-//! for tasks that are no longer assigned.
+//! Finds what exists on this node when the agent starts: the stored assignment, and what earlier agents
+//! created, also for tasks that are no longer assigned.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +27,8 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
     for (id, status) in components.store.statuses()? {
         let task_state = find_or_add(&mut observed, id);
         task_state.state = Some(status.state);
-        // The record of the prepared container is in the run directory, which is empty after a restart of the machine.
+        // The record of the prepared container is in the run directory, which is empty after a restart of the
+        // machine.
         let was_restarted = || PreparedContainer::load(&components.node_config.task_dir(id)).is_none();
         task_state.program = status.container.map(|record| choose_program_goal(&record, was_restarted));
     }
@@ -45,9 +46,9 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
     for id in list_task_ids(tasks_dir)? {
         find_or_add(&mut observed, id).has_leftovers = true;
     }
-    // Anonymous volumes outlive the container, but not the task. So they are no leftovers of an ended task, but a task that
-    // is no longer assigned needs an entry to be removed with them. All tasks have the same parent directory for them, so
-    // any id finds it.
+    // Anonymous volumes outlive the container, but not the task. So they are no leftovers of an ended task,
+    // but a task that is no longer assigned needs an entry to be removed with them. All tasks have the same
+    // parent directory for them, so any id finds it.
     if let Some(directory) = anonymous_volumes_dir(&components.node_config.volumes_dir, TaskId(0)).parent() {
         for id in list_task_ids(directory)? {
             find_or_add(&mut observed, id);
@@ -65,7 +66,8 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
     }
     let entry = |(id, observed): (TaskId, Observed)| {
         let task = assigned.remove(&id).map(Arc::new);
-        // If the task is no longer assigned, only the record in its directory shows whether it writes to volumes.
+        // If the task is no longer assigned, only the record in its directory shows whether it writes to
+        // volumes.
         let recorded_writer = || {
             PreparedContainer::load(&components.node_config.task_dir(id)).and_then(|prepared| prepared.writer)
         };
@@ -98,8 +100,8 @@ fn load_assigned_tasks(components: &Components) -> Result<BTreeMap<TaskId, TaskA
     Ok(assigned)
 }
 
-/// Records the state of all containers in `observed`. Returns the tasks that have a container, with the start of its
-/// program if that still runs.
+/// Records the state of all containers in `observed`. Returns the tasks that have a container, with the start
+/// of its program if that still runs.
 async fn find_containers(
     components: &Components,
     observed: &mut BTreeMap<TaskId, Observed>,
@@ -113,8 +115,8 @@ async fn find_containers(
         let (state, started) = match container.status {
             ContainerStatus::Running(started) => (ObservedContainer::Running, Some(started)),
             ContainerStatus::Exited(_) => (ObservedContainer::Ended, None),
-            // The start of this container was never reported. Its remains are removed when the task starts again or is
-            // cleaned up.
+            // The start of this container was never reported. Its remains are removed when the task starts
+            // again or is cleaned up.
             ContainerStatus::Failed(reason) => {
                 tracing::warn!(task = %id, reason, "found a container that failed to start");
                 (ObservedContainer::None, None)
@@ -128,14 +130,16 @@ async fn find_containers(
     Ok(found)
 }
 
-/// Returns what to do with the program of a standalone container: leave it stopped, start it, or keep it running
-/// (`Started`). If a program to keep running does not run, it counts as exited, and the restart policy decides whether it
-/// starts again. `was_restarted` returns whether the machine was restarted since the last start of the program.
+/// Returns what to do with the program of a standalone container: leave it stopped, start it, or keep it
+/// running (`Started`). If a program to keep running does not run, it counts as exited, and the restart
+/// policy decides whether it starts again. `was_restarted` returns whether the machine was restarted since
+/// the last start of the program.
 fn choose_program_goal(record: &ContainerRecord, was_restarted: impl Fn() -> bool) -> ProgramGoal {
     match record.state.phase {
         ContainerPhase::Created => ProgramGoal::Stopped,
         ContainerPhase::Running => ProgramGoal::Started,
-        // After a restart of the machine, the restart policy also decides about programs that had exited before.
+        // After a restart of the machine, the restart policy also decides about programs that had exited
+        // before.
         ContainerPhase::Restarting | ContainerPhase::Exited if was_restarted() => ProgramGoal::Started,
         ContainerPhase::Restarting => ProgramGoal::Starting,
         ContainerPhase::Exited => ProgramGoal::Stopped,

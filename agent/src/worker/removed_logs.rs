@@ -44,7 +44,8 @@ struct KeptLog {
 }
 
 impl RemovedLogs {
-    /// Finds the logs that earlier agents have kept in `directory`. The removal of tasks for which `exists` holds is not complete.
+    /// Finds the logs that earlier agents have kept in `directory`. The removal of tasks for which `exists`
+    /// holds is not complete.
     pub(super) fn load(directory: &Path, exists: impl Fn(TaskId) -> bool) -> Self {
         let mut logs = BTreeMap::new();
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -88,8 +89,9 @@ fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
     })
 }
 
-/// Returns the logs that exceed a limit. The stack with the largest share loses a log first, and in it the service with the largest
-/// share its oldest one. So a service that fails again and again displaces no others.
+/// Returns the logs that exceed a limit. The stack with the largest share loses a log first, and in it the
+/// service with the largest share its oldest one. So a service that fails again and again displaces no
+/// others.
 fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: u64, max_bytes: u64) -> Vec<TaskId> {
     let complete = logs.iter().filter_map(|(id, log)| Some((*id, &log.record, log.bytes?)));
     let (expired, mut kept): (Vec<_>, Vec<_>) =
@@ -125,9 +127,11 @@ impl Worker {
             return;
         }
         let written = spawn_blocking(move || {
-            // This fails if the task has never had a log, or the disk is full. The log is then deleted with its task.
+            // This fails if the task has never had a log, or the disk is full. The log is then deleted with
+            // its task.
             records.retain(|(_, directory, record)| {
-                let (file, content) = (directory.join(RECORD_FILE), record.encode_to_vec());
+                let file = directory.join(RECORD_FILE);
+                let content = record.encode_to_vec();
                 write_atomically(&file, &content, 0o600, Durability::None).is_ok()
             });
             records
@@ -138,8 +142,8 @@ impl Worker {
         self.removed_logs.added.notify_one();
     }
 
-    /// Takes back the removal of a task that is assigned again. After the restore of a cluster, the id can belong to another task,
-    /// which must not get the old lines.
+    /// Takes back the removal of a task that is assigned again. After the restore of a cluster, the id can
+    /// belong to another task, which must not get the old lines.
     pub(super) async fn forget_removal(&self, id: TaskId) {
         if self.removed_logs.logs.lock().remove(&id).is_none() {
             return;
@@ -213,7 +217,8 @@ mod tests {
     ) -> BTreeMap<TaskId, KeptLog> {
         let create = |(service, age, bytes): (&str, u64, Option<u64>)| {
             let stack = service.split('/').next().unwrap().to_owned();
-            let (service, removed) = (service.to_owned(), NOW - age);
+            let service = service.to_owned();
+            let removed = NOW - age;
             KeptLog { record: RemovedLog { stack, service, removed, ..RemovedLog::default() }, bytes }
         };
         (0..).map(TaskId).zip(logs.into_iter().map(create)).collect()

@@ -134,7 +134,8 @@ pub(crate) enum RequestError {
 pub(crate) struct ContainerRoot {
     /// The directory.
     pub(crate) directory: Root,
-    /// Mount points, without leading slashes. Their content does not count as changes of the image (`docker diff`).
+    /// Mount points, without leading slashes. Their content does not count as changes of the image
+    /// (`docker diff`).
     pub(crate) mounts: BTreeSet<PathBuf>,
     /// Keeps the mounts if the program does not run.
     pub(super) _namespace: Option<File>,

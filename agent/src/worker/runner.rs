@@ -1,5 +1,5 @@
-//! Runs one task, step by step. The runner compares what the cluster wants with what exists on the node, and takes the
-//! next step until there is nothing to do.
+//! Runs one task, step by step. The runner compares what the cluster wants with what exists on the node, and
+//! takes the next step until there is nothing to do.
 //!
 //! [`crate::tasks::next_step`] has the diagram of the steps. Most steps are methods of [`Runner`] in `steps`
 //! and `standalone`. A task has at most one runner, so its steps never overlap.
@@ -31,8 +31,8 @@ const RETRY_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_max_delay(MAX_RETRY_DELAY)
     .without_max_times();
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Minimum time that a container gets to stop if its `pre_stop` hooks have used up its grace period. A shorter grace
-/// period is not extended.
+/// Minimum time that a container gets to stop if its `pre_stop` hooks have used up its grace period. A
+/// shorter grace period is not extended.
 const MIN_GRACE: Duration = Duration::from_secs(2);
 /// Grace period of a container whose record is missing.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
@@ -63,8 +63,8 @@ pub(super) struct Runner {
     failure_cause: FailureCause,
     /// Additional message for the status after the container's end.
     pub(super) end_message: String,
-    /// State of a standalone container (of `docker run` or `docker create`, which can be started again), once it has been
-    /// created.
+    /// State of a standalone container (of `docker run` or `docker create`, which can be started again), once
+    /// it has been created.
     pub(super) record: Option<ContainerRecord>,
     /// Requests of users to a standalone container.
     pub(super) requests: mpsc::UnboundedReceiver<ContainerRequest>,
@@ -80,12 +80,12 @@ pub(super) struct Runner {
     retry_delays: ExponentialBackoff,
     /// Restarts of the program while no controller answered.
     pub(super) local_restarts: LocalRestarts,
-    /// Set while the program of an ended task is being started again without controllers. Until it runs, the task keeps its
-    /// final status.
+    /// Set while the program of an ended task is being started again without controllers. Until it runs, the
+    /// task keeps its final status.
     pub(super) is_restarting: bool,
-    /// Permit to prepare and start the task. If the task is to start at once, the permit is held from the preparation
-    /// until the container runs: otherwise, more tasks would be prepared before this one starts, and their networks and
-    /// mounts slow down every start.
+    /// Permit to prepare and start the task. If the task is to start at once, the permit is held from the
+    /// preparation until the container runs: otherwise, more tasks would be prepared before this one starts,
+    /// and their networks and mounts slow down every start.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -130,7 +130,8 @@ impl Runner {
             if Box::pin(self.follow_move(&assignment)).await {
                 continue;
             }
-            // Only has an effect if the agent's database, with the record of a standalone container, was lost.
+            // Only has an effect if the agent's database, with the record of a standalone container, was
+            // lost.
             self.adopt_container(&assignment);
             self.cancel_restart_if_connected();
             let step = next_step(desired, &self.observed);
@@ -189,9 +190,9 @@ impl Runner {
         }
     }
 
-    /// Ends the runner of a task that has ended, or whose program only users start again, unless there is something
-    /// new. Returns whether the runner has to end. A task that waits for its first start keeps its runner, so that it
-    /// starts quickly.
+    /// Ends the runner of a task that has ended, or whose program only users start again, unless there is
+    /// something new. Returns whether the runner has to end. A task that waits for its first start keeps its
+    /// runner, so that it starts quickly.
     fn become_idle(&mut self) -> bool {
         let mut tasks = self.worker.tasks.lock();
         let has_ended = self.observed.state.is_some_and(TaskState::is_final)
@@ -218,7 +219,8 @@ impl Runner {
     /// Stores and reports a status. For a standalone container, adds the state of the container.
     pub(super) fn set_status(&mut self, mut status: Status) {
         if let Some(record) = &self.record {
-            // For controllers, such a container runs until it is removed, and the status has the time of its last start.
+            // For controllers, such a container runs until it is removed, and the status has the time of its
+            // last start.
             if !status.state.is_final() {
                 status.at = record.started;
             }
@@ -293,8 +295,8 @@ impl Runner {
         }
     }
 
-    /// Reads the exit status of a container that has ended, unless it is known. Returns false if that failed: the
-    /// runner then decides on the next step again.
+    /// Reads the exit status of a container that has ended, unless it is known. Returns false if that failed:
+    /// the runner then decides on the next step again.
     pub(super) async fn read_exit(&mut self) -> bool {
         if self.observed.container != ObservedContainer::Ended || self.exit.is_some() {
             return true;
@@ -320,17 +322,20 @@ impl Runner {
         self.worker.release_slot(self.id);
     }
 
-    /// Records why the agent stops the container by itself. The reason is stored, because a task that fails must not count
-    /// as completed if the agent restarts meanwhile.
+    /// Records why the agent stops the container by itself. The reason is stored, because a task that fails
+    /// must not count as completed if the agent restarts meanwhile.
     pub(super) fn set_failure(&mut self, reason: String, cause: FailureCause) {
-        // The program of a standalone container can be started again, so its reason only belongs to this exit.
+        // The program of a standalone container can be started again, so its reason only belongs to this
+        // exit.
         if let Some(prepared) = self.prepared.as_mut().filter(|_| self.record.is_none()) {
-            (prepared.failure, prepared.failure_cause) = (Some(reason.clone()), cause);
+            prepared.failure = Some(reason.clone());
+            prepared.failure_cause = cause;
             if let Err(error) = prepared.save(&self.worker.components.node_config.task_dir(self.id)) {
                 tracing::warn!(task = %self.id, %error, "cannot store why a container is stopped");
             }
         }
-        (self.failure, self.failure_cause) = (Some(reason), cause);
+        self.failure = Some(reason);
+        self.failure_cause = cause;
     }
 
     /// Handles an error of the runtime when it reads the state of a container or stops it.
@@ -362,8 +367,8 @@ impl Runner {
 
     /// Stops the container with its own stop signal and grace period.
     pub(super) async fn stop(&mut self) {
-        // A container gets time to finish answering its clients only if the cluster stops it, and not if a health check
-        // or a hook has failed or the machine shuts down.
+        // A container gets time to finish answering its clients only if the cluster stops it, and not if a
+        // health check or a hook has failed or the machine shuts down.
         if self.failure.is_none() && !self.is_asked_to_stop() {
             self.drain().await;
         }
@@ -382,7 +387,8 @@ impl Runner {
             return false;
         }
         let (signal, _) = self.stop_settings();
-        let (mut assignment, mut stop_options) = (self.assignment.clone(), self.stop_options.clone());
+        let mut assignment = self.assignment.clone();
+        let mut stop_options = self.stop_options.clone();
         tokio::select! {
             // The runtime knows when the grace period ends.
             () = self.stop_with(StopSignal::Own(signal), Duration::MAX) => {}
@@ -398,8 +404,8 @@ impl Runner {
         find_stop_settings(self.prepared.as_ref())
     }
 
-    /// Runs the `pre_stop` hooks, sends the signal, and kills the container after the grace period. A container that is
-    /// stopping already gets neither of them again.
+    /// Runs the `pre_stop` hooks, sends the signal, and kills the container after the grace period. A
+    /// container that is stopping already gets neither of them again.
     pub(super) async fn stop_with(&mut self, signal: StopSignal, grace: Duration) {
         let hooks_time =
             if self.is_asked_to_stop() { Duration::ZERO } else { self.run_pre_stop_hooks().await };
@@ -423,7 +429,8 @@ impl Runner {
         let description =
             self.exit.as_ref().map(|exit| describe_exit(exit, stop.as_ref())).unwrap_or_default();
         if let Some(reason) = self.worker.explain_expiry(self.id) {
-            (self.failure, self.failure_cause) = (Some(reason), FailureCause::Node);
+            self.failure = Some(reason);
+            self.failure_cause = FailureCause::Node;
         }
         let cause = match (&self.failure, &self.exit) {
             (Some(_), _) => self.failure_cause,

@@ -10,24 +10,24 @@ use crate::tasks::task::TaskAssignment;
 pub struct SlotWriter {
     /// The task's name.
     pub name: String,
-    /// Full name of its service. The service's id is not suitable: a service that is removed and created again has a
-    /// new id, but the same volumes.
+    /// Full name of its service. The service's id is not suitable: a service that is removed and created
+    /// again has a new id, but the same volumes.
     pub service: String,
     /// Slot of the task; 0 for a global service.
     pub slot: u32,
 }
 
 impl SlotWriter {
-    /// Returns `None` for a task that writes to no volume that outlives it, and for a standalone container: nothing
-    /// replaces it, and its service may get the name of an earlier service.
+    /// Returns `None` for a task that writes to no volume that outlives it, and for a standalone container:
+    /// nothing replaces it, and its service may get the name of an earlier service.
     pub(super) fn of(task: &TaskAssignment) -> Option<Self> {
         let writes =
             task.lifecycle().is_none() && task.container.as_ref().is_ok_and(ContainerSpec::writes_data);
         writes.then(|| SlotWriter { name: task.name.clone(), service: task.service.clone(), slot: task.slot })
     }
 
-    /// Returns whether both tasks have the same slot. A global service has one task on a node, so every other task of
-    /// the service there is a previous task.
+    /// Returns whether both tasks have the same slot. A global service has one task on a node, so every other
+    /// task of the service there is a previous task.
     pub(super) fn is_same_slot(&self, other: &SlotWriter) -> bool {
         self.service == other.service && (self.slot == other.slot || self.slot == 0 || other.slot == 0)
     }

@@ -1,7 +1,8 @@
-//! Mounts and volumes of containers. `new_volumes` belong to tasks that have not started, `mounted_volumes` have their data on
-//! other file systems, and `directories` are bind mounts with data of this node. A `volume_job` moves, copies or restores
-//! the data of a volume. `project_directories` are volumes that also get the files of a project.
-//! `legacy_transfer` moves volumes if the other agent or the controllers are older.
+//! Mounts and volumes of containers. `new_volumes` belong to tasks that have not started, `mounted_volumes`
+//! have their data on other file systems, and `directories` are bind mounts with data of this node. A
+//! `volume_job` moves, copies or restores the data of a volume. `project_directories` are volumes that also
+//! get the files of a project. `legacy_transfer` moves volumes if the other agent or the controllers are
+//! older.
 
 pub(super) mod bind_mounts;
 mod csi_volumes;

@@ -1,5 +1,5 @@
-//! Tests of image builds with real containers: content of the image, use of the cache, and errors. In Dockerfiles, `BASE`
-//! stands for a small image that the node has.
+//! Tests of image builds with real containers: content of the image, use of the cache, and errors. In
+//! Dockerfiles, `BASE` stands for a small image that the node has.
 
 mod files;
 mod network;

@@ -1,5 +1,5 @@
-//! Tests of settings in a task's spec, such as names, isolation and limits. A script in the container prints what it
-//! finds there.
+//! Tests of settings in a task's spec, such as names, isolation and limits. A script in the container prints
+//! what it finds there.
 
 use crate::support::real_node::{Node, script_task};
 use crate::support::{in_own_network, wait_until};
@@ -130,8 +130,8 @@ fn exit_codes_and_signals_are_reported() {
         let node = Node::new().await;
         let mut agent = node.start_agent().await;
         let mut killed = script_task(1, "kill -SEGV $$");
-        // This container has no PID namespace of its own, because the first process of such a namespace would ignore
-        // the signal.
+        // This container has no PID namespace of its own, because the first process of such a namespace would
+        // ignore the signal.
         killed.container.as_mut().unwrap().isolation =
             Some(Isolation { host_pid: true, ..Isolation::default() });
         let mut oversized = script_task(2, "exec tail /dev/zero");
@@ -193,7 +193,8 @@ fn a_config_can_be_an_executable() {
 fn ticks(pid: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
-    // Fields 14 to 17 of the file: `utime`, `stime`, `cutime` and `cstime` (proc(5)). The first two fields are cut off.
+    // Fields 14 to 17 of the file: `utime`, `stime`, `cutime` and `cstime` (proc(5)). The first two fields
+    // are cut off.
     fields[11..15].iter().map(|field| field.parse::<u64>().unwrap()).sum()
 }
 
@@ -209,7 +210,8 @@ fn a_container_that_reserves_a_processor_gets_a_larger_share() {
             task.container.as_mut().unwrap().kernel_settings = Some(kernel_settings);
             task
         };
-        let (plain, mut reserving) = (busy(1), busy(2));
+        let plain = busy(1);
+        let mut reserving = busy(2);
         reserving.resources = Some(Resources {
             reservations: Some(Reservation { nano_cpus: 1_000_000_000, memory: 0 }),
             ..Resources::default()
@@ -222,8 +224,8 @@ fn a_container_that_reserves_a_processor_gets_a_larger_share() {
         let before: Vec<u64> = pids.iter().map(|pid| ticks(*pid)).collect();
         let used = |index: usize| ticks(pids[index]) - before[index];
         wait_until("both containers to have run for a while", || used(0) + used(1) > 100).await;
-        // The reservation doubles the container's share, so it should use twice as much time. One and a half times as
-        // much is enough here, because the measurement is short.
+        // The reservation doubles the container's share, so it should use twice as much time. One and a half
+        // times as much is enough here, because the measurement is short.
         assert!(used(1) * 2 > used(0) * 3, "{} ticks without a reservation, {} with one", used(0), used(1));
         agent.remove_all(&node).await;
     });

@@ -1,5 +1,6 @@
-//! Tests of standalone containers (those of `docker run`), with fakes of the runtime, the images and the network. The
-//! fakes choose fixed values: 1000 for the first process id, 30,000 for published ports, and 10.0.0.2 for addresses.
+//! Tests of standalone containers (those of `docker run`), with fakes of the runtime, the images and the
+//! network. The fakes choose fixed values: 1000 for the first process id, 30,000 for published ports, and
+//! 10.0.0.2 for addresses.
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::Ordering;
@@ -120,7 +121,8 @@ async fn the_restart_policy_starts_programs_again_unless_a_user_has_stopped_them
     wait_for_phase(&node, 2, ContainerPhase::Exited).await;
     assert_eq!(restarts(2), 1);
 
-    // After a stop or a kill by a user, the program is not restarted. A start by a user resets the number of restarts.
+    // After a stop or a kill by a user, the program is not restarted. A start by a user resets the number of
+    // restarts.
     node.interact(1, stop_request()).wait_for_result().await;
     assert_eq!(phase(&node, 1), Some(ContainerPhase::Exited));
     start(&node, 1).await;
@@ -232,7 +234,8 @@ async fn the_restart_policy_decides_which_programs_start_with_the_machine() {
 #[tokio::test]
 async fn a_failed_start_has_dockers_exit_code_and_leaves_the_container() {
     let node = Node::new().await;
-    // `docker run --link` refers to another container in this form. Container 4 is created, but does not run yet.
+    // `docker run --link` refers to another container in this form. Container 4 is created, but does not run
+    // yet.
     let link = HostEntry { name: "db".into(), address: "task:4".into() };
     node.assign(&[
         container_with(1, |spec| spec.command = Some(StringList { items: vec![MISSING.into()] })),

@@ -119,8 +119,11 @@ fn names_are_resolved_while_agents_stop_and_start() {
         });
 
         // Agents stop and start. No query is lost, and each agent's data is used.
-        let (stop, answer_count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (netns, stop_thread, counter) = (container.netns.clone(), stop.clone(), answer_count.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let answer_count = Arc::new(AtomicUsize::new(0));
+        let netns = container.netns.clone();
+        let stop_thread = stop.clone();
+        let counter = answer_count.clone();
         let query_thread = std::thread::spawn(move || {
             inside(&netns, move || {
                 while !stop_thread.load(Ordering::Relaxed) {
@@ -222,7 +225,8 @@ fn another_name_server_can_have_port_53_before_and_after_the_agent_starts() {
 fn a_server_that_cannot_start_is_a_trouble_and_delays_nothing() {
     in_own_network(|| async {
         let dir = tempfile::tempdir().unwrap();
-        let (other_program, started) = (occupy_port(7453), Instant::now());
+        let other_program = occupy_port(7453);
+        let started = Instant::now();
         let router = open(dir.path()).await;
         for id in 1..5 {
             router.attach(TaskId(id), AttachOptions::default()).await.unwrap();
@@ -256,7 +260,8 @@ fn the_server_uses_port_53_for_a_firewall_and_keeps_it_for_its_clients() {
         let container = router.attach(TaskId(1), AttachOptions::default()).await.unwrap();
         assert_resolves(&container, router.gateway());
 
-        // The server is now on the same port as that of an earlier version. A client such as nginx keeps its socket.
+        // The server is now on the same port as that of an earlier version. A client such as nginx keeps its
+        // socket.
         run("nft", &["delete table inet mine"]);
         let client = inside(&container.netns, || UdpSocket::bind("0.0.0.0:0").unwrap());
         client.connect((DOCKER_RESOLVER, 53)).unwrap();

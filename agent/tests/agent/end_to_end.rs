@@ -96,7 +96,8 @@ fn a_task_that_stops_gets_one_signal_even_if_the_agent_restarts_and_a_user_stops
         let requested_at = std::time::Instant::now();
         agent.assign(tasks.iter().map(|task| with_desired_state(task, "shutdown")).collect()).await;
         wait_until("the signal to arrive", || has_output(&agent, "TERM")).await;
-        // The agent records a signal after it has sent it. If it dies in between, a second signal is better than none.
+        // The agent records a signal after it has sent it. If it dies in between, a second signal is better
+        // than none.
         let containers = node.dir.path().join("run/containers");
         let is_recorded = || ["1", "2"].iter().all(|id| containers.join(id).join("stop.json").exists());
         wait_until("the signals to be recorded", is_recorded).await;
@@ -146,8 +147,8 @@ fn a_container_has_its_names_environment_and_mounts() {
         agent.assign(vec![web.clone()]).await;
         agent.wait_for_state(1, TaskState::Complete).await;
         let lines = agent.output(1);
-        // The new volume contains a copy of the image's `/data`. The numbers are those of the lines with the host name in
-        // `/etc/hosts`, and of the mounts at `/cache`.
+        // The new volume contains a copy of the image's `/data`. The numbers are those of the lines with the
+        // host name in `/etc/hosts`, and of the mounts at `/cache`.
         assert_eq!(lines, ["web-1", "shop/web.1 green", "from the image", "1", "1", "web-1"]);
         let created_file = node.path("data/volumes/shop_data/_data/new");
         assert_eq!(std::fs::read_to_string(&created_file).unwrap(), "kept\n");
@@ -169,8 +170,8 @@ fn containers_with_and_without_user_namespace_share_volumes() {
         for directory in &directories {
             std::fs::create_dir_all(directory).unwrap();
         }
-        // `allow_traversal` fails if other users cannot pass through a parent directory. By default, they cannot pass
-        // through the test's temporary directory.
+        // `allow_traversal` fails if other users cannot pass through a parent directory. By default, they
+        // cannot pass through the test's temporary directory.
         std::fs::set_permissions(node.dir.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
         allow_traversal(&user_namespace, &[&node.path("data"), &directories[0], &directories[1]]).unwrap();
         node.user_namespace = Some(user_namespace);
@@ -197,8 +198,8 @@ fn containers_with_and_without_user_namespace_share_volumes() {
         wait_until("its first lines", || agent.output(1).len() >= 8).await;
         let seen = agent.output(1);
         assert_eq!(seen[..6], lines, "{seen:?}");
-        // Line 6 is not checked: in a user namespace, `/sys` shows the interfaces of the machine that runs the test.
-        // Line 7 is the first port that unprivileged users can listen on: all ports are allowed.
+        // Line 6 is not checked: in a user namespace, `/sys` shows the interfaces of the machine that runs
+        // the test. Line 7 is the first port that unprivileged users can listen on: all ports are allowed.
         assert_eq!(seen[7], "0");
         let inside =
             agent.exec(1, "cat /proc/self/uid_map /data/new; ip -o link show eth0 | grep -c eth0").await;
@@ -245,7 +246,8 @@ fn a_command_in_another_task_runs_once_outlives_the_agent_and_leaves_that_task_a
             let mut task = script_task(id, script);
             task.hosts.insert("web".to_owned(), web.id.clone());
             let container = task.container.as_mut().unwrap();
-            (container.image, container.exec_in) = (String::new(), Some("web".to_owned()));
+            container.image = String::new();
+            container.exec_in = Some("web".to_owned());
             container.network_mode = "none".to_owned();
             container.environment.insert("WORD".to_owned(), "given".to_owned());
             task

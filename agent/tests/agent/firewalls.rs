@@ -119,7 +119,9 @@ fn an_update_is_completed_when_the_packet_filter_can_be_changed_again() {
             addresses: [(4096, "10.70.11.2".to_owned())].into(),
             ..TaskEndpoint::default()
         };
-        let (networks, services, tasks) = (networks(1), vec![web()], vec![task]);
+        let networks = networks(1);
+        let services = vec![web()];
+        let tasks = vec![task];
         let news = NetworkNews { full: true, networks, services, tasks, ..NetworkNews::default() };
         router.apply_update(news).await.unwrap_err();
         assert!(router.dns_data().borrow().view.has_network("shop"));
@@ -179,8 +181,8 @@ fn containers_reach_each_other_by_ipv6_next_to_a_firewall() {
     });
 }
 
-/// Creates a container on Docker's bridge. The container answers two connections on port 80. Returns its address, and the
-/// router that has created its namespace.
+/// Creates a container on Docker's bridge. The container answers two connections on port 80. Returns its
+/// address, and the router that has created its namespace.
 async fn open_docker(dir: &Path) -> (Ipv4Addr, Router) {
     run("ip", &["link", "add", "docker0", "type", "bridge"]);
     run("ip", &["addr", "add", "172.17.0.1/16", "dev", "docker0"]);

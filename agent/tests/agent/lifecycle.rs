@@ -13,7 +13,8 @@ use crate::support::client::Client;
 use crate::support::real_node::{Agent, IMAGE, Node, script_task};
 use crate::support::{in_own_network, run, wait_until};
 
-/// Returns the assignment of task 1: a standalone container, which runs a shell script whenever it is started.
+/// Returns the assignment of task 1: a standalone container, which runs a shell script whenever it is
+/// started.
 fn container(text: &str) -> AssignedTask {
     let mut task = script_task(1, text);
     task.container.as_mut().unwrap().lifecycle = Some(Lifecycle::default());
@@ -52,7 +53,8 @@ fn clients_that_attach_before_each_start_get_all_output_and_can_send_input() {
         agent.assign(vec![task]).await;
         for _ in 0..2 {
             let attach = |owner| agent.interact(None, 1, What::Attach(Attach { input: true, owner }));
-            let (mut owner, mut other) = (attach(true), attach(false));
+            let mut owner = attach(true);
+            let mut other = attach(false);
             owner.wait_until_begun().await;
             other.wait_until_begun().await;
             start(&agent).await;

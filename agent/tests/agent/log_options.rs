@@ -27,7 +27,8 @@ fn create_options(service: &str, labels: Pairs<'_>, driver: &str, options: Pairs
     container.image = "registry.invalid/app:1".into();
     container.labels = to_map(labels);
     container.environment = to_map(&[("APP_COLOUR", "red"), ("SECRET", "s")]);
-    let (driver, options) = (Some(driver.into()), to_map(options));
+    let driver = Some(driver.into());
+    let options = to_map(options);
     container.logging = Some(LogConfig { driver, options, max_size: 10 << 20, max_file: 3 });
     let task = TaskAssignment::try_from(task).unwrap();
     let image = ImageConfig {

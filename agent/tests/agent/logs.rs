@@ -19,7 +19,8 @@ use crate::support::{in_own_network, wait_until};
 
 /// Requests a task's log. Returns its lines once the log has ended; a long line is replaced by its length.
 fn request_log(worker: &Arc<Worker>, options: LogsRequest) -> JoinHandle<Vec<String>> {
-    let (worker, request) = (worker.clone(), TaskLogs { task: "1".into(), options: Some(options) });
+    let worker = worker.clone();
+    let request = TaskLogs { task: "1".into(), options: Some(options) };
     let (sender, mut lines) = mpsc::channel(4);
     tokio::spawn(async move {
         wharf_agent::logs::send_task_log(&worker, "node-1", request, &sender).await;
@@ -182,8 +183,8 @@ fn lines_are_sent_to_loki_and_stored_on_the_node() {
     });
 }
 
-/// Creates a self-signed certificate for `name`, and writes it and its key to `NAME.pem` and `NAME.key` in `dir`. With
-/// `is_authority`, it is like one of `openssl req -x509`.
+/// Creates a self-signed certificate for `name`, and writes it and its key to `NAME.pem` and `NAME.key` in
+/// `dir`. With `is_authority`, it is like one of `openssl req -x509`.
 fn create_certificate(
     dir: &std::path::Path,
     name: &str,

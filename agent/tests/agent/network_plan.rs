@@ -11,7 +11,8 @@ use wharf_proto::v1::{NetworkNews, TaskEndpoint};
 use crate::nodes::{endpoint, networks, web};
 use crate::support::{in_own_network, run};
 
-/// Shell script that prints the kernel's complete network configuration, without numbers that the kernel assigns.
+/// Shell script that prints the kernel's complete network configuration, without numbers that the kernel
+/// assigns.
 const PRINT_CONFIGURATION: &str = r"
 ip -o link | sed -E 's/^[0-9]+: //; s/@[^:]*//; s/ link-netns.*//; s/<.*> //; s/ state [A-Z]* / /' | sort
 for scope in node container; do

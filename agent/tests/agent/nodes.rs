@@ -1,4 +1,5 @@
-//! Tests networks between two nodes and a client with real traffic. Each of them has a network namespace of its own.
+//! Tests networks between two nodes and a client with real traffic. Each of them has a network namespace of
+//! its own.
 
 mod changes;
 mod encrypted;
@@ -138,8 +139,8 @@ impl Host {
     }
 }
 
-/// Returns the networks as the controllers describe them to one of three nodes. In each network, node N has the
-/// subnet `10.NETWORK.(N+9).0/24`, whose first address belongs to the node itself.
+/// Returns the networks as the controllers describe them to one of three nodes. In each network, node N has
+/// the subnet `10.NETWORK.(N+9).0/24`, whose first address belongs to the node itself.
 pub fn networks(node_number: u8) -> Vec<NodeNetwork> {
     let part = |network: u8, node: u8| format!("10.{network}.{}.0/24", node + 9);
     let peer = |network: u8, node: u8| NetworkPeer {
@@ -207,7 +208,8 @@ async fn create_nodes<const N: usize>(
     nodes.try_into().ok().unwrap()
 }
 
-/// Removes everything from the nodes and checks that nothing remains. Each node is given with the ids of its tasks.
+/// Removes everything from the nodes and checks that nothing remains. Each node is given with the ids of its
+/// tasks.
 async fn remove_all(nodes: [(&Host, Arc<Router>, &'static [u64]); 2]) {
     for (host, router, tasks) in nodes {
         let ended = host.runtime.spawn(async move {
@@ -253,8 +255,8 @@ fn tasks_on_other_nodes_see_the_clients_address() {
         serve_connections(&web_task, 80, 10);
         let service = SocketAddr::from((SERVICE_IP, 80));
         let task = SocketAddr::from((web_task.address, 80));
-        // A container reaches the task by the address of the task and by the address of the service. The task also
-        // reaches itself by the address of the service, and then sees the address of its node.
+        // A container reaches the task by the address of the task and by the address of the service. The task
+        // also reaches itself by the address of the service, and then sees the address of its node.
         assert_eq!(
             inside(&client_task.netns, move || client_address_seen_by(task)),
             client_task.address.to_string()
@@ -267,15 +269,16 @@ fn tasks_on_other_nodes_see_the_clients_address() {
             inside(&web_task.netns, move || client_address_seen_by(service)),
             router_b.gateway().to_string()
         );
-        // The node itself reaches the service. Its own address in each network is the first one of its subnet.
+        // The node itself reaches the service. Its own address in each network is the first one of its
+        // subnet.
         assert_eq!(a.inside(move || client_address_seen_by(service)), NODE_A_IP.to_string());
         // External clients reach the service through the published port of either node.
         for address in [a.address(), b.address()] {
             let port = SocketAddr::from((address, 8080));
             assert_eq!(client.inside(move || client_address_seen_by(port)), client.address().to_string());
         }
-        // The task and its own node reach the published port of the other node. The task then sees the address of that
-        // other node in the network `ingress`.
+        // The task and its own node reach the published port of the other node. The task then sees the
+        // address of that other node in the network `ingress`.
         let port = SocketAddr::from((a.address(), 8080));
         assert_eq!(inside(&web_task.netns, move || client_address_seen_by(port)), "10.71.10.0");
         assert_eq!(b.inside(move || client_address_seen_by(port)), "10.71.10.0");
@@ -419,8 +422,8 @@ fn a_task_joins_and_leaves_networks_while_it_runs() {
             server_task.address.to_string()
         );
 
-        // A later agent restores the networks. After the task has left its first network, it uses its address in the
-        // other network.
+        // A later agent restores the networks. After the task has left its first network, it uses its address
+        // in the other network.
         drop(router_a);
         let router_a = a.open_router(dir.path()).await;
         assert_eq!(router_a.attachments()[&TaskId(1)], joined);

@@ -63,8 +63,8 @@ fn tasks_join_networks_of_cni_plugins() {
         let lan: [RequestedNetwork<'_>; 1] = [("shop_lan", None)];
         let attach_options = AttachOptions { networks: &lan, ..AttachOptions::default() };
 
-        // The default route uses the container's link to its node. The interface that the plugins have created reaches
-        // the other container.
+        // The default route uses the container's link to its node. The interface that the plugins have
+        // created reaches the other container.
         let one = router.attach(TaskId(1), attach_options).await.unwrap();
         router.attach(TaskId(2), AttachOptions::default()).await.unwrap();
         let two = router.set_networks(TaskId(2), &lan).await.unwrap();
@@ -87,8 +87,8 @@ fn tasks_join_networks_of_cni_plugins() {
         );
         assert_eq!(router.attachments()[&TaskId(2)].network_addresses(), at(3), "its networks are unchanged");
 
-        // A later agent removes a connection that a plugin failed to remove, even long after the container stopped. Plugins
-        // remove a connection in reverse order, so the failing one runs first.
+        // A later agent removes a connection that a plugin failed to remove, even long after the container
+        // stopped. Plugins remove a connection in reverse order, so the failing one runs first.
         let leases = || run("ls", &[dir.path().join("leases/lan").to_str().unwrap()]);
         std::fs::write(dir.path().join("plugins/refuse"), "").unwrap();
         router.detach(TaskId(1)).await.unwrap();

@@ -14,7 +14,8 @@ fn bind(source: &Path, target: &Path) {
 #[test]
 fn volumes_that_are_still_mounted_or_have_only_snapshots_keep_their_data() {
     let node = tempfile::tempdir().unwrap();
-    let (data, run) = (node.path().join("data"), node.path().join("run"));
+    let data = node.path().join("data");
+    let run = node.path().join("run");
     let files = ["volumes/mounted/_data/rows", "volumes/emptied/snapshots/old/_data/rows"]
         .map(|file| data.join(file));
     for file in &files {

@@ -235,8 +235,8 @@ fn a_free_subnet_is_chosen() {
         let router = open(dir.path()).await;
         // The default subnet 10.201.0.0/20 is in use on the other bridge.
         assert_eq!(router.subnet().to_string(), "10.202.0.0/20");
-        // A later agent keeps the subnet. It changes only if another subnet is requested and no task uses the current
-        // one.
+        // A later agent keeps the subnet. It changes only if another subnet is requested and no task uses the
+        // current one.
         drop(router);
         let router = open(dir.path()).await;
         assert_eq!(router.subnet().to_string(), "10.202.0.0/20");

@@ -1,7 +1,8 @@
 //! Tests of the agent's session, with controllers of the test.
 //!
-//! `send_welcome(term, number)` accepts a session with this number, as the leader of this term. Assignments have sequence
-//! numbers from 1 in each session. Term, session and sequence number are the generation of an assignment.
+//! `send_welcome(term, number)` accepts a session with this number, as the leader of this term. Assignments
+//! have sequence numbers from 1 in each session. Term, session and sequence number are the generation of an
+//! assignment.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -172,7 +173,8 @@ async fn a_gap_starts_a_new_session_and_a_deposed_leader_changes_nothing() {
 #[tokio::test]
 async fn redirects_are_followed_and_another_controller_is_used_when_one_fails() {
     let authority = create_authority();
-    let (first, second) = (Controller::start(&authority).await, Controller::start(&authority).await);
+    let first = Controller::start(&authority).await;
+    let second = Controller::start(&authority).await;
     let agent = Agent::start(&authority, &[&first]).await;
     let session = first.next_session().await;
     session.send(Message::Redirect(Redirect { leader: second.address.clone() })).await;
@@ -212,7 +214,8 @@ async fn controllers_given_with_join_are_tried_again_when_no_other_is_reachable(
 async fn an_agent_whose_identity_is_in_use_keeps_its_containers() {
     let (controller, agent, session) = start_web().await;
     drop(session);
-    // The controller refuses the session as long as another agent seems to use the identity. The agent retries.
+    // The controller refuses the session as long as another agent seems to use the identity. The agent
+    // retries.
     for _ in 0..2 {
         controller.next_session().await.refuse(tonic::Status::already_exists("in use")).await;
     }
@@ -304,8 +307,8 @@ async fn logs_are_sent_on_request() {
     assert_eq!(lines(&mut answer, 2).await, ["shop/web.1 line 28", "shop/web.1 line 29"]);
     assert!(with_deadline("the end", answer.inbound.message()).await.unwrap().is_none());
 
-    // Line 27 was written at 2026-01-02T03:04:27.5Z. The first number is 03:04:05 of that day, in milliseconds since
-    // 1970.
+    // Line 27 was written at 2026-01-02T03:04:27.5Z. The first number is 03:04:05 of that day, in
+    // milliseconds since 1970.
     let since = 1_767_323_045_000 + 27_000 - 5_000 + 500;
     session
         .send(request_logs("shop/web.1", LogsRequest { since, follow: true, ..LogsRequest::default() }))
@@ -349,7 +352,8 @@ async fn tasks_can_be_controlled_while_many_clients_read_logs() {
     let options = Some(LogsRequest { follow: true, ..LogsRequest::default() });
     let logs = What::Logs(TaskLogs { task: "1".into(), options });
     let mut readers = Vec::new();
-    // The first answer is the id of the stream. The second one is a line of the log, or an error when too many read.
+    // The first answer is the id of the stream. The second one is a line of the log, or an error when too
+    // many read.
     loop {
         session.send(open_stream(logs.clone())).await;
         let mut answer = controller.next_stream().await;

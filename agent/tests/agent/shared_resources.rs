@@ -1,5 +1,5 @@
-//! Tests of containers that use namespaces of other tasks, and devices of the node that CDI files (Container Device
-//! Interface) describe.
+//! Tests of containers that use namespaces of other tasks, and devices of the node that CDI files (Container
+//! Device Interface) describe.
 
 use std::fs;
 
@@ -35,7 +35,8 @@ fn a_container_uses_the_namespaces_of_another_task() {
         .await;
         agent.assign(vec![owner, user]).await;
         agent.wait_for_state(2, TaskState::Complete).await;
-        // Task 2 sees the shared memory, the host name, the process, the address and the hosts file of task 1.
+        // Task 2 sees the shared memory, the host name, the process, the address and the hosts file of
+        // task 1.
         let output = agent.output(2).join("\n");
         let expected = agent.exec(1, "ip -o -4 addr show eth0; cat /etc/hosts").await;
         assert_eq!(output, format!("kept\nweb-1\nweb-1\n1\n{}", expected.trim_end()));
@@ -63,7 +64,8 @@ fn a_subpath_that_becomes_a_link_before_the_start_stays_in_its_volume() {
     in_own_network(|| async {
         let node = Node::new().await;
         let mut agent = node.start_agent().await;
-        let (volume, outside) = (node.path("data/volumes/shop_data/_data"), node.path("outside"));
+        let volume = node.path("data/volumes/shop_data/_data");
+        let outside = node.path("outside");
         for (directory, text) in [(volume.join("sub"), "inside\n"), (outside.clone(), "outside\n")] {
             fs::create_dir_all(&directory).unwrap();
             fs::write(directory.join("note"), text).unwrap();
@@ -92,7 +94,8 @@ fn a_container_gets_everything_that_its_device_needs() {
     in_own_network(|| async {
         let node = Node::new().await;
         let mut agent = node.start_agent().await;
-        let (directory, seen) = (node.path("cdi"), node.path("cdi/hook"));
+        let directory = node.path("cdi");
+        let seen = node.path("cdi/hook");
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("widget.conf"), "speed=9\n").unwrap();
         let specification = format!(

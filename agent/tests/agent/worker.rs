@@ -46,7 +46,8 @@ fn add_health_check(spec: &mut ContainerSpec) {
 #[tokio::test]
 async fn a_task_that_arrives_with_the_request_to_stop_has_never_started() {
     let node = Node::new().await;
-    // The controllers have replaced the task before this node has heard of it. They free its new volumes by this report.
+    // The controllers have replaced the task before this node has heard of it. They free its new volumes by
+    // this report.
     node.assign(&[with_desired_state(&web_task(1), "shutdown"), web_task(2)]).await;
     assert!(node.wait_for_state(1, TaskState::Shutdown).await.never_started);
     node.wait_for_state(2, TaskState::Running).await;
@@ -244,7 +245,8 @@ async fn an_agent_without_a_stored_assignment_stops_nothing_until_it_gets_one() 
     }
     let node = node.restart_without_database().await;
     assert_eq!(node.worker.states().len(), 2, "it finds both tasks");
-    // Each yield lets the worker's tasks run. If the worker stopped containers now, it would have done so afterwards.
+    // Each yield lets the worker's tasks run. If the worker stopped containers now, it would have done so
+    // afterwards.
     for _ in 0..50 {
         tokio::task::yield_now().await;
     }
@@ -267,12 +269,13 @@ async fn many_tasks_start_and_stop() {
     node.wait_until_clean().await;
 }
 
-/// Creates a task that writes to the volume `shop_data`. Each task has another service id, as if its service had been
-/// removed and created again before.
+/// Creates a task that writes to the volume `shop_data`. Each task has another service id, as if its service
+/// had been removed and created again before.
 fn writer(id: u64, service: &str, slot: u32) -> AssignedTask {
     let volume = VolumeMount { name: Some("shop_data".into()), nocopy: true, subpath: None };
     let mount = Mount { target: "/data".into(), kind: Some(mount::Kind::Volume(volume)), read_only: false };
-    let (service_id, name) = (id.to_string(), format!("{service}.{slot}"));
+    let service_id = id.to_string();
+    let name = format!("{service}.{slot}");
     AssignedTask {
         name,
         service: service.into(),
@@ -282,11 +285,12 @@ fn writer(id: u64, service: &str, slot: u32) -> AssignedTask {
     }
 }
 
-/// Replaces task 1, which ignores its stop signal, by another task of the same slot. Checks that the new task starts
-/// only after the end of task 1.
+/// Replaces task 1, which ignores its stop signal, by another task of the same slot. Checks that the new task
+/// starts only after the end of task 1.
 async fn check_that_the_successor_waits(node: Node) {
-    let (successor, other_slot, other_service) =
-        (writer(2, "shop/db", 1), writer(3, "shop/db", 2), writer(4, "shop/backup", 1));
+    let successor = writer(2, "shop/db", 1);
+    let other_slot = writer(3, "shop/db", 2);
+    let other_service = writer(4, "shop/backup", 1);
     node.assign(&[successor, other_slot, other_service]).await;
     // Tasks of other slots can share the volume.
     node.wait_for_state(3, TaskState::Running).await;
@@ -333,7 +337,8 @@ async fn a_slot_has_one_writer_even_if_a_controller_assigns_two() {
 async fn a_task_that_waits_for_its_slot_can_be_stopped() {
     let node = Node::new().await;
     node.runtime.ignoring_stop.lock().insert("1".into());
-    let (previous, next) = (writer(1, "shop/db", 1), writer(2, "shop/db", 1));
+    let previous = writer(1, "shop/db", 1);
+    let next = writer(2, "shop/db", 1);
     node.assign(&[previous.clone(), with_desired_state(&next, "ready")]).await;
     node.wait_for_state(1, TaskState::Running).await;
     node.wait_for_state(2, TaskState::Ready).await;
@@ -402,7 +407,8 @@ async fn a_shutdown_runs_hooks_and_does_not_wait_for_a_container_beyond_its_time
     node.runtime.ignoring_stop.lock().insert("1".into());
     let pre_stop = vec![Hook { command: vec!["save".into()], ..Hook::default() }];
     let task = web_task_with(1, |spec| {
-        (spec.hooks, spec.stop_grace_period) = (Some(Hooks { post_start: Vec::new(), pre_stop }), 3_600_000);
+        spec.hooks = Some(Hooks { post_start: Vec::new(), pre_stop });
+        spec.stop_grace_period = 3_600_000;
     });
     node.assign(&[task]).await;
     node.wait_for_state(1, TaskState::Running).await;
@@ -423,8 +429,8 @@ async fn cancelling_a_move_removes_only_the_volume_that_it_brought() {
     }
     node.worker.refresh_volumes().await;
     assert_eq!(node.worker.stored_volumes().borrow().len(), 2);
-    // The controller cancels move 1 for both volumes, but move 2 brought the first one. Nothing remains to be done for
-    // either of them.
+    // The controller cancels move 1 for both volumes, but move 2 brought the first one. Nothing remains to be
+    // done for either of them.
     let finished =
         node.worker.remove_volumes(vec![("kept".into(), Some(1)), ("removed".into(), Some(1))]).await;
     assert_eq!(finished, ["kept", "removed"]);
@@ -445,7 +451,8 @@ async fn a_restarted_agent_does_not_repeat_hooks_that_have_ended() {
     assert_eq!(*node.runtime.commands.lock(), [ENDLESS]);
 }
 
-/// Creates a task that its node may restart without controllers. The restart has a delay of at least a second.
+/// Creates a task that its node may restart without controllers. The restart has a delay of at least a
+/// second.
 fn restarted_task(id: u64) -> AssignedTask {
     AssignedTask { restart: Some(RestartPolicy::default()), ..web_task(id) }
 }
@@ -465,8 +472,8 @@ async fn ended_tasks_start_again_only_while_no_controller_answers() {
     node.wait_for_state(2, TaskState::Failed).await;
     node.reports.try_take(10);
     node.reports.mark_stored();
-    // This one is on its way to a controller when the session ends. Task 4 uses data on another machine, so it could have a
-    // second writer.
+    // This one is on its way to a controller when the session ends. Task 4 uses data on another machine, so
+    // it could have a second writer.
     node.runtime.end(4, 1);
     node.wait_for_state(4, TaskState::Failed).await;
     node.reports.try_take(10);

@@ -85,7 +85,8 @@ async fn measure(dir: &Path, size: Size) -> Result<(), Failure> {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     writer.stop().await;
-    let (started_at, measurement) = (Instant::now(), Measurement::start(&leader));
+    let started_at = Instant::now();
+    let measurement = Measurement::start(&leader);
     leader.wait("a snapshot", |status| status.snapshot_index > previous_snapshot).await?;
     println!(
         "a snapshot in {:.2?}: {} MiB; captured on the replica's thread in {:.0?}, file {} MiB",
@@ -129,7 +130,8 @@ async fn measure_restart(path: &Path) -> Result<(), Failure> {
     let (member, opened) = Member::start(path, 1, &replicas)?;
     let restored = started_at.elapsed();
     let status = member.status();
-    let (last, snapshot) = (status.last_index, status.snapshot_index);
+    let last = status.last_index;
+    let snapshot = status.snapshot_index;
     member.wait("all entries", |status| status.applied >= last).await?;
     println!(
         "a restart in {:.2?} ({:.2?} of processor time): file opened and checked after {opened:.2?}, log and snapshot read \

@@ -28,7 +28,8 @@ impl Probe {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let (mut durations, mut round) = (Vec::new(), 0);
+            let mut durations = Vec::new();
+            let mut round = 0;
             while !stopped.load(Ordering::Relaxed) {
                 let started_at = Instant::now();
                 if act(round).await {

@@ -1,4 +1,5 @@
-//! Wraps the real state machine of the controllers and measures how long snapshots and their restoration take.
+//! Wraps the real state machine of the controllers and measures how long snapshots and their restoration
+//! take.
 
 use std::{
     io::{self, Write},
@@ -104,7 +105,8 @@ impl StateMachine for TimedReplica {
     }
 
     fn decoder(&self) -> SnapshotDecoder<Self::Restored> {
-        let (decode, timer) = (self.replica.decoder(), self.timer.clone());
+        let decode = self.replica.decoder();
+        let timer = self.timer.clone();
         Box::new(move |from| timer.measure(Operation::Decoded, || decode(from)))
     }
 

@@ -50,7 +50,8 @@ impl QueueTransport {
             return queue.clone();
         }
         let (sender, mut receiver) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
-        let (replicas, from) = (self.replicas.clone(), self.own_id);
+        let replicas = self.replicas.clone();
+        let from = self.own_id;
         self.runtime.spawn(async move {
             while let Some(message) = receiver.recv().await {
                 if let Some(peer) = replicas.find(to) {
@@ -72,7 +73,8 @@ impl Transport for QueueTransport {
     }
 
     fn send_snapshot(&self, mut snapshot: OutgoingSnapshot) {
-        let (replicas, from) = (self.replicas.clone(), self.own_id);
+        let replicas = self.replicas.clone();
+        let from = self.own_id;
         self.runtime.spawn(async move {
             // Dropping the snapshot reports a failed transfer to Raft.
             let Some(peer) = replicas.find(snapshot.to()) else { return };

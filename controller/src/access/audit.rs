@@ -1,6 +1,8 @@
-//! The audit log: who has done what, from where, and with which result. Clusters below feature level 5 have none.
+//! The audit log: who has done what, from where, and with which result. Clusters below feature level 5 have
+//! none.
 //!
-//! The entry of a change travels with its command, so it costs no entry of Raft's log. Other entries are commands of their own.
+//! The entry of a change travels with its command, so it costs no entry of Raft's log. Other entries are
+//! commands of their own.
 //!
 //! * `interactions`: describes what a client asks for, by names and never by values
 //! * `queue`: collects refusals, so that a flood of them causes few writes
@@ -35,7 +37,8 @@ use wharf_identity::{Identity, Role};
 
 /// Longest name in an entry, in bytes.
 const MAX_NAME_BYTES: usize = 256;
-/// Actions that begin before their entry is committed if the controllers' disks are full, because they free space or save data.
+/// Actions that begin before their entry is committed if the controllers' disks are full, because they free
+/// space or save data.
 const EMERGENCY_ACTIONS: [&str; 5] =
     ["cluster.backup", "controller.transfer-leadership", "image.prune", "task.kill", "task.stop"];
 /// Header of a refusal that has an entry already. The gate records all others, but only knows their method.
@@ -54,7 +57,8 @@ pub(crate) fn describe(action: &str, object: impl Into<String>) -> AuditEntry {
 /// Returns the entry for a command that is about to be proposed in this state, without its caller.
 pub(crate) fn describe_command(state: &State, command: &Command) -> AuditEntry {
     let mut entry = command.describe(state);
-    // The state machine has no parser for URLs. Only the origin is recorded, because the rest can contain a key.
+    // The state machine has no parser for URLs. Only the origin is recorded, because the rest can contain a
+    // key.
     if let Command::SetAuditServer { server: Some(server) } = command
         && let Ok(url) = reqwest::Url::parse(&server.url)
     {
@@ -139,14 +143,16 @@ pub(crate) fn record_later(core: &Core, entry: AuditEntry) {
     }
 }
 
-/// Commits an entry now if that is possible, and else later. Admins must be able to log in while the controllers' disks are full.
+/// Commits an entry now if that is possible, and else later. Admins must be able to log in while the
+/// controllers' disks are full.
 pub(crate) async fn record_or_queue(core: &Core, entry: AuditEntry) {
     if record(core, entry.clone()).await.is_err() {
         record_later(core, entry);
     }
 }
 
-/// Records the failure of a request, and returns its error. The text of the error is not recorded, because it can quote values.
+/// Records the failure of a request, and returns its error. The text of the error is not recorded, because it
+/// can quote values.
 pub(crate) fn record_failure(
     core: &Core,
     entry: AuditEntry,
@@ -166,8 +172,9 @@ pub(crate) fn record_failure(
     status
 }
 
-/// Records a login. `method` is the way in which the caller has tried it, such as `token`. `outcome` has the name of the account,
-/// or the refusal with the name that the caller has proved. Others have no name, because what they have sent may be a secret.
+/// Records a login. `method` is the way in which the caller has tried it, such as `token`. `outcome` has the
+/// name of the account, or the refusal with the name that the caller has proved. Others have no name, because
+/// what they have sent may be a secret.
 pub(crate) async fn record_login(
     core: &Core,
     address: IpAddr,

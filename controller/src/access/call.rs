@@ -100,7 +100,8 @@ impl Call {
             .map_err(refuse)
     }
 
-    /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first result.
+    /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first
+    /// result.
     pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
         let state = self.published.state();
         if self.rights().is_admin()
@@ -110,9 +111,10 @@ impl Call {
             drop(state);
             return self.propose_audited(request, command).await;
         }
-        // Without the lock, two requests could both get the rest of a quota, or the same free name. It is held by a task of
-        // its own, because a client that disconnects does not take its proposal back.
-        let (lock, call) = (self.checked_writes.clone().lock_owned().await, self.clone());
+        // Without the lock, two requests could both get the rest of a quota, or the same free name. It is
+        // held by a task of its own, because a client that disconnects does not take its proposal back.
+        let lock = self.checked_writes.clone().lock_owned().await;
+        let call = self.clone();
         let proposal = tokio::spawn(async move {
             let result = call.check_and_propose(request, command).await;
             drop(lock);
@@ -164,7 +166,8 @@ impl Call {
         audit::record_failure(self, self.add_note(entry), (&self.actor.name, self.actor.address), status)
     }
 
-    /// Records the decision about an action that is not a command, and returns it. An allowed action begins after its entry is committed.
+    /// Records the decision about an action that is not a command, and returns it. An allowed action begins
+    /// after its entry is committed.
     pub(crate) async fn record_decision(
         &self,
         entry: AuditEntry,
@@ -176,8 +179,8 @@ impl Call {
         audit::record_allowed(self, self.attribute(entry)).await
     }
 
-    /// Records in the new spec of a service its author, what its routes need, and whose rights its containers have through Docker's
-    /// socket. `networks` are those that its stack is about to declare.
+    /// Records in the new spec of a service its author, what its routes need, and whose rights its containers
+    /// have through Docker's socket. `networks` are those that its stack is about to declare.
     pub(crate) fn prepare_spec(
         &self,
         state: &State,

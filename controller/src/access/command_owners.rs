@@ -1,5 +1,5 @@
-//! Owners of the commands that clients run in containers. A command outlives its connection, so its node remembers the owner, and
-//! asks whether it still has access.
+//! Owners of the commands that clients run in containers. A command outlives its connection, so its node
+//! remembers the owner, and asks whether it still has access.
 
 use crate::access::gate::{Actor, Caller};
 use wharf_cluster::{
@@ -17,8 +17,8 @@ pub(crate) fn name_owner(caller: &Caller, actor: &Actor) -> Option<String> {
     }
 }
 
-/// Returns whether an owner was removed, or has lost the role for commands in a task. An expired login keeps its commands,
-/// because a migration of a database can take longer than a login.
+/// Returns whether an owner was removed, or has lost the role for commands in a task. An expired login keeps
+/// its commands, because a migration of a database can take longer than a login.
 pub(crate) fn has_lost_access(state: &State, owner: &str, task: &Task) -> bool {
     match owner.split_once(' ') {
         Some(("admin", id)) => state.is_revoked(HolderRole::Admin, id),

@@ -1,5 +1,6 @@
-//! Client with which the leader acts in the name of a user who has asked for that earlier. Its calls pass the gate like those of
-//! `wharf`, so the user's current roles, permits and quotas apply, and the audit log names the user.
+//! Client with which the leader acts in the name of a user who has asked for that earlier. Its calls pass the
+//! gate like those of `wharf`, so the user's current roles, permits and quotas apply, and the audit log names
+//! the user.
 
 use std::{convert::Infallible, fmt, sync::Arc};
 
@@ -17,7 +18,8 @@ type Enclosure = Box<dyn Fn(Command) -> Command + Send + Sync>;
 pub(crate) struct Delegation {
     /// Beginning of the detail of each entry in the audit log.
     pub(crate) note: String,
-    /// Replaces an `ApplyStack` that has passed the checks. So the change and the record of its cause are one entry of the log.
+    /// Replaces an `ApplyStack` that has passed the checks. So the change and the record of its cause are one
+    /// entry of the log.
     pub(crate) enclose: Option<Enclosure>,
     /// Set if the calls deploy a preview. They then have no role in another stack.
     pub(crate) preview: Option<Preview>,
@@ -50,7 +52,8 @@ pub(crate) struct DelegatedCall {
     pub(crate) delegation: Arc<Delegation>,
 }
 
-/// Returns a client with the rights that `delegate` has at each call. Its writes fail unless this controller is the leader.
+/// Returns a client with the rights that `delegate` has at each call. Its writes fail unless this controller
+/// is the leader.
 pub(crate) fn create_client(core: &Arc<Core>, delegate: &Delegate, delegation: Delegation) -> Client {
     let cluster = core.published.state().cluster().map(|info| info.id.clone()).unwrap_or_default();
     let marker = DelegatedCall { cluster, delegate: delegate.clone(), delegation: Arc::new(delegation) };

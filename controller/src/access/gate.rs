@@ -1,8 +1,9 @@
 //! The gate is the middleware in front of all gRPC services: it identifies the caller, checks whether the
 //! caller's role allows the call, and selects the controller that handles it.
 //!
-//! It works on HTTP messages before they are decoded, so all services and methods are checked in one place. For a client, it
-//! also finds the account's roles (`actor`), and ends streams when they shrink (`revocation`). Handlers decide by these roles.
+//! It works on HTTP messages before they are decoded, so all services and methods are checked in one place.
+//! For a client, it also finds the account's roles (`actor`), and ends streams when they shrink
+//! (`revocation`). Handlers decide by these roles.
 
 mod actor;
 mod caller;
@@ -99,10 +100,12 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
         // Only the original is known to be ready. It handles this call, and its clone handles the next one.
         let clone = self.services.clone();
         let mut services = std::mem::replace(&mut self.services, clone);
-        let (core, forwarder, throttles) =
-            (self.core.clone(), self.forwarder.clone(), self.throttles.clone());
+        let core = self.core.clone();
+        let forwarder = self.forwarder.clone();
+        let throttles = self.throttles.clone();
         Box::pin(async move {
-            let (started, uri) = (Instant::now(), request.uri().clone());
+            let started = Instant::now();
+            let uri = request.uri().clone();
             let rule = find_access_rule(uri.path());
             let (caller, actor) = match admit(&core, &mut request, rule, &throttles.warnings).await {
                 Ok(admitted) => admitted,
@@ -128,7 +131,8 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
             {
                 request = request.map(|body| CheckedBody::wrap(body, Direction::Request, check));
             }
-            // The controller that a client calls records its refusal. Handlers for callers without a certificate do it themselves.
+            // The controller that a client calls records its refusal. Handlers for callers without a
+            // certificate do it themselves.
             let origin = (!caller.is_forwarded() && rule.callers != Callers::Everybody)
                 .then(|| (caller.clone(), actor.clone()));
             let certificate =
@@ -172,7 +176,8 @@ fn finish_login(peer: &Peer, permit: AttemptPermit, path: &str, response: &http:
     }
 }
 
-/// Identifies the caller and checks whether it may make the call. Also returns the actor if the caller is a client.
+/// Identifies the caller and checks whether it may make the call. Also returns the actor if the caller is a
+/// client.
 async fn admit(
     core: &Core,
     request: &mut http::Request<Body>,
@@ -183,7 +188,8 @@ async fn admit(
     if rule == (AccessRule { callers: Callers::Admins, handler: Handler::ThisController })
         && caller.identity().is_some()
     {
-        // These calls hand out keys. A controller that has just started may not have applied the caller's revocation yet.
+        // These calls hand out keys. A controller that has just started may not have applied the caller's
+        // revocation yet.
         Box::pin(core.read_latest()).await?;
     }
     let admitted = match rule.callers {

@@ -1,4 +1,5 @@
-//! Holders of certificates: refuses revoked ones, and records who uses the certificate of an admin or a registry.
+//! Holders of certificates: refuses revoked ones, and records who uses the certificate of an admin or a
+//! registry.
 
 use std::time::Duration;
 
@@ -66,7 +67,8 @@ pub(crate) fn note_use(core: &Core, caller: &Caller) {
     }
 }
 
-/// Records that an identity has a certificate of the authority with this hash, if that is the new one of a rotation.
+/// Records that an identity has a certificate of the authority with this hash, if that is the new one of a
+/// rotation.
 pub(crate) async fn record_new_authority(
     core: &Core,
     role: HolderRole,
@@ -76,7 +78,8 @@ pub(crate) async fn record_new_authority(
     let state = core.published.state();
     let is_new = state.rotation().is_some_and(|rotation| rotation.authority.hash == hash);
     if is_new && state.certificate_holder(role, id).is_none_or(|holder| !holder.has_new_authority) {
-        let (id, authority) = (id.to_owned(), Some(hash.to_owned()));
+        let id = id.to_owned();
+        let authority = Some(hash.to_owned());
         core.proposer
             .propose(None, Command::RecordCertificate { role, id, address: None, authority })
             .await?;

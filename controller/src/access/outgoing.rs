@@ -1,5 +1,5 @@
-//! Connections to servers that a user has named, such as a repository or a notification channel. Each one is checked when it is made,
-//! with the rights that the user has then.
+//! Connections to servers that a user has named, such as a repository or a notification channel. Each one is
+//! checked when it is made, with the rights that the user has then.
 
 use std::{
     net::{SocketAddr, UdpSocket},
@@ -44,13 +44,13 @@ pub(crate) struct Destination {
     /// Name or address, without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// The only addresses that may be used, and not through a proxy, because a second look-up of the name could have another result.
-    /// Empty if all addresses are allowed.
+    /// The only addresses that may be used, and not through a proxy, because a second look-up of the name
+    /// could have another result. Empty if all addresses are allowed.
     pub(crate) pinned: Vec<SocketAddr>,
 }
 
-/// Checks that a user may make this controller connect to a server. Without a stack, the permits of all stacks count in which the
-/// user may deploy.
+/// Checks that a user may make this controller connect to a server. Without a stack, the permits of all
+/// stacks count in which the user may deploy.
 pub(crate) async fn admit(
     state: &State,
     rights: &Rights,
@@ -86,8 +86,8 @@ fn is_own(address: SocketAddr) -> bool {
     find_source().is_ok_and(|source| source.ip() == address.ip())
 }
 
-/// Checks the server of a URL like [`admit`], and begins a request to it. The request follows no redirect, and trusts the machine's
-/// authorities and those in `ca_pem`.
+/// Checks the server of a URL like [`admit`], and begins a request to it. The request follows no redirect,
+/// and trusts the machine's authorities and those in `ca_pem`.
 pub(crate) async fn prepare_request(
     state: &State,
     rights: &Rights,
@@ -102,9 +102,10 @@ pub(crate) async fn prepare_request(
     let Destination { host, pinned, .. } = admit(state, rights, stack, host, port).await?;
     let ca_pem = ca_pem.to_owned();
     let create = move || -> Result<RequestBuilder, HttpError> {
-        let client = match pinned.is_empty() {
-            true => create_internet_client(url.as_str(), &ca_pem, REQUEST_TIMEOUT)?,
-            false => create_pinned_client(&host, &pinned, &ca_pem, REQUEST_TIMEOUT)?,
+        let client = if pinned.is_empty() {
+            create_internet_client(url.as_str(), &ca_pem, REQUEST_TIMEOUT)?
+        } else {
+            create_pinned_client(&host, &pinned, &ca_pem, REQUEST_TIMEOUT)?
         };
         Ok(client.request(method, url))
     };

@@ -1,6 +1,7 @@
-//! Renews this controller's certificate, and the one in the admin's context in its data directory. Each controller has such
-//! a context, so that an admin whose own certificate has expired finds another one. If a certificate expired while the
-//! controller was off, or the cluster's certificate authority changes, the controller signs a new one itself.
+//! Renews this controller's certificate, and the one in the admin's context in its data directory. Each
+//! controller has such a context, so that an admin whose own certificate has expired finds another one. If a
+//! certificate expired while the controller was off, or the cluster's certificate authority changes, the
+//! controller signs a new one itself.
 
 use std::{
     path::Path,
@@ -35,7 +36,8 @@ use wharf_identity::{
 
 /// Interval at which the controller checks whether the admin's context has to be renewed.
 const CONTEXT_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Largest number of names in a controller's certificate: its current and earlier addresses, and those that clients use.
+/// Largest number of names in a controller's certificate: its current and earlier addresses, and those that
+/// clients use.
 pub(crate) const MAX_NAMES: usize = 32;
 
 /// Renews the certificates whenever necessary, for ever. `name` is that of this controller.
@@ -95,15 +97,19 @@ fn list_controller_addresses(core: &Core) -> Vec<String> {
         .collect()
 }
 
-/// Signs a new certificate for this controller if a rotation has begun or ended, or its own has expired or lacks its address
-/// or one of `added_names`. Other members reject an expired one, and this controller has the certificate authority's key.
+/// Signs a new certificate for this controller if a rotation has begun or ended, or its own has expired or
+/// lacks its address or one of `added_names`. Other members reject an expired one, and this controller has
+/// the certificate authority's key.
 pub(crate) fn update_own_certificate(core: &Core, added_names: &[SubjectName]) {
-    let (credentials, directory) = (&core.own_certificate.cell, core.own_certificate.directory.lock());
-    let (current, state) = (credentials.get(), core.published.state());
+    let credentials = &core.own_certificate.cell;
+    let directory = core.own_certificate.directory.lock();
+    let current = credentials.get();
+    let state = core.published.state();
     // `load_authority` has logged the cause.
     let Ok(authorities) = load_authority(&state).map(|authority| authority.hashes()) else { return };
     let mut leaf = current.leaf().clone();
-    // Clients of Docker and Prometheus compare the address with the certificate. Some may still use an earlier address.
+    // Clients of Docker and Prometheus compare the address with the certificate. Some may still use an
+    // earlier address.
     let advertised = SubjectName::from_address(&core.advertise).ok();
     add_names(&mut leaf.names, &[advertised.as_slice(), added_names].concat());
     let is_outdated = !current.is_issued_by(&authorities)
@@ -136,16 +142,17 @@ fn add_names(names: &mut Vec<SubjectName>, wanted: &[SubjectName]) {
     names.truncate(MAX_NAMES);
 }
 
-/// Returns whether the state's authorities are older than those of the credentials. That is so while a controller applies its log
-/// after a start, and it must not return to a replaced authority then. Both lists begin with their oldest authority.
+/// Returns whether the state's authorities are older than those of the credentials. That is so while a
+/// controller applies its log after a start, and it must not return to a replaced authority then. Both lists
+/// begin with their oldest authority.
 fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
     in_state != in_credentials && in_state.first() != in_credentials.last()
 }
 
-/// Renews the admin's context if more than half of its lifetime has passed, and in a rotation. Users copy this file to new machines,
-/// also after years, or when their own certificate has expired. Writes one with a new identity if the file is missing, belongs to a
-/// cluster that this one has replaced, shares its identity with those of other controllers, or is revoked. So root on a controller
-/// can always become an admin.
+/// Renews the admin's context if more than half of its lifetime has passed, and in a rotation. Users copy
+/// this file to new machines, also after years, or when their own certificate has expired. Writes one with a
+/// new identity if the file is missing, belongs to a cluster that this one has replaced, shares its identity
+/// with those of other controllers, or is revoked. So root on a controller can always become an admin.
 fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller: &str) -> Result<()> {
     let state = core.published.state();
     let authority = load_authority(&state).map_err(keep_message)?;

@@ -1,4 +1,5 @@
-//! Traces of deployments. The leader records the request that changes services, and then each step of their new tasks.
+//! Traces of deployments. The leader records the request that changes services, and then each step of their
+//! new tasks.
 
 mod deployment;
 
@@ -28,7 +29,8 @@ pub(crate) struct TracedRequest {
 }
 
 impl TracedRequest {
-    /// Begins the span of a command. Returns `None` without a collector, and for commands that start no tasks.
+    /// Begins the span of a command. Returns `None` without a collector, and for commands that start no
+    /// tasks.
     pub(crate) fn begin(
         core: &Core,
         parent: Option<SpanContext>,
@@ -63,7 +65,8 @@ impl TracedRequest {
 }
 
 async fn follow(core: Arc<Core>, exporter: Arc<Exporter>, mut deployment: Deployment) {
-    let (mut changes, mut exports) = (core.published.subscribe(), tokio::time::interval(EXPORT_INTERVAL));
+    let mut changes = core.published.subscribe();
+    let mut exports = tokio::time::interval(EXPORT_INTERVAL);
     loop {
         let started = tokio::time::Instant::now();
         let is_over = deployment.update(&core.published.state(), SystemTime::now());
@@ -81,7 +84,8 @@ async fn follow(core: Arc<Core>, exporter: Arc<Exporter>, mut deployment: Deploy
 
 /// Sends the ended spans in the background, so that a slow collector does not change the times of the others.
 fn export(exporter: &Arc<Exporter>, deployment: &mut Deployment) {
-    let (exporter, spans) = (exporter.clone(), deployment.take_ended_spans());
+    let exporter = exporter.clone();
+    let spans = deployment.take_ended_spans();
     tokio::spawn(async move {
         if let Err(reason) = exporter.export(&spans).await {
             tracing::warn!(reason = format!("{reason:#}"), spans = spans.len(), "dropped spans");

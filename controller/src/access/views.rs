@@ -1,5 +1,5 @@
-//! Converts the cluster's state to the messages that clients receive. Each kind has a module that implements [`View`]: which
-//! objects a request selects, who may read them, and which events change them.
+//! Converts the cluster's state to the messages that clients receive. Each kind has a module that implements
+//! [`View`]: which objects a request selects, who may read them, and which events change them.
 
 mod account;
 mod brief;
@@ -64,7 +64,8 @@ pub(crate) fn find_view(kind: Kind) -> Option<KindView> {
 trait View: Into<Object> {
     /// Action that a role of the user must allow in some stack.
     const ACTION: Action = Action::Read;
-    /// False if a controller must not answer from its own state, which may still have rights that the user has lost.
+    /// False if a controller must not answer from its own state, which may still have rights that the user
+    /// has lost.
     const ALLOWS_STALE: bool = true;
 
     /// Returns the objects that the filter selects.
@@ -78,7 +79,8 @@ trait View: Into<Object> {
         affected.everything = true;
     }
 
-    /// Returns the object with this id, if the filter selects it. A kind needs this if it adds ids to [`Affected`].
+    /// Returns the object with this id, if the filter selects it. A kind needs this if it adds ids to
+    /// [`Affected`].
     fn select_by_id(_filter: &Filter, _state: &State, _id: u64) -> Option<(SortKey, Self)> {
         None
     }
@@ -96,7 +98,8 @@ pub(crate) struct Affected {
 /// Objects in the order in which they are shown.
 pub(crate) type Found = BTreeMap<SortKey, Object>;
 
-/// Functions of a [`View`], for callers that do not know its message. They return only what the filter's user may read.
+/// Functions of a [`View`], for callers that do not know its message. They return only what the filter's user
+/// may read.
 #[derive(Clone, Copy)]
 pub(crate) struct KindView {
     pub(crate) action: Action,

@@ -1,5 +1,5 @@
-//! Common steps of all requests that change the cluster: proposing the request's command, and answering a repeated
-//! request.
+//! Common steps of all requests that change the cluster: proposing the request's command, and answering a
+//! repeated request.
 
 use tonic::Status;
 
@@ -36,8 +36,8 @@ fn create_response(index: u64, reply: Reply) -> WriteResponse {
     }
 }
 
-/// Result of looking up a request's object by name. A retry may not find the object, because the first attempt has
-/// removed it. It then gets the response of the first attempt.
+/// Result of looking up a request's object by name. A retry may not find the object, because the first
+/// attempt has removed it. It then gets the response of the first attempt.
 pub(crate) enum Lookup<T> {
     /// The object exists.
     Found(T),
@@ -45,8 +45,8 @@ pub(crate) enum Lookup<T> {
     AlreadyExecuted(WriteResponse),
 }
 
-/// Looks up the object of the request with the id `request_id` in the current state. `find` fails if the object is
-/// missing.
+/// Looks up the object of the request with the id `request_id` in the current state. `find` fails if the
+/// object is missing.
 pub(crate) fn look_up<T>(
     core: &Core,
     request_id: &[u8],

@@ -1,5 +1,5 @@
-//! The gRPC service for agents: their session with the leader, and the streams that the leader requests in it, for
-//! example for the log of a task.
+//! The gRPC service for agents: their session with the leader, and the streams that the leader requests in
+//! it, for example for the log of a task.
 
 use std::{
     sync::Arc,

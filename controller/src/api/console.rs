@@ -1,5 +1,5 @@
-//! Serves the web console with the rights of its client. The console makes no decisions about access: it calls this controller's
-//! gRPC API in the client's name.
+//! Serves the web console with the rights of its client. The console makes no decisions about access: it
+//! calls this controller's gRPC API in the client's name.
 //!
 //! * `public`: requests for the console's host name; `sessions`: the logins of their browsers
 
@@ -37,8 +37,8 @@ pub(crate) struct Console {
     core: Arc<Core>,
     channel: Channel,
     credentials: CredentialsCell,
-    /// Large pages and the output of shells must not delay Raft or the agents' heartbeats. So the console has a thread of its
-    /// own, from its first request on.
+    /// Large pages and the output of shells must not delay Raft or the agents' heartbeats. So the console has
+    /// a thread of its own, from its first request on.
     thread: OnceCell<Handle>,
 }
 
@@ -92,8 +92,8 @@ impl Console {
     }
 
     fn start_thread(&self) -> std::io::Result<Handle> {
-        let (runtime, stopping) =
-            (Builder::new_current_thread().enable_all().build()?, self.core.stopping.clone());
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let stopping = self.core.stopping.clone();
         let handle = runtime.handle().clone();
         let thread = std::thread::Builder::new().name("console".to_owned());
         thread.spawn(move || runtime.block_on(stopping.cancelled()))?;
@@ -143,7 +143,8 @@ impl ConsoleApi for ConsoleService {
         &self,
         request: Request<Streaming<EngineData>>,
     ) -> Result<Response<Self::TunnelStream>, Status> {
-        let (console, caller) = (self.0.clone(), Caller::from_extensions(&request)?.clone());
+        let console = self.0.clone();
+        let caller = Caller::from_extensions(&request)?.clone();
         if request.metadata().contains_key(wharf_proto::NEEDS_LEADER_HEADER)
             && console.core.leadership.borrow().leader.is_none()
         {
@@ -151,7 +152,8 @@ impl ConsoleApi for ConsoleService {
         }
         let (stream, responses) = open_tunnel(request.into_inner());
         let service = service_fn(move |request| {
-            let (console, caller) = (console.clone(), caller.clone());
+            let console = console.clone();
+            let caller = caller.clone();
             async move { Ok::<_, Infallible>(console.answer(&caller, request).await) }
         });
         let connection =

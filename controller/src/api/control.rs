@@ -1,13 +1,14 @@
 //! gRPC service for clients: `wharf`, and the endpoint of Docker's API. Requests by topic:
 //!
-//! * `get`, `watch`: objects of any kind, such as nodes, and their changes; `selection`: which ones a client gets
-//! * `stacks`: changes of stacks and their services; `plan`: preview of a changed stack; `stack_spec`: the complete
-//!   specification that a changed stack will have
+//! * `get`, `watch`: objects of any kind, such as nodes, and their changes; `selection`: which ones a client
+//!   gets
+//! * `stacks`: changes of stacks and their services; `plan`: preview of a changed stack; `stack_spec`: the
+//!   complete specification that a changed stack will have
 //! * `single_services`, `containers`, `restart`: one service, standalone container or task
 //! * `storage`, `networks`, `registries`: secrets, configs, volumes, networks and registries
 //! * `sops_keys`: the keys of stacks for files that SOPS has encrypted
-//! * `interact`, `logs`, `node_images`: streams between a client and agents; `task_start` waits for tasks that are
-//!   about to start
+//! * `interact`, `logs`, `node_images`: streams between a client and agents; `task_start` waits for tasks
+//!   that are about to start
 //! * `nodes`: changes of nodes; `node_down`: nodes that are lost
 //! * `members`: controllers; `time_reset`: the cluster's time; `tokens`: join tokens
 //! * `access`: accounts, groups, permits and quotas; `visibility`: what a client may read;

@@ -1,4 +1,5 @@
-//! The Docker Engine API for the whole cluster, so that Docker's clients can manage it. Every controller serves it:
+//! The Docker Engine API for the whole cluster, so that Docker's clients can manage it. Every controller
+//! serves it:
 //!
 //! * on a TCP port of its own, and on the port of gRPC, to clients with a certificate of the cluster
 //! * on the socket `docker.sock` in its data directory, which only the controller's own user can enter
@@ -64,7 +65,8 @@ fn open_socket(path: &Path) -> Option<UnixListener> {
     bind_socket(path, None).inspect_err(warn).ok()
 }
 
-/// Serves the listeners, and the connections to the port of gRPC that use HTTP/1.1, until the controller stops.
+/// Serves the listeners, and the connections to the port of gRPC that use HTTP/1.1, until the controller
+/// stops.
 ///
 /// # Errors
 /// When TLS cannot be configured.
@@ -75,7 +77,8 @@ pub(crate) async fn serve(
     cell: &CredentialsCell,
     stopping: CancellationToken,
 ) -> Result<(), TlsError> {
-    let (on_tcp, on_socket) = (endpoint.clone(), endpoint.clone());
+    let on_tcp = endpoint.clone();
+    let on_socket = endpoint.clone();
     let tcp = async {
         if let Some(listener) = listeners.tcp {
             let config = server_config(cell, Protocols::Http1)?;
@@ -86,7 +89,8 @@ pub(crate) async fn serve(
     let socket = async {
         if let Some(listener) = listeners.socket {
             let served = serve_socket(listener, |stream| {
-                let (endpoint, stopping) = (on_socket.clone(), stopping.clone());
+                let endpoint = on_socket.clone();
+                let stopping = stopping.clone();
                 async move {
                     stopping.run_until_cancelled(endpoint.serve(endpoint.local_admin(), stream)).await;
                 }
@@ -101,7 +105,8 @@ pub(crate) async fn serve(
 async fn serve_tcp(endpoint: Arc<Endpoint>, mut connections: TlsIncoming, stopping: &CancellationToken) {
     // Failed handshakes do not appear in `connections`, so the loop ends only when the controller stops.
     while let Some(Some(Ok(stream))) = stopping.run_until_cancelled(connections.next()).await {
-        let (endpoint, stopping) = (endpoint.clone(), stopping.clone());
+        let endpoint = endpoint.clone();
+        let stopping = stopping.clone();
         let caller = Caller::from_peer(stream.peer().clone());
         tokio::spawn(async move { stopping.run_until_cancelled(endpoint.serve(caller, stream)).await });
     }

@@ -1,5 +1,5 @@
-//! The gRPC service for clients that reach nothing but a controller's port: it carries their connections to the registry, and
-//! adds the names by which they know the controllers to the controllers' certificates.
+//! The gRPC service for clients that reach nothing but a controller's port: it carries their connections to
+//! the registry, and adds the names by which they know the controllers to the controllers' certificates.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -60,7 +60,8 @@ impl GatewayService {
         }
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let address = if has_port { host.to_owned() } else { format!("{host}:443") };
-        // Members check the rights of each client. Another registry might trust everybody in the controller's network.
+        // Members check the rights of each client. Another registry might trust everybody in the controller's
+        // network.
         let credentials = self.core.own_certificate.cell.get();
         fetch_certificate(&address, Role::Registry, &credentials).await.map_err(|error| {
             Status::failed_precondition(format!("the controller finds no registry of its cluster: {error}"))
@@ -126,7 +127,8 @@ impl GatewayApi for GatewayService {
         request: Request<AddControllerNamesRequest>,
     ) -> Result<Response<AddControllerNamesResponse>, Status> {
         let call = Call::from_request(&self.core, &request)?;
-        let (caller, message) = (Caller::from_extensions(&request)?, request.get_ref());
+        let caller = Caller::from_extensions(&request)?;
+        let message = request.get_ref();
         // One place in the certificate is for the advertised address.
         if message.names.len() >= MAX_NAMES {
             return Err(Status::invalid_argument(format!("names: give fewer than {MAX_NAMES}")));

@@ -1,5 +1,5 @@
-//! Issues certificates: with a join token for a new member, with the current certificate for a renewal. [`login`] handles
-//! those of accounts.
+//! Issues certificates: with a join token for a new member, with the current certificate for a renewal.
+//! [`login`] handles those of accounts.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -119,13 +119,15 @@ impl IdentityService {
             );
         }
         match identity.role {
-            // Thousands of nodes can join or renew at once. And a new voter cannot help to commit before it has its response.
+            // Thousands of nodes can join or renew at once. And a new voter cannot help to commit before it
+            // has its response.
             Role::Agent | Role::Controller => audit::record_later(&self.core, entry),
             Role::Registry | Role::Admin | Role::User => audit::record_or_queue(&self.core, entry).await,
         }
     }
 
-    /// Registers a node. All attempts of an agent have the same request id, so that each returns the same node.
+    /// Registers a node. All attempts of an agent have the same request id, so that each returns the same
+    /// node.
     async fn admit_agent(&self, request: &JoinRequest, request_id: RequestId) -> Result<Member, Status> {
         let mut description: NodeDescription = match &request.description {
             Some(description) => description.clone().try_into()?,
@@ -143,8 +145,8 @@ impl IdentityService {
         }
     }
 
-    /// Adds a controller to the cluster's state. All attempts of a controller have the same request id, unless it has
-    /// lost its key in between.
+    /// Adds a controller to the cluster's state. All attempts of a controller have the same request id,
+    /// unless it has lost its key in between.
     async fn admit_controller(&self, request: &JoinRequest, request_id: RequestId) -> Result<Member, Status> {
         if !is_address(&request.advertise_address) {
             return Err(Status::invalid_argument(format!(
@@ -194,8 +196,8 @@ struct Member {
     names: Vec<SubjectName>,
 }
 
-/// Refuses the host name or address of a controller, unless the registry runs on that machine. `docker` knows the controllers only by
-/// these names, so it would take the registry for one of them.
+/// Refuses the host name or address of a controller, unless the registry runs on that machine. `docker` knows
+/// the controllers only by these names, so it would take the registry for one of them.
 async fn check_registry_names(
     controllers: &[String],
     names: &[SubjectName],
@@ -217,7 +219,8 @@ async fn check_registry_names(
     Ok(())
 }
 
-/// Returns an address with a name by which clients know the controllers. Every machine may have the names of its loopback interface.
+/// Returns an address with a name by which clients know the controllers. Every machine may have the names of
+/// its loopback interface.
 fn to_remote_address(name: &SubjectName) -> Option<String> {
     match name {
         SubjectName::Ip(ip) => (!ip.is_loopback()).then(|| SocketAddr::new(*ip, 0).to_string()),
@@ -237,7 +240,8 @@ fn admit_registry(state: &State, request: &JoinRequest) -> Result<Member, Status
         .collect::<Result<_, _>>()
         .map_err(|error| Status::invalid_argument(format!("names: {error}")))?;
     // A revoked identity must not come back to life when its machine joins again.
-    let (mut id, mut number) = (request.name.clone(), 1);
+    let mut id = request.name.clone();
+    let mut number = 1;
     while state.is_revoked(HolderRole::Registry, &id) {
         number += 1;
         id = format!("{:.56}-{number}", request.name);
@@ -257,7 +261,8 @@ fn check_member(state: &State, leaf: &Leaf) -> Result<(), Status> {
         Role::Controller => identity.id.parse().is_ok_and(|id: ControllerId| state.controller(id).is_some()),
         // The gate has already refused revoked registries.
         Role::Registry => true,
-        // This identity has no certificate and cannot be revoked, so a forged one must end with its authority.
+        // This identity has no certificate and cannot be revoked, so a forged one must end with its
+        // authority.
         Role::Admin => identity.id != crate::access::holders::SOCKET_ADMIN_ID,
         Role::User => false,
     };
@@ -363,8 +368,8 @@ impl IdentityApi for IdentityService {
         Ok(Response::new(ListProvidersResponse { providers: login::list_providers(&state) }))
     }
 
-    /// Saves the key that encrypts secrets if the leader sends one, and returns this controller's copy. Any key
-    /// is accepted until the cluster uses one.
+    /// Saves the key that encrypts secrets if the leader sends one, and returns this controller's copy. Any
+    /// key is accepted until the cluster uses one.
     async fn share_vault(&self, request: Request<VaultKey>) -> Result<Response<VaultKey>, Status> {
         let state = self.core.published.state();
         let key_id = state.cluster().map_or("", |info| info.vault.as_str());

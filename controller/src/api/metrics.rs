@@ -1,4 +1,5 @@
-//! Metrics of the whole cluster for Prometheus. Each controller serves them, and collects them only when it is asked.
+//! Metrics of the whole cluster for Prometheus. Each controller serves them, and collects them only when it
+//! is asked.
 //!
 //! * `http`: the port, and who may read it; `api`: collects from the other controllers and from the agents
 //! * `nodes`, `services`, `controllers`, `proxies`, `problems`: the series of these objects

@@ -78,7 +78,9 @@ impl RaftApi for RaftService {
     /// Returns this controller's status report to a peer, which requests it every second (see
     /// [`crate::peers::status`]).
     async fn greet(&self, request: Request<Greeting>) -> Result<Response<Greeting>, Status> {
-        let (from, now, core) = (self.sender(&request)?, Instant::now(), &self.core);
+        let from = self.sender(&request)?;
+        let now = Instant::now();
+        let core = &self.core;
         core.peer_search.record_call(from, request.into_inner().address, now);
         let status = core.raft.status().borrow().clone();
         let (leaderless_time, leaderless_age) = core.leader_timeout.find_last_outage().unwrap_or_default();

@@ -1,5 +1,6 @@
-//! The gRPC service for registries that are members of the cluster: the images to keep, the settings of other registries
-//! for the cache, the members of the cluster with the images that they push, and the rights of users.
+//! The gRPC service for registries that are members of the cluster: the images to keep, the settings of other
+//! registries for the cache, the members of the cluster with the images that they push, and the rights of
+//! users.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! Serves all gRPC services on one port, over TLS with client certificates. The gate in front of them checks each call and
-//! selects the controller that handles it. Also serves the Docker Engine API, the metrics and the console.
+//! Serves all gRPC services on one port, over TLS with client certificates. The gate in front of them checks
+//! each call and selects the controller that handles it. Also serves the Docker Engine API, the metrics and
+//! the console.
 
 use std::sync::Arc;
 
@@ -77,8 +78,8 @@ pub(crate) async fn serve(
         if docker.uses_grpc_port { |stream| !stream.is_http2() } else { |_| false };
     let (docker_clients, members) = members.split(is_for_docker);
     let stopped = || core.stopping.clone().cancelled_owned();
-    // The replica's thread reads its own messages. Behind the sessions of thousands of nodes they would wait for longer
-    // than an election takes. This server ends with the replica at the latest.
+    // The replica's thread reads its own messages. Behind the sessions of thousands of nodes they would wait
+    // for longer than an election takes. This server ends with the replica at the latest.
     let peers = peers.map(|stream| stream.and_then(ServerStream::move_to_current_runtime));
     core.raft.runtime.spawn(grpc_server().serve_with_incoming_shutdown(gate.clone(), peers, stopped()));
     let members = grpc_server().serve_with_incoming_shutdown(gate.clone(), members, stopped());
@@ -90,7 +91,8 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// Returns the channel through which Docker's API and the console call this controller. Their calls name a client, and pass the gate.
+/// Returns the channel through which Docker's API and the console call this controller. Their calls name a
+/// client, and pass the gate.
 fn open_own_api(core: &Arc<Core>, credentials: &CredentialsCell) -> Channel {
     let marker = OwnEndpoint { cluster: credentials.get().identity().cluster.as_str().into() };
     wharf_engine::local_channel(Gate::new(list_own_services(core), core.clone()).map_request(

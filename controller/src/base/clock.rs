@@ -28,9 +28,9 @@ pub(crate) fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the median of the controllers' clocks, so that a single wrong clock among three or more changes nothing. Of
-/// an even number of clocks, the earlier of the two in the middle counts, because time that has run ahead is hard
-/// to take back.
+/// Returns the median of the controllers' clocks, so that a single wrong clock among three or more changes
+/// nothing. Of an even number of clocks, the earlier of the two in the middle counts, because time that has
+/// run ahead is hard to take back.
 #[must_use]
 pub fn find_median_clock(mut clocks: Vec<Timestamp>) -> Option<Timestamp> {
     clocks.sort_unstable();

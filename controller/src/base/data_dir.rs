@@ -1,5 +1,5 @@
-//! The data directory of a controller, with its Raft log, its certificate and keys, and marker files that show which
-//! initialization was interrupted. Only the owner can read it.
+//! The data directory of a controller, with its Raft log, its certificate and keys, and marker files that
+//! show which initialization was interrupted. Only the owner can read it.
 
 use std::{
     fs::{self, Permissions},

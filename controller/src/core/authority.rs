@@ -24,8 +24,8 @@ pub(crate) const SHARED_ADMIN_ID: &str = "admin";
 /// Name of the first admin's context. A context is a configuration of the `wharf` command: addresses,
 /// certificate and key.
 pub(crate) const CONTEXT_NAME: &str = "default";
-/// Lifetime of admins' certificates. It is long, because an admin's client only renews its certificate while it is
-/// used.
+/// Lifetime of admins' certificates. It is long, because an admin's client only renews its certificate while
+/// it is used.
 pub(crate) const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns the cluster's certificate authority.

@@ -47,8 +47,8 @@ pub(crate) fn issue_controller_credentials(
     id: ControllerId,
     settings: &Settings,
 ) -> Result<Credentials> {
-    // Clients such as `docker` check the address. Wharf's own programs check the fixed name of the controllers' role, so
-    // an address that cannot be in a certificate is left out.
+    // Clients such as `docker` check the address. Wharf's own programs check the fixed name of the
+    // controllers' role, so an address that cannot be in a certificate is left out.
     let name = SubjectName::from_address(&settings.advertise).ok();
     let identity = Identity::new(authority.cluster(), Role::Controller, &id.to_string())?;
     issue_credentials(authority, &identity, name.as_slice(), settings.timings.certificate_lifetime)

@@ -1,5 +1,5 @@
-//! State that higher layers attach to a shared object, by its type. So `Core` and the leader's `Sessions` hold
-//! the state of all features without knowing any feature.
+//! State that higher layers attach to a shared object, by its type. So `Core` and the leader's `Sessions`
+//! hold the state of all features without knowing any feature.
 
 use std::{any::Any, sync::OnceLock};
 

@@ -6,7 +6,8 @@ use wharf_cluster::ids::Timestamp;
 
 use crate::base::clock::millis;
 
-/// While the cluster's time is ahead of the controllers' clocks, it passes more slowly: by a tenth, if this is 10.
+/// While the cluster's time is ahead of the controllers' clocks, it passes more slowly: by a tenth, if this
+/// is 10.
 const SLOWDOWN_DIVISOR: u32 = 10;
 /// A jump of the clocks by more than this is followed only after it has lasted for [`JUMP_DELAY`], because
 /// only an admin can take back time that has run ahead.
@@ -15,10 +16,11 @@ const JUMP_DELAY: Duration = Duration::from_secs(600);
 
 /// Clock of the leader, which never goes back.
 ///
-/// A new leader's clock may be behind the latest timestamp in the state. If time stood still until the clock has caught
-/// up, restarts, rollouts and everything else with a delay would stop too. Instead, time continues from the latest
-/// timestamp a little slower, until the clocks have caught up. The same happens when the clocks are set back while this
-/// controller leads. If they jump far ahead while it leads, time continues at its normal speed for a while.
+/// A new leader's clock may be behind the latest timestamp in the state. If time stood still until the clock
+/// has caught up, restarts, rollouts and everything else with a delay would stop too. Instead, time continues
+/// from the latest timestamp a little slower, until the clocks have caught up. The same happens when the
+/// clocks are set back while this controller leads. If they jump far ahead while it leads, time continues at
+/// its normal speed for a while.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaderClock {
     /// Time of the cluster at the moment `base_elapsed`.
@@ -46,15 +48,15 @@ enum ClockTrust {
 }
 
 impl LeaderClock {
-    /// Creates the clock of a new leader. `latest` is the latest timestamp in the state, and `elapsed` the time since
-    /// an arbitrary fixed moment.
+    /// Creates the clock of a new leader. `latest` is the latest timestamp in the state, and `elapsed` the
+    /// time since an arbitrary fixed moment.
     #[must_use]
     pub fn new(latest: Timestamp, elapsed: Duration) -> Self {
         LeaderClock { base: latest, base_elapsed: elapsed, clocks: ClockTrust::Unread }
     }
 
-    /// Returns the current time. `median` is the time of the controllers' clocks (see `find_median_clock`), and
-    /// `elapsed` the time since the fixed moment of [`LeaderClock::new`].
+    /// Returns the current time. `median` is the time of the controllers' clocks (see `find_median_clock`),
+    /// and `elapsed` the time since the fixed moment of [`LeaderClock::new`].
     #[must_use]
     pub fn now(&mut self, median: Timestamp, elapsed: Duration) -> Timestamp {
         let passed = elapsed.saturating_sub(self.base_elapsed);

@@ -1,5 +1,5 @@
-//! Proposes commands to Raft and waits for their results. Each command carries the time at which it is proposed,
-//! because the state machine reads no clock.
+//! Proposes commands to Raft and waits for their results. Each command carries the time at which it is
+//! proposed, because the state machine reads no clock.
 
 use std::{
     sync::Arc,
@@ -27,8 +27,8 @@ use wharf_cluster::{
 use wharf_codec::encode_command;
 use wharf_proto::v1::Cause;
 
-/// Delay before a leader loop (such as the scheduler) proposes again while the replica is overloaded or the disk
-/// is nearly full.
+/// Delay before a leader loop (such as the scheduler) proposes again while the replica is overloaded or the
+/// disk is nearly full.
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A committed command.
@@ -125,7 +125,8 @@ impl Proposer {
     #[must_use]
     pub fn now(&self) -> Timestamp {
         let median_clock = self.read_clocks();
-        let (mut clock, elapsed) = (self.clock.lock(), self.started_at.elapsed());
+        let mut clock = self.clock.lock();
+        let elapsed = self.started_at.elapsed();
         let Some(clock) = clock.as_mut() else {
             return self.published.state().now().max(median_clock.unwrap_or_default());
         };
@@ -142,8 +143,8 @@ impl Proposer {
         self.peer_statuses.median_time(clock::now(), &self.raft.status.borrow(), Instant::now())
     }
 
-    /// Returns the time for certificates of host names. Browsers compare them with real time, which the cluster's time
-    /// can be ahead of.
+    /// Returns the time for certificates of host names. Browsers compare them with real time, which the
+    /// cluster's time can be ahead of.
     #[must_use]
     pub fn real_time(&self) -> Timestamp {
         self.now().min(self.read_clocks().unwrap_or_else(clock::now))
@@ -197,8 +198,8 @@ impl Proposer {
         }
     }
 
-    /// Proposes the commands of a leader loop without waiting in between, and waits for all results. The order is
-    /// kept, except for commands that have to be proposed again. Rejected commands are skipped.
+    /// Proposes the commands of a leader loop without waiting in between, and waits for all results. The
+    /// order is kept, except for commands that have to be proposed again. Rejected commands are skipped.
     ///
     /// # Errors
     /// Returns the first error other than a rejection. All commands have been proposed by then.

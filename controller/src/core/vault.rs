@@ -1,8 +1,8 @@
 //! Stores this controller's copy of the key that encrypts secrets, and encrypts data with it.
 //!
 //! The leader generates the key and shares it with the other controllers (`leader/vault.rs`). Code that
-//! stores other secret data in the state encrypts it with [`Vault::key_for_new_data`] before proposing it, and
-//! decrypts it with [`Vault::key_for_stored_data`].
+//! stores other secret data in the state encrypts it with [`Vault::key_for_new_data`] before proposing it,
+//! and decrypts it with [`Vault::key_for_stored_data`].
 
 mod cluster_repository;
 mod logins;
@@ -103,8 +103,8 @@ impl Vault {
         })
     }
 
-    /// Returns an identifier for the content of a secret or config: a digest, which for secrets is keyed, so that it
-    /// reveals nothing without the key.
+    /// Returns an identifier for the content of a secret or config: a digest, which for secrets is keyed, so
+    /// that it reveals nothing without the key.
     ///
     /// # Errors
     /// When the content is a secret's and the key is missing.
@@ -121,8 +121,8 @@ impl Vault {
         })
     }
 
-    /// Converts the content of a secret or config to the form that the state stores: secrets are encrypted, configs are
-    /// not.
+    /// Converts the content of a secret or config to the form that the state stores: secrets are encrypted,
+    /// configs are not.
     ///
     /// # Errors
     /// When a secret cannot be encrypted.
@@ -215,7 +215,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("vault.key");
         let vault = Vault { path: path.clone(), stored: RwLock::new(StoredKey { key: None, term: 0 }) };
-        let (old, new) = (VaultKey::generate().unwrap(), VaultKey::generate().unwrap());
+        let old = VaultKey::generate().unwrap();
+        let new = VaultKey::generate().unwrap();
         vault.save_key(old.clone(), 2).unwrap();
         vault.save_key(new.clone(), 3).unwrap();
         vault.save_key(old, 2).unwrap();

@@ -1,5 +1,5 @@
-//! Loop that collects the figures of canaries, and proposes the verdicts of [`wharf_cluster::canary`]. The proxies keep the figures,
-//! so the next leader reads the same figures.
+//! Loop that collects the figures of canaries, and proposes the verdicts of [`wharf_cluster::canary`]. The
+//! proxies keep the figures, so the next leader reads the same figures.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,7 +21,8 @@ use wharf_proto::v1::{GetMetricsRequest, open_stream::What, stream_data::Data};
 use wharf_routes::control::Counters;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Additional pause for each node that was asked, so that a canary costs a large cluster no more in each second.
+/// Additional pause for each node that was asked, so that a canary costs a large cluster no more in each
+/// second.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
 /// The figures in the state are renewed when the update has become older by this part.
 const RENEWAL_DIVISOR: u64 = 10;
@@ -51,7 +52,8 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
         let nodes: Vec<NodeId> = list_proxy_nodes(&state, &routing).collect();
         let pause = PAUSE_PER_NODE * u32::try_from(nodes.len()).unwrap_or(u32::MAX);
         let figures = collect_figures(&sessions, &state, nodes, &services).await;
-        let (now, mut commands) = (core.proposer.now(), Vec::new());
+        let now = core.proposer.now();
+        let mut commands = Vec::new();
         for (service, measured) in services.into_iter().zip(figures) {
             let (Some(command), Some(rollout)) = (judge(&state, service, &measured, now), &service.rollout)
             else {
@@ -84,7 +86,8 @@ async fn collect_figures(
         |service: &Service| (service.id.0, service.rollout.as_ref().map(|rollout| rollout.started.0));
     let mut sums: BTreeMap<_, _> =
         services.iter().map(|service| (find_key(service), Measurements::default())).collect();
-    let (question, asked) = (What::Usage(GetMetricsRequest { only_proxy: true }), nodes.len());
+    let question = What::Usage(GetMetricsRequest { only_proxy: true });
+    let asked = nodes.len();
     let mut add_node = |_: NodeId, answer: Data| {
         let Data::Usage(usage) = answer else { return };
         // A node whose proxy does not run sends nothing.

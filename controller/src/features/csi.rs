@@ -1,6 +1,7 @@
 //! Work for the volumes of CSI drivers. [`wharf_cluster::csi`] makes the decisions.
 //!
-//! * `steps`: loop of the leader that takes the next step of each volume; `agent_call`: has an agent call a plugin
+//! * `steps`: loop of the leader that takes the next step of each volume; `agent_call`: has an agent call a
+//!   plugin
 
 mod agent_call;
 mod steps;

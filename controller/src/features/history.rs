@@ -2,7 +2,8 @@
 //!
 //! * `api`: the gRPC service; `readable`: the part of the past that a user may read
 //! * `reported`: what agents send without being asked
-//! * `usage`: the steps of a graph, and the sum of the nodes' answers; `removed_logs`: finds the logs of removed tasks
+//! * `usage`: the steps of a graph, and the sum of the nodes' answers; `removed_logs`: finds the logs of
+//!   removed tasks
 
 mod api;
 mod readable;

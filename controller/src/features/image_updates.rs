@@ -1,5 +1,6 @@
-//! Loop of the leader that looks for new images, and updates the services that follow them. [`wharf_cluster::image_updates`]
-//! decides. All results are in the state, so the next leader goes on where this one has stopped.
+//! Loop of the leader that looks for new images, and updates the services that follow them.
+//! [`wharf_cluster::image_updates`] decides. All results are in the state, so the next leader goes on where
+//! this one has stopped.
 //!
 //! * `check`: asks a registry for new images
 //! * `settings`: the labels of other tools that count
@@ -51,7 +52,8 @@ impl Feature for Hooks {
 }
 
 async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
-    let (permits, mut jobs) = (Arc::new(Semaphore::new(MAX_CHECKS)), JoinSet::new());
+    let permits = Arc::new(Semaphore::new(MAX_CHECKS));
+    let mut jobs = JoinSet::new();
     let cache = Arc::new(AnswerCache::default());
     // Each stack has one check or update at a time, so that a failure has one cause.
     let mut running: BTreeMap<Arc<str>, AbortHandle> = BTreeMap::new();
@@ -59,7 +61,8 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
         tokio::time::sleep(INTERVAL).await;
         while jobs.try_join_next().is_some() {}
         running.retain(|_, job| !job.is_finished());
-        let (state, now) = (core.published.state(), core.proposer.now());
+        let state = core.published.state();
+        let now = core.proposer.now();
         let mut due: Vec<_> = state.services().filter(|service| is_check_due(&state, service, now)).collect();
         due.sort_by_key(|service| service.image_history.checked);
         for service in due {

@@ -1,8 +1,9 @@
-//! Logins: the leader exchanges a one-time code, a token or an identity token for the certificate of an account.
-//! [`authenticate`] handles all of them, and records each in the audit log.
+//! Logins: the leader exchanges a one-time code, a token or an identity token for the certificate of an
+//! account. [`authenticate`] handles all of them, and records each in the audit log.
 //!
 //! * `secrets`: checks codes and tokens
-//! * `providers`: checks identity tokens and stores their accounts; `provider_keys`: caches the keys of providers
+//! * `providers`: checks identity tokens and stores their accounts; `provider_keys`: caches the keys of
+//!   providers
 //! * `browser`: gets an identity token for a browser at the console
 //! * `user_info`: reads the claims that an identity token lacks
 //! * `claims`: decides the name and the roles of a login; `cleanup`: removes the accounts of old logins
@@ -44,7 +45,8 @@ use wharf_proto::v1::{
     AuthenticateRequest, AuthenticateResponse, RenewResponse, authenticate_request::Proof,
 };
 
-/// Lifetime of the certificates for a token. It covers a long job that uses `docker`, which cannot get a new one.
+/// Lifetime of the certificates for a token. It covers a long job that uses `docker`, which cannot get a new
+/// one.
 const TOKEN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 pub(super) struct Hooks;
@@ -165,11 +167,12 @@ pub(crate) fn find_token_account<'a>(
     secrets::find_account(state, &text.parse().ok()?, AccountKind::Token, now)
 }
 
-/// Signs the next certificate of the account with this id. Only users renew theirs. The others show their proof again, so
-/// that a stolen certificate ends after some hours.
+/// Signs the next certificate of the account with this id. Only users renew theirs. The others show their
+/// proof again, so that a stolen certificate ends after some hours.
 ///
 /// # Errors
-/// When the account does not belong to a user, was removed or has expired, or the certificate request is invalid.
+/// When the account does not belong to a user, was removed or has expired, or the certificate request is
+/// invalid.
 pub(crate) fn renew_certificate(
     core: &Core,
     state: &State,

@@ -47,7 +47,8 @@ const MAX_RELAYS: usize = 16;
 const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of messages that wait to be sent to a node.
 const QUEUE_LENGTH: usize = 2;
-/// Longest time after an election in which offers are awaited. The largest clusters need that for all their sessions.
+/// Longest time after an election in which offers are awaited. The largest clusters need that for all their
+/// sessions.
 const MAX_OFFER_DELAY: Duration = Duration::from_secs(25);
 /// Largest number of layers in one pull. A tag may move between the attempts at several mirrors.
 const MAX_LAYERS: usize = 512;
@@ -112,7 +113,8 @@ fn check_blob<'a>(state: &State, node: NodeId, blob: Option<&'a ImageBlob>) -> R
     Ok(blob)
 }
 
-/// Runs `work` in the background, and sends its error. It is cancelled if the node disconnects or the controller stops.
+/// Runs `work` in the background, and sends its error. It is cancelled if the node disconnects or the
+/// controller stops.
 fn spawn_answer<T: Send + 'static>(
     core: Arc<Core>,
     sender: mpsc::Sender<Result<T, Status>>,
@@ -172,7 +174,8 @@ impl NeighbourApi for NeighbourService {
         &self,
         request: Request<SyncStandbysRequest>,
     ) -> Result<Response<SyncStandbysResponse>, Status> {
-        let (node, sessions) = (find_node_id(&request)?, find_sessions(&self.core)?);
+        let node = find_node_id(&request)?;
+        let sessions = find_sessions(&self.core)?;
         crate::features::standbys::sync(&self.core, &sessions, node, request.into_inner())
             .await
             .map(Response::new)
@@ -182,7 +185,8 @@ impl NeighbourApi for NeighbourService {
         &self,
         request: Request<Streaming<BlobChunk>>,
     ) -> Result<Response<Self::RelayStandbyStream>, Status> {
-        let (node, sessions) = (find_node_id(&request)?, find_sessions(&self.core)?);
+        let node = find_node_id(&request)?;
+        let sessions = find_sessions(&self.core)?;
         let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);
         let relay = crate::features::standbys::relay(
             self.core.clone(),

@@ -1,5 +1,5 @@
-//! Notifications about problems and deployments. The crate `wharf-notify` decides, and the leader's loop here records the decisions and
-//! starts the deliveries.
+//! Notifications about problems and deployments. The crate `wharf-notify` decides, and the leader's loop here
+//! records the decisions and starts the deliveries.
 //!
 //! * `api`: the gRPC service
 //! * `delivery`: sends the waiting messages of one target, or calls its URL at intervals
@@ -58,7 +58,8 @@ struct Delivery {
 
 /// Sends messages while this controller leads.
 async fn run(core: Arc<Core>) -> Result<(), WriteError> {
-    let (mut reporters, mut deliveries) = (BTreeMap::new(), Deliveries::default());
+    let mut reporters = BTreeMap::new();
+    let mut deliveries = Deliveries::default();
     loop {
         let commands = decide(&core, &mut reporters);
         core.proposer.propose_all(commands).await?;
@@ -68,17 +69,21 @@ async fn run(core: Arc<Core>) -> Result<(), WriteError> {
 }
 
 fn decide(core: &Core, reporters: &mut BTreeMap<Arc<str>, Reporter>) -> Vec<Command> {
-    let (state, now) = (core.published.state(), core.proposer.now());
+    let state = core.published.state();
+    let now = core.proposer.now();
     reporters.retain(|name, _| state.target(name).is_some());
     let list = core.extension::<PublishedProblems>().subscribe().borrow().clone();
     let problems = list.as_ref().map_or(&[][..], |list| &list.problems[..]);
     let has_ended = |id: &str| list.as_ref().is_some_and(|list| list.has_ended(id));
     let mut commands = Vec::new();
     for target in state.targets() {
-        let (name, rights) = (&target.spec.name, Rights::of_owner(&state, target.spec.owner.as_deref()));
+        let name = &target.spec.name;
+        let rights = Rights::of_owner(&state, target.spec.owner.as_deref());
         let situation = Situation { state: &state, rights: &rights, problems, has_ended: &has_ended, now };
         if let Some(update) = reporters.entry(name.clone()).or_default().decide(target, situation) {
-            let (name, revision, update) = (name.to_string(), target.revision, Box::new(update));
+            let name = name.to_string();
+            let revision = target.revision;
+            let update = Box::new(update);
             commands.push(Command::Notify { change: NotifyChange::Update { name, revision, update } });
         }
     }
@@ -103,7 +108,8 @@ impl Deliveries {
         for target in
             state.targets().filter(|target| target.spec.is_heartbeat() || !target.waiting.is_empty())
         {
-            let (spec, known) = (target.spec.clone(), self.targets.get(&target.spec.name));
+            let spec = target.spec.clone();
+            let known = self.targets.get(&target.spec.name);
             if known.is_none_or(|known| known.task.is_finished()) {
                 let memory = known.map(|known| known.memory.clone()).unwrap_or_default();
                 let task = self.tasks.spawn(delivery::run(core.clone(), spec.clone(), memory.clone()));

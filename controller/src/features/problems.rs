@@ -1,6 +1,8 @@
-//! The leader's list of problems. The crate `wharf-problems` decides what counts as a problem. Nothing about them is replicated.
+//! The leader's list of problems. The crate `wharf-problems` decides what counts as a problem. Nothing about
+//! them is replicated.
 //!
-//! * `queue`: the parts of the cluster that have to be examined, because of events or because their time has come
+//! * `queue`: the parts of the cluster that have to be examined, because of events or because their time has
+//!   come
 //! * `examiner`: examines these parts; `services`, `routes`, `timing`: collect the facts about them
 //! * `node_loss`: simulates the loss of each node; `log_tails`: reads the logs of failed tasks
 //! * `registries`: checks the cluster's registries; `removed_nodes`: removed nodes that still try to connect

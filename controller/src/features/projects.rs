@@ -2,9 +2,10 @@
 //!
 //! * `contents`: encrypts and decrypts the chunks and listings of a stack
 //! * `limits`: limits the files that nodes keep in memory
-//! * `directories`: turns writable relative paths into volumes; `existing_data` plans the upload of their data, and `uploads`
-//!   receives it; `in_place` uses a directory that a node has instead
-//! * `mount_kinds`: decides about the other mounts, and about those of older stacks; `versions`: compares and dates their files
+//! * `directories`: turns writable relative paths into volumes; `existing_data` plans the upload of their
+//!   data, and `uploads` receives it; `in_place` uses a directory that a node has instead
+//! * `mount_kinds`: decides about the other mounts, and about those of older stacks; `versions`: compares and
+//!   dates their files
 //! * `staging`: prepares the project of a request for a plan, or for applying it
 
 mod contents;
@@ -161,7 +162,9 @@ impl ProjectApi for ProjectService {
             let listing = Some(contents.read_listing(&version)?);
             return Ok(Response::new(ReadTaskFilesResponse { listing, chunks: Vec::new() }));
         }
-        let (parts, mut found, mut bytes) = (&contents.find(&version)?.parts, Vec::new(), 0);
+        let parts = &contents.find(&version)?.parts;
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for digest in &chunks {
             let id = contents.name_chunk(digest);
             if parts.binary_search(&id).is_err() {
@@ -186,7 +189,8 @@ fn check_batch(chunks: usize, bytes: usize) -> Result<(), Status> {
     Ok(())
 }
 
-/// Proposes a command that stores contents. It has no entry in the audit log, because only applying the stack has an effect.
+/// Proposes a command that stores contents. It has no entry in the audit log, because only applying the stack
+/// has an effect.
 async fn store(call: &Call, command: Command) -> Result<(), Status> {
     call.check(&call.published.state(), &command)?;
     call.proposer.propose(None, command).await?;

@@ -3,7 +3,8 @@
 //! * `api`: requests of clients; `settings`: the settings as text
 //! * `networks`: loop that adds the nodes with a proxy to the networks of routes
 //! * `renewal`: loop that gets certificates, from the cluster's `authority` or by `acme`
-//! * `addresses`: loop that keeps the A and AAAA records of routes; `dns`: the providers of these records and of DNS-01
+//! * `addresses`: loop that keeps the A and AAAA records of routes; `dns`: the providers of these records and
+//!   of DNS-01
 //! * `pem`: reads and checks certificates
 
 mod acme;

@@ -33,15 +33,18 @@ impl Feature for Hooks {
 }
 
 async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
-    let (mut rebalancer, mut pause) = (Rebalancer::default(), INTERVAL);
+    let mut rebalancer = Rebalancer::default();
+    let mut pause = INTERVAL;
     loop {
         sleep(std::mem::replace(&mut pause, INTERVAL)).await;
-        let (state, now) = (core.published.state(), core.proposer.now());
+        let state = core.published.state();
+        let now = core.proposer.now();
         if !rebalancer.is_due(&state, now) {
             continue;
         }
-        let (started, copy, reports) =
-            (Instant::now(), state.clone(), sessions.extension::<Reported>().read_balance_reports());
+        let started = Instant::now();
+        let copy = state.clone();
+        let reports = sessions.extension::<Reported>().read_balance_reports();
         let decide = move || {
             let command = rebalancer.decide(&copy, &reports, now);
             (rebalancer, command)

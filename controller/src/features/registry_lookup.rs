@@ -1,7 +1,8 @@
-//! Asks registries what a tag means, and which tags exist. The answer decides what all nodes run, so the leader asks itself where
-//! it may and can, and otherwise only trusted nodes do.
+//! Asks registries what a tag means, and which tags exist. The answer decides what all nodes run, so the
+//! leader asks itself where it may and can, and otherwise only trusted nodes do.
 //!
-//! A failure of the leader is never final, because nodes may have other logins, certificates, mirrors and networks.
+//! A failure of the leader is never final, because nodes may have other logins, certificates, mirrors and
+//! networks.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -31,7 +32,8 @@ use wharf_proto::v1::{
     node_images_reply::Reply, node_images_request::What, open_stream, stream_data::Data,
 };
 
-/// Longest time for the leader's own attempt while a client waits. Some clients wait only 5 seconds, also for a node's attempt.
+/// Longest time for the leader's own attempt while a client waits. Some clients wait only 5 seconds, also for
+/// a node's attempt.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest time for one attempt to get a digest for an image update.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -98,9 +100,11 @@ impl LeaderRegistries {
         Ok(Reply::Tags(ImageTags::select(&range, &request.name, &all)))
     }
 
-    /// Checks that the leader may call the registry of an image, and gives the client the current settings and certificate.
+    /// Checks that the leader may call the registry of an image, and gives the client the current settings
+    /// and certificate.
     fn prepare(&self, core: &Core, image: &str, named_by: NamedBy) -> Result<ImageName> {
-        let (name, state) = (image.parse::<ImageName>()?, core.published.state());
+        let name = image.parse::<ImageName>()?;
+        let state = core.published.state();
         // A registry can send its client to any server, so a permit for connections is not enough.
         let host = image_registry(image);
         if named_by == NamedBy::User && host != DOCKER_HUB && state.registry(host).is_none() {
@@ -138,7 +142,8 @@ fn read_settings(core: &Core, state: &State) -> RegistrySettings {
     }
 }
 
-/// Returns the trusted nodes that can ask a registry, the best first. Nodes with a task of `service` have its login anyway.
+/// Returns the trusted nodes that can ask a registry, the best first. Nodes with a task of `service` have its
+/// login anyway.
 pub(crate) fn choose_nodes(state: &State, service: Option<&Service>) -> Vec<NodeId> {
     let tasks = service.into_iter().flat_map(|service| state.tasks_of(service.id));
     let with_tasks: BTreeSet<NodeId> =
@@ -149,7 +154,8 @@ pub(crate) fn choose_nodes(state: &State, service: Option<&Service>) -> Vec<Node
     chosen.iter().map(|node| node.id).collect()
 }
 
-/// Asks a question about the new images of a service. The reply is not an error, unless the registry has refused the image.
+/// Asks a question about the new images of a service. The reply is not an error, unless the registry has
+/// refused the image.
 pub(crate) async fn probe(
     core: &Core,
     sessions: &Sessions,

@@ -38,7 +38,8 @@ pub(crate) async fn handle_report(
     let Some(registry) = state.registry(&host).filter(|_| state.level() >= Level::SEVENTH) else {
         return Ok(None);
     };
-    let (sessions, current) = (find_sessions(core)?, registry.roles.as_ref());
+    let sessions = find_sessions(core)?;
+    let current = registry.roles.as_ref();
     let RegistryReports { started, reports } = sessions.extension::<RegistryReports>();
     let decision =
         reports.lock().entry(host.clone()).or_default().decide(&host, current, report, started.elapsed());
@@ -58,7 +59,8 @@ pub(crate) async fn handle_report(
 /// Returns the command with which the replica at `address` replaces a lost primary.
 pub(crate) fn plan_takeover(core: &Core, host: &str, address: &str) -> Result<Command, Status> {
     let refuse = |reason: &str| Status::failed_precondition(format!("registry {host}: {reason}"));
-    let (state, sessions) = (core.published.state(), find_sessions(core)?);
+    let state = core.published.state();
+    let sessions = find_sessions(core)?;
     let current = state.registry(host).and_then(|registry| registry.roles.as_ref());
     let current = current.ok_or_else(|| refuse("it has no standbys"))?;
     let RegistryReports { started, reports } = sessions.extension::<RegistryReports>();

@@ -30,9 +30,11 @@ use wharf_cluster::{
 use wharf_proto::v1::{LoadQuery, LoadReport, agent_message::Message};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a round with commands. It is short, because a service that has woken may depend on one that sleeps.
+/// Pause after a round with commands. It is short, because a service that has woken may depend on one that
+/// sleeps.
 const NEXT_ROUND: Duration = Duration::from_millis(10);
-/// Time for which a report with entries counts. An empty one counts as long as its session, so an idle node costs nothing.
+/// Time for which a report with entries counts. An empty one counts as long as its session, so an idle node
+/// costs nothing.
 const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 /// Largest number of tasks, and of services, in a report.
 const MAX_ENTRIES: usize = 10_000;
@@ -143,7 +145,8 @@ fn create_query(state: &State) -> LoadQuery {
 
 /// Runs while this controller leads.
 async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
-    let (mut scaler, reported) = (Scaler::default(), sessions.extension::<ReportedLoads>());
+    let mut scaler = Scaler::default();
+    let reported = sessions.extension::<ReportedLoads>();
     loop {
         let state = core.published.state();
         let query = create_query(&state);

@@ -1,11 +1,12 @@
-//! Stacks that follow Git repositories. The leader reads the repositories, and prepares their commits. The decisions are in
-//! `wharf_cluster::sources`, and all progress is in the state.
+//! Stacks that follow Git repositories. The leader reads the repositories, and prepares their commits. The
+//! decisions are in `wharf_cluster::sources`, and all progress is in the state.
 //!
 //! * `api`: the gRPC service; `keys`: deploy keys
 //! * `polls`: polls a repository; `git`: runs the program; `checkout`: downloads a commit
 //! * `deployment`: takes a commit to its stack, with `project` (Compose files) and `builds` (images)
 //! * `forges`: webhooks, and the statuses of commits
-//! * `parser`: limits the memory and time that their files can take; `shares`: keeps one user from taking all of that
+//! * `parser`: limits the memory and time that their files can take; `shares`: keeps one user from taking all
+//!   of that
 
 mod api;
 mod builds;
@@ -99,8 +100,8 @@ impl Extension<Core> for SourceWork {
     }
 }
 
-/// Reason why an attempt has not succeeded. Everybody who may see the stack reads the first line of the text. Further lines can
-/// quote files and the output of builds.
+/// Reason why an attempt has not succeeded. Everybody who may see the stack reads the first line of the text.
+/// Further lines can quote files and the output of builds.
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
     /// A retry of the same commit may succeed.
@@ -123,16 +124,18 @@ impl AttemptError {
 
 impl From<wharf_client::Error> for AttemptError {
     fn from(error: wharf_client::Error) -> Self {
-        match matches!(error.kind, ErrorKind::Conflict | ErrorKind::Unreachable)
+        if matches!(error.kind, ErrorKind::Conflict | ErrorKind::Unreachable)
             || error.status().is_some_and(is_transient)
         {
-            true => AttemptError::Transient(error.message),
-            false => AttemptError::Permanent(error.message),
+            AttemptError::Transient(error.message)
+        } else {
+            AttemptError::Permanent(error.message)
         }
     }
 }
 
-/// Returns a text of a repository or its server in the form that the state stores: short, and without control characters.
+/// Returns a text of a repository or its server in the form that the state stores: short, and without control
+/// characters.
 fn clean_text(text: &str, max_length: usize) -> String {
     let mut kept = text.trim().chars().filter(|c| *c == '\n' || !c.is_control());
     let mut cleaned: String = kept.by_ref().take(max_length).collect();
@@ -149,7 +152,8 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Returns the current rights of a source in one of its stacks, if they allow deploying it.
 fn find_rights(state: &State, source: &Source, stack: &str) -> Result<Rights, AttemptError> {
-    let (Source { name, author, .. }, rights) = (source, source.find_rights(state, stack));
+    let Source { name, author, .. } = source;
+    let rights = source.find_rights(state, stack);
     if rights.allows(Action::Deploy, stack) {
         return Ok(rights);
     }
@@ -159,7 +163,8 @@ fn find_rights(state: &State, source: &Source, stack: &str) -> Result<Rights, At
     )))
 }
 
-/// Proposes a change. `audited` is the action, the stacks and the detail of its entry in the audit log, if it changes stacks.
+/// Proposes a change. `audited` is the action, the stacks and the detail of its entry in the audit log, if it
+/// changes stacks.
 async fn propose(
     core: &Core,
     source: &Source,
@@ -189,8 +194,8 @@ async fn run(core: Arc<Core>) -> Result<(), WriteError> {
             .signals
             .lock()
             .retain(|name, _| polls.contains_key(name) || state.source(name).is_some());
-        let (mut earlier_polls, mut earlier_preparations) =
-            (std::mem::take(&mut polls), std::mem::take(&mut preparations));
+        let mut earlier_polls = std::mem::take(&mut polls);
+        let mut earlier_preparations = std::mem::take(&mut preparations);
         let mut has_trials = false;
         for source in state.sources() {
             let start =
@@ -225,7 +230,8 @@ async fn run(core: Arc<Core>) -> Result<(), WriteError> {
 
 /// Proposes the verdicts that are known.
 async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
-    let (now, mut proposals) = (core.proposer.now(), JoinSet::new());
+    let now = core.proposer.now();
+    let mut proposals = JoinSet::new();
     for source in state.sources() {
         for (name, stack) in &source.stacks {
             let Some(change) = judge_trial(state, source, name, now, leading_since) else { continue };
@@ -236,7 +242,8 @@ async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
             let failed = stack.find_in_state(DeploymentState::Deploying).filter(|_| is_rollback);
             let audited =
                 failed.map(|failed| ("source.roll-back", name.to_string(), failed.commit.describe()));
-            let (core, source) = (core.clone(), source.clone());
+            let core = core.clone();
+            let source = source.clone();
             proposals.spawn(async move { propose(&core, &source, change, audited).await });
         }
     }

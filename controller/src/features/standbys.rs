@@ -1,5 +1,5 @@
-//! The leader's part in the standbys of volumes: answers their nodes, relays between nodes that do not reach each other, and
-//! proposes what [`Planner`] decides. A node without such volumes never calls.
+//! The leader's part in the standbys of volumes: answers their nodes, relays between nodes that do not reach
+//! each other, and proposes what [`Planner`] decides. A node without such volumes never calls.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -171,7 +171,8 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
     let mut requested_pulls = BTreeSet::new();
     loop {
         while background.try_join_next().is_some() {}
-        let (state, now) = (core.published.state(), core.proposer.now());
+        let state = core.published.state();
+        let now = core.proposer.now();
         let commands = sessions.extension::<NodeStandbys>().planner.lock().decide(&state, now);
         let units = state.list_standby_units();
         wakes.retain(|_, wake| !wake.is_finished());
@@ -210,8 +211,8 @@ async fn wake_node(sessions: Arc<Sessions>, node: NodeId) {
     drop(stream);
 }
 
-/// Returns the images that standbys need for a takeover, with the version of their order. So a takeover repeats the pull while
-/// it waits, in case the node has deleted the image.
+/// Returns the images that standbys need for a takeover, with the version of their order. So a takeover
+/// repeats the pull while it waits, in case the node has deleted the image.
 fn list_pulls(state: &State, units: &[Unit<'_>]) -> BTreeSet<(NodeId, u64, String)> {
     let mut pulls = BTreeSet::new();
     for unit in units.iter().filter(|unit| unit.record.has_copy) {

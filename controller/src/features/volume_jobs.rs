@@ -1,9 +1,12 @@
 //! Work on the data of volumes. The leader has the agents do it step by step, and keeps no data itself.
 //!
 //! * `api`, `state_api`: start jobs for clients; `schedule`: the leader's loop that starts the due jobs
-//! * `moves`: moves a volume to another node; `legacy_copy`: the same for older agents; `handover`: the same to a standby
-//! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two agents
-//! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings them back
+//! * `moves`: moves a volume to another node; `legacy_copy`: the same for older agents; `handover`: the same
+//!   to a standby
+//! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two
+//!   agents
+//! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings
+//!   them back
 //! * `repositories`: lists, deletes and checks what repositories have
 //! * `state_backups`: stores the cluster's own state in its repository
 //! * `csi`: the same with the snapshots of CSI drivers; `csi_record`: changes the records of their volumes

@@ -2,8 +2,8 @@
 
 use tonic::Status;
 
-/// Returns the error for a request that needs agents, if this controller is not the leader. Only the leader has the
-/// agents' sessions.
+/// Returns the error for a request that needs agents, if this controller is not the leader. Only the leader
+/// has the agents' sessions.
 pub(crate) fn not_leader_error() -> Status {
     Status::unavailable("this controller is not the leader; try again")
 }

@@ -16,7 +16,8 @@ const PARALLEL_REQUESTS: usize = 128;
 /// Largest number of messages in an answer.
 const MAX_PARTS: usize = 32;
 
-/// Calls `take` with each message of the complete answers. Returns the sorted names of the nodes that did not answer.
+/// Calls `take` with each message of the complete answers. Returns the sorted names of the nodes that did not
+/// answer.
 pub(crate) async fn ask_agents(
     sessions: &Sessions,
     state: &State,
@@ -27,8 +28,8 @@ pub(crate) async fn ask_agents(
     let deadline = Instant::now() + TIMEOUT;
     let ask =
         |node: NodeId| async move { (node, timeout_at(deadline, ask_agent(sessions, node, question)).await) };
-    let (mut answers, mut missing) =
-        (stream::iter(nodes).map(ask).buffer_unordered(PARALLEL_REQUESTS), Vec::new());
+    let mut answers = stream::iter(nodes).map(ask).buffer_unordered(PARALLEL_REQUESTS);
+    let mut missing = Vec::new();
     while let Some((node, answer)) = answers.next().await {
         match answer {
             Ok(Some(parts)) => parts.into_iter().for_each(|part| take(node, part)),
@@ -44,7 +45,8 @@ async fn ask_agent(sessions: &Sessions, node: NodeId, question: &What) -> Option
     if !sessions.is_responding(node) {
         return None;
     }
-    let (mut stream, mut parts) = (sessions.open_stream(node, question.clone()).await.ok()?, Vec::new());
+    let mut stream = sessions.open_stream(node, question.clone()).await.ok()?;
+    let mut parts = Vec::new();
     while let Some(message) = stream.inbound.message().await.ok()? {
         if matches!(message.data, Some(Data::Error(_))) || parts.len() == MAX_PARTS {
             return None;

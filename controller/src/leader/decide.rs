@@ -1,9 +1,9 @@
-//! Decisions of the leader, without clock, threads or network: they take the time and the state as arguments and return
-//! commands and messages. The controller's loops and the simulation run the same code.
+//! Decisions of the leader, without clock, threads or network: they take the time and the state as arguments
+//! and return commands and messages. The controller's loops and the simulation run the same code.
 //!
-//! Each decider is created when this controller becomes the leader. Its caller passes in every applied event, or calls
-//! `resync` if events may have been missed. It proposes the returned commands, and calls the decider again once they
-//! are applied.
+//! Each decider is created when this controller becomes the leader. Its caller passes in every applied event,
+//! or calls `resync` if events may have been missed. It proposes the returned commands, and calls the decider
+//! again once they are applied.
 //!
 //! * [`dispatcher`]: messages to the agents, and the states of their nodes
 //! * `orchestrator`: which tasks are created, replaced and stopped; `scheduler`: on which nodes they run

@@ -1,8 +1,8 @@
 //! Sessions of the agents. This module contains their streams, async tasks and timers. The module
 //! [`super::decide::dispatcher`] decides which messages are sent.
 //!
-//! [`Sessions`] exist for one term of this controller as leader. When the term ends, the sessions end too, and the
-//! agents connect to the next leader.
+//! [`Sessions`] exist for one term of this controller as leader. When the term ends, the sessions end too,
+//! and the agents connect to the next leader.
 //!
 //! * `sessions`: access to the dispatcher's state, and notifications when it changes
 //! * `session_stream`: reads and writes the stream of one session; `agent_streams`: further streams to agents
@@ -34,8 +34,8 @@ use crate::core::{Core, Extension};
 /// Access to the agents' sessions while this controller leads.
 pub struct Dispatcher {
     current: watch::Sender<Option<Arc<Sessions>>>,
-    /// Number of the latest session. Within a term, assignments are ordered by this number, so it never decreases, even if
-    /// the loops of a term are restarted.
+    /// Number of the latest session. Within a term, assignments are ordered by this number, so it never
+    /// decreases, even if the loops of a term are restarted.
     last_session: AtomicU64,
 }
 

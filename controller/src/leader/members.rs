@@ -1,4 +1,5 @@
-//! Keeps the members of the Raft group equal to the table of controllers, which is part of the replicated state:
+//! Keeps the members of the Raft group equal to the table of controllers, which is part of the replicated
+//! state:
 //! * a controller in the table that is not a member becomes a learner;
 //! * a learner that has caught up and is to vote gets the key for secrets, and becomes a voter;
 //! * a voter that is not to vote becomes a learner;
@@ -6,8 +7,8 @@
 //!
 //! The table changes first, so the next leader finishes whatever a crash interrupts.
 //!
-//! The loop also changes two values in the state to what the controllers report: the address of each controller, and
-//! the cluster's feature level, which is the set of features that all controllers support.
+//! The loop also changes two values in the state to what the controllers report: the address of each
+//! controller, and the cluster's feature level, which is the set of features that all controllers support.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,8 +30,9 @@ pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
     loop {
         record_addresses(&core).await?;
         raise_level(&core).await?;
-        // The Raft status changes with every log entry, so it is only watched while it can make a change possible.
-        // A demoted controller stays a learner, and the status is watched as long as there are learners.
+        // The Raft status changes with every log entry, so it is only watched while it can make a change
+        // possible. A demoted controller stays a learner, and the status is watched as long as there are
+        // learners.
         let (next_change, must_watch_status) = {
             let status = raft_status.borrow_and_update();
             let state = core.published.state();
@@ -91,8 +93,8 @@ async fn apply_change(core: &Core, term: u64, change: GroupChange) -> LoopResult
     Ok(())
 }
 
-/// Raises the cluster's feature level to the highest one that all controllers support. Does nothing while a controller is
-/// not connected, because its level is not known.
+/// Raises the cluster's feature level to the highest one that all controllers support. Does nothing while a
+/// controller is not connected, because its level is not known.
 async fn raise_level(core: &Core) -> LoopResult {
     let state = core.published.state();
     let supported_by_all = {

@@ -1,5 +1,5 @@
-//! Runs decisions that may take long, such as the choice of nodes for tasks, on a separate thread, so that they do not
-//! block other work.
+//! Runs decisions that may take long, such as the choice of nodes for tasks, on a separate thread, so that
+//! they do not block other work.
 
 use std::{
     num::NonZero,
@@ -11,16 +11,16 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use wharf_cluster::state::State;
 
-/// Largest number of tasks with which a decision runs on the calling thread: the decision then takes a small part of a
-/// millisecond, less than passing it to another thread.
+/// Largest number of tasks with which a decision runs on the calling thread: the decision then takes a small
+/// part of a millisecond, less than passing it to another thread.
 const INLINE_TASK_LIMIT: usize = 200;
 /// Number of tasks from which a scan of all tasks takes several milliseconds.
 const LARGE_STATE_TASKS: usize = 10_000;
 /// Number of tasks for each thread that shares a scan of all tasks.
 const TASKS_PER_THREAD: usize = 100_000;
 
-/// Runs `decision`, which works on `state` or a copy of it, on this thread or another one. Returns `None` if it
-/// panicked.
+/// Runs `decision`, which works on `state` or a copy of it, on this thread or another one. Returns `None` if
+/// it panicked.
 pub(crate) async fn run_decision<T: Send + 'static>(
     state: &State,
     decision: impl FnOnce() -> T + Send + 'static,
@@ -32,17 +32,19 @@ pub(crate) async fn run_decision<T: Send + 'static>(
     tokio::task::spawn_blocking(decision).await.ok()
 }
 
-/// Runs work that may look at every task of `state`. If there are many, another thread takes over the other work of this one.
+/// Runs work that may look at every task of `state`. If there are many, another thread takes over the other
+/// work of this one.
 pub(crate) fn run_in_place<T>(state: &State, work: impl FnOnce() -> T) -> T {
     let has_other_threads = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-    match state.task_count() >= LARGE_STATE_TASKS && has_other_threads() {
-        true => tokio::task::block_in_place(work),
-        false => work(),
+    if state.task_count() >= LARGE_STATE_TASKS && has_other_threads() {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
     }
 }
 
-/// Converts items that together concern up to `task_count` tasks, in their order. Several threads share the work if there are
-/// many tasks, because each mostly waits for memory.
+/// Converts items that together concern up to `task_count` tasks, in their order. Several threads share the
+/// work if there are many tasks, because each mostly waits for memory.
 pub(crate) fn map_in_parallel<I: Sync, T: Send>(
     task_count: usize,
     items: &[I],
@@ -73,7 +75,8 @@ mod tests {
 
     #[test]
     fn items_keep_their_order_and_a_second_caller_gets_no_threads() {
-        let (items, tasks) = ([1, 2, 3, 4, 5], 10 * TASKS_PER_THREAD);
+        let items = [1, 2, 3, 4, 5];
+        let tasks = 10 * TASKS_PER_THREAD;
         let doubled = map_in_parallel(tasks, &items, |item| {
             let caller = thread::current().id();
             assert_eq!(map_in_parallel(tasks, &items, |_| thread::current().id()), [caller; 5]);

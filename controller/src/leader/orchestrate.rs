@@ -1,5 +1,5 @@
-//! Loop of the orchestrator, which creates, replaces and stops the tasks of services: waits until something is due and
-//! proposes the commands that the orchestrator decides on.
+//! Loop of the orchestrator, which creates, replaces and stops the tasks of services: waits until something
+//! is due and proposes the commands that the orchestrator decides on.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,7 +32,8 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     loop {
         let now = wait_until_due(&core, &mut changes, &mut orchestrator).await?;
         let state = core.published.state();
-        let (started, snapshot) = (Instant::now(), state.clone());
+        let started = Instant::now();
+        let snapshot = state.clone();
         let decide = move || {
             let commands = orchestrator.decide(&snapshot, now);
             (orchestrator, commands)
@@ -41,7 +42,8 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         match offload::run_decision(&state, decide).await {
             Some((decided, commands)) => {
                 orchestrator = decided;
-                let (pause, ended) = (choose_pause(state.task_count(), started.elapsed()), Instant::now());
+                let pause = choose_pause(state.task_count(), started.elapsed());
+                let ended = Instant::now();
                 // A copy of the state keeps everything in memory that changes later.
                 drop(state);
                 core.proposer.propose_all(commands).await?;
@@ -58,8 +60,8 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     }
 }
 
-/// Returns the pause after a decision. A decision examines whole services, and each report makes its service due again. So
-/// reports should collect after a long one.
+/// Returns the pause after a decision. A decision examines whole services, and each report makes its service
+/// due again. So reports should collect after a long one.
 fn choose_pause(task_count: usize, decision: Duration) -> Option<Duration> {
     let is_costly = task_count >= MIN_TASKS_FOR_PAUSE && decision > LONG_DECISION;
     is_costly.then(|| (decision * PAUSE_FACTOR).min(MAX_PAUSE))

@@ -1,5 +1,6 @@
-//! Transfers leadership to a controller that more agents can reach. An agent that cannot reach the leader tries the
-//! other controllers again and again. They redirect it to the leader, and report that (see `peers/status.rs`).
+//! Transfers leadership to a controller that more agents can reach. An agent that cannot reach the leader
+//! tries the other controllers again and again. They redirect it to the leader, and report that (see
+//! `peers/status.rs`).
 
 use std::{
     sync::Arc,
@@ -22,8 +23,8 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
         tokio::time::sleep(INTERVAL).await;
         let redirected_agents = core.peer_statuses.redirected_agents(Instant::now());
         if redirected_agents.is_empty() {
-            // No agent tries another controller. Record that, so that the time for which another one was better starts
-            // again.
+            // No agent tries another controller. Record that, so that the time for which another one was
+            // better starts again.
             reachability.find_better_leader(started.elapsed(), 0, &[]);
             continue;
         }

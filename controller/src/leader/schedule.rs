@@ -1,4 +1,5 @@
-//! Loop of the scheduler: waits until there may be a task to place and proposes the placements that it decides on.
+//! Loop of the scheduler: waits until there may be a task to place and proposes the placements that it
+//! decides on.
 
 use std::{
     sync::Arc,
@@ -58,8 +59,8 @@ async fn wait_until_due(
             observe(core, scheduler, &change);
         }
         if scheduler.is_due() {
-            // A changed node makes the scheduler due as well. Then there is nothing to collect, unless a task waits for
-            // a node.
+            // A changed node makes the scheduler due as well. Then there is nothing to collect, unless a task
+            // waits for a node.
             if core.published.state().unplaced_groups().next().is_some() {
                 tokio::time::sleep(COLLECTION_TIME).await;
                 while let Some(change) = changes.try_next() {

@@ -1,6 +1,6 @@
-//! Distributes the key that encrypts secrets. The leader creates the key, sends it to every other controller, and
-//! records it in the cluster's state once most of the voters have it on disk. A controller that joins later gets the
-//! key from the leader, and a leader without it gets it from another controller.
+//! Distributes the key that encrypts secrets. The leader creates the key, sends it to every other controller,
+//! and records it in the cluster's state once most of the voters have it on disk. A controller that joins
+//! later gets the key from the leader, and a leader without it gets it from another controller.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -73,9 +73,9 @@ impl From<VaultError> for DistributionError {
     }
 }
 
-/// Performs the steps that are possible now. `holders` are the other controllers that have confirmed the key. Returns
-/// whether nothing is left to do until the state changes: every controller has the key, or the cluster does not support
-/// secrets yet.
+/// Performs the steps that are possible now. `holders` are the other controllers that have confirmed the key.
+/// Returns whether nothing is left to do until the state changes: every controller has the key, or the
+/// cluster does not support secrets yet.
 async fn distribute_key(
     core: &Core,
     term: u64,
@@ -113,8 +113,8 @@ async fn distribute_key(
     Ok(list_other_controllers(core, &state).all(|id| holders.contains(&id)))
 }
 
-/// Returns the key with the id `id`, or creates one if `id` is empty because the cluster has none yet. Returns `None`
-/// if no reachable controller has the key.
+/// Returns the key with the id `id`, or creates one if `id` is empty because the cluster has none yet.
+/// Returns `None` if no reachable controller has the key.
 async fn obtain_key(core: &Core, term: u64, state: &State, id: &str) -> Result<Option<VaultKey>, VaultError> {
     if let Some(key) = core.vault.key().filter(|key| id.is_empty() || key.id() == id) {
         return Ok(Some(key));
@@ -152,8 +152,8 @@ async fn fetch_key(core: &Core, state: &State, wanted: &str) -> Option<VaultKey>
     None
 }
 
-/// Sends a controller the key with the leader's term, or requests the key that it has. Returns the key that it has
-/// afterwards. Controllers ignore a late key with an older term.
+/// Sends a controller the key with the leader's term, or requests the key that it has. Returns the key that
+/// it has afterwards. Controllers ignore a late key with an older term.
 async fn exchange_key(
     core: &Core,
     to: ControllerId,

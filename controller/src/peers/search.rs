@@ -1,8 +1,9 @@
-//! Finds controllers whose address has changed. A controller that reaches a leader tells it its new address with its Raft
-//! messages. This search is for the other cases: all addresses have changed, or a controller without a vote never calls first.
+//! Finds controllers whose address has changed. A controller that reaches a leader tells it its new address
+//! with its Raft messages. This search is for the other cases: all addresses have changed, or a controller
+//! without a vote never calls first.
 //!
-//! New addresses come from status requests, from the reports of other controllers, and from the controllers that `--join` names.
-//! An address is used once the missing controller has answered there.
+//! New addresses come from status requests, from the reports of other controllers, and from the controllers
+//! that `--join` names. An address is used once the missing controller has answered there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +24,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after its last status request for which a controller counts as running.
 const MAX_CALL_AGE: Duration = Duration::from_secs(5);
-/// Time for which a calling controller may be unreachable before that is reported. It may be starting, or be found soon.
+/// Time for which a calling controller may be unreachable before that is reported. It may be starting, or be
+/// found soon.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// Controllers that call this one, and those that do not answer it.
@@ -80,10 +82,13 @@ impl PeerSearch {
         recent.map(|(id, call)| (*id, call.address.clone())).collect::<Vec<_>>().into_iter()
     }
 
-    /// Describes the problem of a controller that runs, but cannot be reached at the address that it advertises.
+    /// Describes the problem of a controller that runs, but cannot be reached at the address that it
+    /// advertises.
     pub(crate) fn describe_wrong_address(&self, id: u64, now: Instant) -> Option<String> {
-        let (calls, failures) = (self.calls.lock(), self.failures.lock());
-        let (call, failure) = (calls.get(&id)?, failures.get(&id)?);
+        let calls = self.calls.lock();
+        let failures = self.failures.lock();
+        let call = calls.get(&id)?;
+        let failure = failures.get(&id)?;
         let is_lasting = call.at.duration_since(call.since.max(failure.since)) >= REPORT_DELAY;
         (is_lasting && now.duration_since(call.at) < MAX_CALL_AGE).then(|| {
             format!(

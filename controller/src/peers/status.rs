@@ -242,7 +242,8 @@ mod tests {
     #[test]
     fn the_time_is_known_once_most_clocks_are_known() {
         // The reports are two seconds old. Of two clocks, the earlier one counts.
-        let (now, own_clock) = (Instant::now(), Timestamp(3_600_000));
+        let now = Instant::now();
+        let own_clock = Timestamp(3_600_000);
         let time = |clocks: &[(u64, u64)], voters: &[u64]| {
             let status = RaftStatus { id: 1, voters: voters.to_vec(), ..RaftStatus::default() };
             create_statuses(clocks, now).median_time(own_clock, &status, now + Duration::from_secs(2))
@@ -266,7 +267,8 @@ mod tests {
 
     #[test]
     fn redirected_agents_are_reported_for_a_while() {
-        let (peers, now) = (PeerStatuses::default(), Instant::now());
+        let peers = PeerStatuses::default();
+        let now = Instant::now();
         peers.record_redirect(NodeId(5), now);
         let report = peers.own_status(Timestamp(1), &RaftStatus::default(), now);
         assert_eq!((report.visitors, report.has_yielded), (vec![5], false));
@@ -278,7 +280,8 @@ mod tests {
 
     #[test]
     fn controllers_that_cannot_take_over_are_left_out() {
-        let (peers, now) = (PeerStatuses::default(), Instant::now());
+        let peers = PeerStatuses::default();
+        let now = Instant::now();
         let available = Greeting { visitors: vec![5], ..Greeting::default() };
         let reports = [
             (2, available.clone()),

@@ -1,7 +1,8 @@
 //! Creates a cluster: its certificate authority, join tokens, first controller and first admin.
 //!
-//! The certificate authority and the join tokens are generated first. They are written to the file `founding` as the
-//! cluster's first command. After a crash, the next start continues from that file, until the command is committed.
+//! The certificate authority and the join tokens are generated first. They are written to the file `founding`
+//! as the cluster's first command. After a crash, the next start continues from that file, until the command
+//! is committed.
 
 use std::{
     path::{Path, PathBuf},

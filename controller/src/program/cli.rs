@@ -73,8 +73,8 @@ pub struct Cli {
     #[arg(long, env = "WHARF_DOCKER_LISTEN", value_name = "ADDRESS:PORT")]
     docker_listen: Option<SocketAddr>,
 
-    /// Address and port of the metrics for Prometheus, and of the console for browsers with a certificate; port 0 disables them
-    /// [default: port 7480 at the address of --listen]
+    /// Address and port of the metrics for Prometheus, and of the console for browsers with a certificate;
+    /// port 0 disables them [default: port 7480 at the address of --listen]
     #[arg(long, env = "WHARF_METRICS_LISTEN", value_name = "ADDRESS:PORT")]
     metrics_listen: Option<SocketAddr>,
 
@@ -180,7 +180,8 @@ struct TimingArgs {
     #[arg(long, env = "WHARF_HEARTBEAT", value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     heartbeat: Duration,
 
-    /// Number of consecutive missed heartbeats after which a node is down [default: 5, or 3 if its machine is unreachable too]
+    /// Number of consecutive missed heartbeats after which a node is down [default: 5, or 3 if its machine is
+    /// unreachable too]
     #[arg(long, env = "WHARF_MISSED_HEARTBEATS", value_name = "NUMBER",
           value_parser = clap::value_parser!(u32).range(2..=1000))]
     missed_heartbeats: Option<u32>,
@@ -327,7 +328,8 @@ fn host_name() -> String {
     if name.is_empty() { "localhost".to_owned() } else { name.to_owned() }
 }
 
-/// Returns the collector that the environment names. Its variables may be meant for other programs, so they must not stop the controller.
+/// Returns the collector that the environment names. Its variables may be meant for other programs, so they
+/// must not stop the controller.
 fn read_exporter() -> Option<std::sync::Arc<wharf_traces::Exporter>> {
     let exporter = wharf_traces::Exporter::from_environment("wharf-controller");
     exporter

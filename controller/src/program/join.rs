@@ -19,7 +19,8 @@ pub(crate) async fn join_cluster(
     addresses: &[String],
     token: &JoinToken,
 ) -> Result<Credentials> {
-    // If this start is interrupted, the marker shows the next one that the log was not lost, but never created.
+    // If this start is interrupted, the marker shows the next one that the log was not lost, but never
+    // created.
     data_dir.join_marker().write(b"")?;
     let details = JoinDetails {
         role: Role::Controller,

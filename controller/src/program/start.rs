@@ -60,8 +60,9 @@ pub enum ControllerError {
     Removed,
 }
 
-/// Returns the exit code of a controller that has failed, as in sysexits.h. Supervisors can distinguish a full or
-/// failing disk (74), which may recover, and a corrupt log (65), which an operator has to repair, from other errors (1).
+/// Returns the exit code of a controller that has failed, as in sysexits.h. Supervisors can distinguish a
+/// full or failing disk (74), which may recover, and a corrupt log (65), which an operator has to repair,
+/// from other errors (1).
 #[must_use]
 pub fn find_exit_code(error: &anyhow::Error) -> u8 {
     match error.downcast_ref::<LogError>().or_else(|| error.downcast_ref::<RaftFailure>()?.store_error()) {
@@ -236,7 +237,8 @@ impl Controller {
         }
         for task in background_tasks {
             task.abort();
-            // A task ends only when it next waits. Until then, it could still write files that the next start has replaced.
+            // A task ends only when it next waits. Until then, it could still write files that the next start
+            // has replaced.
             let _ = task.await;
         }
         // Last, because open calls need the replica to finish their writes.
@@ -245,11 +247,11 @@ impl Controller {
     }
 }
 
-/// Initializes the data directory if necessary. Returns this controller's credentials, and the first command to commit
-/// if it creates a cluster.
+/// Initializes the data directory if necessary. Returns this controller's credentials, and the first command
+/// to commit if it creates a cluster.
 ///
-/// An empty directory is initialized as `settings` say. If an earlier start was interrupted while it restored a backup,
-/// created a cluster or joined one, that is completed. All other data is used as it is.
+/// An empty directory is initialized as `settings` say. If an earlier start was interrupted while it restored
+/// a backup, created a cluster or joined one, that is completed. All other data is used as it is.
 async fn load_credentials(
     settings: &Settings,
     data_dir: &DataDir,
@@ -287,7 +289,8 @@ async fn load_credentials(
         }
     }
     if let Some(command) = load_init_command()? {
-        // Files for the context of the first admin. An interrupted start may be completed without `--bootstrap`.
+        // Files for the context of the first admin. An interrupted start may be completed without
+        // `--bootstrap`.
         let contexts = match &settings.start {
             StartMode::Bootstrap { contexts } => contexts.clone(),
             StartMode::Join { .. } | StartMode::Restore { .. } | StartMode::Existing { .. } => {

@@ -40,10 +40,11 @@ pub struct RaftConfig {
     pub max_uncommitted_bytes: u64,
     /// Largest size of commands that wait to be proposed, in bytes. Further ones are rejected as overload.
     pub max_queued_bytes: usize,
-    /// Largest size of a command in bytes. A message to a follower contains whole commands, so this must be less than
-    /// `MAX_MESSAGE_BYTES` in `message.rs`.
+    /// Largest size of a command in bytes. A message to a follower contains whole commands, so this must be
+    /// less than `MAX_MESSAGE_BYTES` in `message.rs`.
     pub max_command_bytes: usize,
-    /// Largest size of the commands that the replica's thread proposes together, and so writes with one fsync, in bytes.
+    /// Largest size of the commands that the replica's thread proposes together, and so writes with one
+    /// fsync, in bytes.
     pub max_batch_bytes: usize,
     /// Size of the entries that are cached in memory, in bytes. Older ones are read from the disk when a
     /// follower needs them.
@@ -56,14 +57,15 @@ pub struct RaftConfig {
 }
 
 impl RaftConfig {
-    /// Returns the defaults. An election starts 0.7 to 1.2 s after the last message from a leader, or at once when its
-    /// process has ended.
+    /// Returns the defaults. An election starts 0.7 to 1.2 s after the last message from a leader, or at once
+    /// when its process has ended.
     #[must_use]
     pub fn new(id: u64) -> Self {
         Self {
             id,
             tick: Duration::from_millis(50),
-            // Heartbeats cause most of the work of an idle controller, and 7 of them fit into the shortest election timeout.
+            // Heartbeats cause most of the work of an idle controller, and 7 of them fit into the shortest
+            // election timeout.
             heartbeat_ticks: 2,
             election_ticks: 14,
             election_jitter: 0..10,

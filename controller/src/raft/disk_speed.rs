@@ -1,8 +1,8 @@
-//! Decides whether the disk is fast enough for the replica's main thread to write to the Raft log itself. Passing a
-//! write to the separate writer thread takes about as long as a fast write.
+//! Decides whether the disk is fast enough for the replica's main thread to write to the Raft log itself.
+//! Passing a write to the separate writer thread takes about as long as a fast write.
 //!
-//! The main thread sends and receives nothing while it writes. It therefore only writes itself after a series of
-//! fast writes, and leaves writing to the writer thread after the first slow one.
+//! The main thread sends and receives nothing while it writes. It therefore only writes itself after a series
+//! of fast writes, and leaves writing to the writer thread after the first slow one.
 
 use std::time::Duration;
 
@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn a_slow_write_resets_the_count_of_fast_writes() {
-        let (mut disk_speed, fast) = (DiskSpeed::default(), MAX_FAST_WRITE / 10);
+        let mut disk_speed = DiskSpeed::default();
+        let fast = MAX_FAST_WRITE / 10;
         for _ in 0..REQUIRED_FAST_WRITES {
             assert!(!disk_speed.is_fast());
             disk_speed.record_write(fast);

@@ -1,5 +1,5 @@
-//! Runs a replica (a controller's copy of the Raft log, with the state) on its own thread: passes inputs to the
-//! core, which makes all decisions, and executes the effects that it returns.
+//! Runs a replica (a controller's copy of the Raft log, with the state) on its own thread: passes inputs to
+//! the core, which makes all decisions, and executes the effects that it returns.
 
 mod snapshots;
 
@@ -202,11 +202,11 @@ struct Driver<S: StateMachine, D: Store> {
     bytes_since_space_check: usize,
     /// Number of ticks since the start.
     ticks: u64,
-    /// True if the published status has progress of which its watchers were not notified: new log indexes, another amount of
-    /// free disk space, or progress of other members.
+    /// True if the published status has progress of which its watchers were not notified: new log indexes,
+    /// another amount of free disk space, or progress of other members.
     has_unreported_progress: bool,
-    /// True from a tick until the next status is published. Only then are watchers notified if nothing but progress has
-    /// changed.
+    /// True from a tick until the next status is published. Only then are watchers notified if nothing but
+    /// progress has changed.
     is_progress_due: bool,
     /// Thread that creates a snapshot.
     snapshot_thread: Option<JoinHandle<()>>,
@@ -314,7 +314,9 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         first: Option<Request<S::Output>>,
         queue: &mut mpsc::Receiver<Request<S::Output>>,
     ) -> bool {
-        let (mut commands, mut reservations, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut reservations = Vec::new();
+        let mut bytes = 0;
         let mut next = first.or_else(|| queue.try_recv().ok());
         let mut is_running = true;
         while let Some(request) = next {
@@ -375,7 +377,8 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         };
         match stepped {
             Ok(()) => {}
-            // This replica has lost entries that it had acknowledged. A user has to remove this controller and join it again.
+            // This replica has lost entries that it had acknowledged. A user has to remove this controller
+            // and join it again.
             Err(error @ StepError::LogLost { .. }) => {
                 tracing::error!(%error, "rejected a message from the leader");
             }
@@ -384,8 +387,8 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
     }
 
     /// Executes the effects that the core requests, and publishes the new status. Returns whether messages
-    /// were sent. These may be sent before the writes start: the core holds back messages that depend on a write until it is
-    /// durable.
+    /// were sent. These may be sent before the writes start: the core holds back messages that depend on a
+    /// write until it is durable.
     fn execute_effects(&mut self) -> Result<bool, RaftFailure> {
         let effects = self.core.poll()?;
         let sent_messages = !effects.messages.is_empty();
@@ -430,7 +433,8 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         }
     }
 
-    /// Publishes the replica's status. If nothing but progress has changed, notifies watchers only after a tick.
+    /// Publishes the replica's status. If nothing but progress has changed, notifies watchers only after a
+    /// tick.
     fn publish_status(&mut self) {
         let status = self.core.status();
         let is_progress_due = std::mem::take(&mut self.is_progress_due);

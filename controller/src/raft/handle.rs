@@ -96,7 +96,8 @@ impl<T: Send + 'static> RaftHandle<T> {
         if command.is_empty() {
             return Err(ProposeError::Empty);
         }
-        let (size, limit) = (command.len(), self.max_command_bytes);
+        let size = command.len();
+        let limit = self.max_command_bytes;
         if size > limit {
             return Err(ProposeError::TooLarge { size, limit });
         }
@@ -209,8 +210,8 @@ impl<T: Send + 'static> RaftHandle<T> {
         self.change(MembershipRequest::Remove { id }).await
     }
 
-    /// Requests a membership change. Like [`RaftHandle::transfer_leader`], this waits while the queue is full. Commands
-    /// and reads, of which there can be many, are rejected instead.
+    /// Requests a membership change. Like [`RaftHandle::transfer_leader`], this waits while the queue is
+    /// full. Commands and reads, of which there can be many, are rejected instead.
     async fn change(&self, request: MembershipRequest) -> Result<Members, ChangeError> {
         let (reply, response) = create_reply();
         if self.requests.send(Request::Change(request, reply)).await.is_err() {

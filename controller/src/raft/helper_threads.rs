@@ -1,5 +1,5 @@
-//! Starts the threads that write the log and handle snapshots for a Raft replica. The replica waits for their results,
-//! so a panic in one of them stops the replica.
+//! Starts the threads that write the log and handle snapshots for a Raft replica. The replica waits for their
+//! results, so a panic in one of them stops the replica.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,8 +10,8 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::driver::Event;
 use super::state_machine::StateMachine;
 
-/// Starts a thread that runs `work`, and then sends the returned event to the replica, if there is one. `work` can send
-/// earlier events itself.
+/// Starts a thread that runs `work`, and then sends the returned event to the replica, if there is one.
+/// `work` can send earlier events itself.
 pub(super) fn spawn<S: StateMachine>(
     name: &str,
     events: UnboundedSender<Event<S>>,

@@ -1,5 +1,5 @@
-//! Reads the log of a stopped replica (`wharf-controller inspect`), or replaces it with a new log with one member, to
-//! recover a cluster that has lost most of its replicas or to restore a backup.
+//! Reads the log of a stopped replica (`wharf-controller inspect`), or replaces it with a new log with one
+//! member, to recover a cluster that has lost most of its replicas or to restore a backup.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -146,7 +146,8 @@ impl<'a> OfflineLog<'a> {
         last: u64,
         mut visit: impl FnMut(u64, u64, EntryContent) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (mut next, last) = (first.max(self.first()), last.min(self.last()));
+        let mut next = first.max(self.first());
+        let last = last.min(self.last());
         while next <= last {
             for entry in self.store.entries(next, last + 1, READ_BYTES)? {
                 next = entry.index + 1;
@@ -156,8 +157,8 @@ impl<'a> OfflineLog<'a> {
         Ok(())
     }
 
-    /// Replaces the log atomically with one that starts in `term` with the snapshot that `state` writes. This replica
-    /// is the only member in the new log.
+    /// Replaces the log atomically with one that starts in `term` with the snapshot that `state` writes. This
+    /// replica is the only member in the new log.
     ///
     /// # Errors
     /// When the log cannot be written.
@@ -251,8 +252,8 @@ mod tests {
         assert_eq!(choose_recovery_term(7, 0), TERM_STEP);
         assert_eq!(choose_recovery_term(TERM_STEP, 0), 2 * TERM_STEP);
         let day = 24 * 3600 * 1000;
-        let (first, second) =
-            (choose_recovery_term(7, EARLIEST_TIME + day), choose_recovery_term(7, EARLIEST_TIME + day + 1));
+        let first = choose_recovery_term(7, EARLIEST_TIME + day);
+        let second = choose_recovery_term(7, EARLIEST_TIME + day + 1);
         // A recovery one millisecond later gets a much higher term.
         assert!(first > TERM_STEP && second > first + 1000);
         // The term also increases if the clock was set back.

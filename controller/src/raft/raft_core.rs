@@ -1,6 +1,6 @@
-//! The core of a replica: all of its decisions, without I/O, clock or threads. Its inputs are requests, messages,
-//! ticks and completed writes; its outputs are [`Effects`]. The driver runs it on a thread with a disk and a
-//! network. Tests run several cores in one thread and control delays, losses and torn writes.
+//! The core of a replica: all of its decisions, without I/O, clock or threads. Its inputs are requests,
+//! messages, ticks and completed writes; its outputs are [`Effects`]. The driver runs it on a thread with a
+//! disk and a network. Tests run several cores in one thread and control delays, losses and torn writes.
 //!
 //! Safety rules:
 //! - Followers and candidates send a message only after all earlier changes are durable. A leader sends
@@ -10,7 +10,8 @@
 //! - Writes are confirmed in the order in which they were returned.
 //!
 //! Parts of the core:
-//! - `proposals`: commands and membership changes until their entries are applied; `reads`: linearizable reads
+//! - `proposals`: commands and membership changes until their entries are applied; `reads`: linearizable
+//!   reads
 //! - `ready`: turns the output of raft-rs into effects; `pending`: writes that are not durable yet
 //! - `apply`: applies committed entries; `membership`: changes the members
 //! - `snapshots`: creates, receives and restores snapshots
@@ -134,8 +135,8 @@ pub struct RaftCore<S: StateMachine, D: Store> {
     members: ConfState,
     /// Term in which this replica last withdrew its candidacy.
     withdrawn_in_term: Option<u64>,
-    /// Time of the last message from each replica that leads or responds. (raft-rs has a flag of its own, but resets it at each
-    /// quorum check until the next response. In between, every member would look inactive.)
+    /// Time of the last message from each replica that leads or responds. (raft-rs has a flag of its own, but
+    /// resets it at each quorum check until the next response. In between, every member would look inactive.)
     last_heard: HashMap<u64, u64>,
     pending_writes: PendingWrites,
     apply_queue: ApplyQueue<S::Output>,
@@ -158,11 +159,13 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         if loaded.id != config.id {
             return Err(CoreError::WrongId { found: loaded.id, expected: config.id });
         }
-        let (mut applied, mut snapshot_bytes) = (0, 0);
+        let mut applied = 0;
+        let mut snapshot_bytes = 0;
         if let Some(record) = &loaded.snapshot {
             let job = RestoreJob::<S> { record: record.clone(), decode: machine.decoder() };
             machine.restore(record.index, job.run(&*store).result?);
-            (applied, snapshot_bytes) = (record.index, record.bytes);
+            applied = record.index;
+            snapshot_bytes = record.bytes;
         }
         let members = loaded.snapshot.as_ref().map(|record| record.conf_state.clone()).unwrap_or_default();
         // Number of starts of this replica, which makes the ids of its reads unique.
@@ -233,7 +236,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             self.last_heard.insert(message.from, self.now);
         }
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.reject {
-            // This is the sign of life of a follower that waits for its disk. raft-rs would send it further entries.
+            // This is the sign of life of a follower that waits for its disk. raft-rs would send it further
+            // entries.
             if message.term == self.raw.raft.term
                 && let Some(progress) = self.raw.raft.mut_prs().get_mut(message.from)
             {
@@ -244,7 +248,9 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         let raft = &self.raw.raft;
         let last = raft.raft_log.last_index();
         if message.term >= raft.term {
-            let (from, index, expected) = (message.from, message.index, message.commit);
+            let from = message.from;
+            let index = message.index;
+            let expected = message.commit;
             match message.get_msg_type() {
                 // A heartbeat contains a commit index up to which this replica has acknowledged all entries.
                 MessageType::MsgHeartbeat if expected > last => {
@@ -253,8 +259,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
                 MessageType::MsgAppendResponse if !message.reject && index > last => {
                     return Err(StepError::BeyondLog { from, index, last });
                 }
-                // The leader asks this replica to start an election. The leader repeats the request, so it can be
-                // ignored for now.
+                // The leader asks this replica to start an election. The leader repeats the request, so it
+                // can be ignored for now.
                 MessageType::MsgTimeoutNow if !self.may_start_election() => return Ok(()),
                 _ => {}
             }
@@ -299,7 +305,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// Appends entries as leader. Returns the index of the first one and the term.
     fn append(&mut self, entries: Vec<Entry>) -> Result<(u64, u64), ProposeError> {
         let raft = &mut self.raw.raft;
-        let (first, term) = (raft.raft_log.last_index() + 1, raft.term);
+        let first = raft.raft_log.last_index() + 1;
+        let term = raft.term;
         let message = Message {
             msg_type: MessageType::MsgPropose as i32,
             from: self.config.id,
@@ -357,8 +364,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// was removed without knowing it.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
-        let (leader, max_ticks) =
-            (self.raw.raft.leader_id, self.config.election_ticks + self.config.election_jitter.end);
+        let leader = self.raw.raft.leader_id;
+        let max_ticks = self.config.election_ticks + self.config.election_jitter.end;
         let is_active = leader == self.config.id || self.was_heard_within(leader, max_ticks);
         (leader != 0 && is_active).then_some(leader)
     }

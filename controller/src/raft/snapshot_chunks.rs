@@ -137,7 +137,8 @@ fn decode_chunk(bytes: &[u8]) -> Result<Chunk<'_>> {
     ensure!(payload.len() <= MAX_CHUNK_BYTES, "{MALFORMED}: it is too long");
     ensure!(u32::from_le_bytes(*checksum) == crc32fast::hash(payload), "{MALFORMED}: its checksum is wrong");
     ensure!(last <= 1, "{MALFORMED}: its `last` field is neither 0 nor 1");
-    let (transfer, sequence) = (u64::from_le_bytes(*transfer), u32::from_le_bytes(*sequence));
+    let transfer = u64::from_le_bytes(*transfer);
+    let sequence = u32::from_le_bytes(*sequence);
     Ok(Chunk { transfer, sequence, last: last == 1, payload })
 }
 

@@ -65,8 +65,8 @@ pub trait StateMachine: Send + 'static {
     /// from the others without the command.
     fn apply(&mut self, index: u64, term: u64, command: &[u8]) -> Result<Self::Output, ApplyError>;
 
-    /// Returns whether the commands since the last batch were so much work that the replica has to answer its peers before
-    /// it applies further ones.
+    /// Returns whether the commands since the last batch were so much work that the replica has to answer its
+    /// peers before it applies further ones.
     fn is_batch_full(&self) -> bool {
         false
     }
@@ -81,7 +81,8 @@ pub trait StateMachine: Send + 'static {
     /// The snapshot has to contain the members and their contexts.
     fn membership_changed(&mut self, index: u64, members: &ConfState, changed: &[MemberChange]);
 
-    /// Returns the size of the entries, in bytes, that take about as long to apply as this state takes to write and read.
+    /// Returns the size of the entries, in bytes, that take about as long to apply as this state takes to
+    /// write and read.
     fn estimate_snapshot_cost(&self) -> u64 {
         0
     }

@@ -1,11 +1,12 @@
 //! Defines the durable log of a replica. [`LogStore`] implements it on a real disk; tests also use a
 //! simulated one.
 //!
-//! The replica's core (`raft_core`) never writes. It returns [`Batch`]es, which the driver (`driver`) writes in
-//! order and then confirms. Reads are only needed for entries that are no longer in memory.
+//! The replica's core (`raft_core`) never writes. It returns [`Batch`]es, which the driver (`driver`) writes
+//! in order and then confirms. Reads are only needed for entries that are no longer in memory.
 //!
-//! * `redb_store`: [`LogStore`], which consists of a database and a `journal` in one file; `codec`: the format of its
-//!   records; `load`: reads and checks them at start; `overlay`: opens a log without changing it
+//! * `redb_store`: [`LogStore`], which consists of a database and a `journal` in one file; `codec`: the
+//!   format of its records; `load`: reads and checks them at start; `overlay`: opens a log without changing
+//!   it
 //! * `view`: the log as raft-rs sees it, with the newest entries in memory; `terms`: the term of each entry
 //! * `snapshot_io`: writes and reads snapshots in chunks
 //! * `error`: errors of the store, with advice for the operator
@@ -70,8 +71,8 @@ pub struct Batch {
     pub snapshot: Option<SnapshotRecord>,
     /// Last position to delete from the start of the log.
     pub compact: Option<LogPosition>,
-    /// True if all existing entries have to be deleted first, because a snapshot from the leader, a recovery or a backup
-    /// replaces them. The log then starts after `compact`.
+    /// True if all existing entries have to be deleted first, because a snapshot from the leader, a recovery
+    /// or a backup replaces them. The log then starts after `compact`.
     pub reset: bool,
     /// Entries to append. Existing entries from the first one's index on are deleted.
     pub entries: Vec<EncodedEntry>,
@@ -90,8 +91,8 @@ impl Batch {
 pub struct LoadedLog {
     /// Id of the replica that owns the store.
     pub id: u64,
-    /// Number of times that a replica was started from the store, including this one. Reads are numbered with it, so that
-    /// responses to reads from before a restart are ignored.
+    /// Number of times that a replica was started from the store, including this one. Reads are numbered with
+    /// it, so that responses to reads from before a restart are ignored.
     pub incarnation: u64,
     /// Term, vote and commit index.
     pub hard_state: HardState,
@@ -130,8 +131,8 @@ pub trait Store: Send + Sync + 'static {
     /// When writing fails. The batches may or may not be written then, so the replica has to stop.
     fn persist(&self, batches: &[Batch]) -> Result<(), StoreError>;
 
-    /// Returns whether [`Store::persist`] could currently write this batch with one small write. The driver may
-    /// then write it itself, without the writer thread.
+    /// Returns whether [`Store::persist`] could currently write this batch with one small write. The driver
+    /// may then write it itself, without the writer thread.
     fn is_small_append(&self, batch: &Batch) -> bool;
 
     /// Returns entries from `low` up to but not including `high`: at least one, and then as many as fit into

@@ -44,7 +44,9 @@ fn run<S: StateMachine>(
     events: &UnboundedSender<Event<S>>,
 ) -> Result<(), StoreError> {
     while let Ok(first) = requests.recv() {
-        let (mut batches, mut discard, mut last) = (Vec::new(), Vec::new(), None);
+        let mut batches = Vec::new();
+        let mut discard = Vec::new();
+        let mut last = None;
         for item in std::iter::once(first).chain(std::iter::from_fn(|| requests.try_recv().ok())) {
             match item {
                 WriterRequest::Write(write) => {

@@ -64,8 +64,10 @@ async fn controllers_find_each_other_after_all_addresses_have_changed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_controller_that_advertises_its_previous_address_is_reported() {
     let mut cluster = Cluster::start(3).await;
-    let (leader, moved) = (cluster.leader().await, cluster.follower().await);
-    let (previous, address) = (cluster.address(moved), format!("127.0.0.1:{}", find_free_port()));
+    let leader = cluster.leader().await;
+    let moved = cluster.follower().await;
+    let previous = cluster.address(moved);
+    let address = format!("127.0.0.1:{}", find_free_port());
     cluster.kill(moved).await;
     cluster.settings[moved].listen = address.parse().unwrap();
     cluster.restart(moved).await;

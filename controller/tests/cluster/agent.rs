@@ -33,7 +33,8 @@ use wharf_proto::v1::{
 pub struct AgentState {
     /// Assigned tasks.
     pub assigned: BTreeMap<String, AssignedTask>,
-    /// Generation of the assignment: the leader's term, the session, and the number of the assignment in the session.
+    /// Generation of the assignment: the leader's term, the session, and the number of the assignment in the
+    /// session.
     pub generation: Option<Generation>,
     /// Number of sessions that were accepted.
     pub sessions: u32,
@@ -78,8 +79,8 @@ pub enum Behavior {
     Normal,
     /// The agent keeps its session, but starts new tasks only when it works normally again.
     StartsNoTasks,
-    /// The agent keeps its session, but sends no heartbeats and reports. It reports tasks that it receives meanwhile only
-    /// after the next full assignment.
+    /// The agent keeps its session, but sends no heartbeats and reports. It reports tasks that it receives
+    /// meanwhile only after the next full assignment.
     Silent,
     /// The agent is disconnected.
     Disconnected,
@@ -136,7 +137,8 @@ impl Agent {
 
     /// Keeps a session open as the node with these credentials.
     pub fn with_identity(cluster: &Cluster, name: &str, cell: CredentialsCell) -> Self {
-        // Controllers reject a second agent with the same identity, which they recognize by the id of its process.
+        // Controllers reject a second agent with the same identity, which they recognize by the id of its
+        // process.
         static PROCESSES: AtomicU32 = AtomicU32::new(0);
         let process = PROCESSES.fetch_add(1, Ordering::Relaxed).to_string();
         let dialer = Dialer::new(cluster.addresses(), cell.clone());
@@ -160,7 +162,8 @@ impl Agent {
         self.behavior.send_replace(behavior);
     }
 
-    /// Ends the session, and waits for that: the agent sees only its latest behavior, so it could miss a short one.
+    /// Ends the session, and waits for that: the agent sees only its latest behavior, so it could miss a
+    /// short one.
     pub async fn disconnect(&self) {
         self.set_behavior(Behavior::Disconnected);
         self.wait("the end of the session", |state| !state.has_session).await;
@@ -195,8 +198,8 @@ async fn keep_session(
     }
 }
 
-/// Opens a session, and answers the controller's messages until the session ends. Each session uses one controller,
-/// which redirects the agent if it is not the leader.
+/// Opens a session, and answers the controller's messages until the session ends. Each session uses one
+/// controller, which redirects the agent if it is not the leader.
 async fn run_session(
     hello: &Hello,
     dialer: &Dialer,
@@ -308,7 +311,8 @@ fn apply_message(state: &mut AgentState, message: Incoming, behavior: Behavior) 
         }
         Incoming::Difference(difference) => {
             state.differences += 1;
-            let (now, before) = (difference.generation.unwrap(), state.generation.unwrap());
+            let now = difference.generation.unwrap();
+            let before = state.generation.unwrap();
             assert_eq!(
                 (now.term, now.session, now.sequence),
                 (before.term, before.session, before.sequence + 1)
@@ -381,14 +385,15 @@ pub const UNREACHABLE: &str = "unreachable";
 /// Ends an interaction that waits for a container.
 pub static END_OF_WAIT: Notify = Notify::const_new();
 
-/// Opens the requested stream. Every task has two log lines, one second apart, and every other interaction ends at once with
-/// exit code 7. For builds, no stream is opened.
+/// Opens the requested stream. Every task has two log lines, one second apart, and every other interaction
+/// ends at once with exit code 7. For builds, no stream is opened.
 async fn answer_request(address: String, cell: CredentialsCell, request: OpenStream, digest: Option<String>) {
     let is_wait = matches!(&request.what, Some(What::Interaction(TaskInteraction { interaction: Some(interaction), .. }))
         if matches!(interaction.what, Some(interaction::What::Wait(_))));
     let data = match request.what {
         Some(What::Logs(logs)) => {
-            // The times of different tasks differ by nanoseconds, so merging their logs has to interleave the lines.
+            // The times of different tasks differ by nanoseconds, so merging their logs has to interleave the
+            // lines.
             let base: u64 = logs.task.bytes().map(u64::from).sum();
             let line = |at: u64| LogEntry {
                 stream: "stdout".to_owned(),

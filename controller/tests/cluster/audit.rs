@@ -74,8 +74,8 @@ pub async fn connect_user(cluster: &Cluster, member: usize, role: &str) -> Chann
     else {
         panic!("no account")
     };
-    let (authority, key) =
-        (Authority::from_pem(&info.ca_cert, &info.ca_key).unwrap(), KeyAndRequest::generate().unwrap());
+    let authority = Authority::from_pem(&info.ca_cert, &info.ca_key).unwrap();
+    let key = KeyAndRequest::generate().unwrap();
     let identity = Identity::new(&info.id, Role::User, &account.id).unwrap();
     let certificate = authority
         .issue(
@@ -95,9 +95,10 @@ async fn changes_refusals_and_secrets_are_recorded_through_a_follower() {
     let cluster = Cluster::start(2).await;
     wait_for_audit(&cluster).await;
     let follower = cluster.follower().await;
-    let (admin, alice) = (connect_admin(&cluster, follower).await, connect_viewer(&cluster, follower).await);
-    let (mut client, mut viewer) =
-        (ControlApiClient::new(admin.clone()), ControlApiClient::new(alice.clone()));
+    let admin = connect_admin(&cluster, follower).await;
+    let alice = connect_viewer(&cluster, follower).await;
+    let mut client = ControlApiClient::new(admin.clone());
+    let mut viewer = ControlApiClient::new(alice.clone());
     apply(&mut client, v1::StackSpec { name: "shop".to_owned(), ..create_web_stack(0) }).await.unwrap();
     let secret = v1::StoreFileRequest {
         request_id: new_request_id(),
@@ -189,7 +190,8 @@ type Received = Arc<Mutex<Option<String>>>;
 
 async fn serve_log(listener: TcpListener, received: Received) {
     loop {
-        let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut head = String::new();
         while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.is_ok_and(|read| read > 0) {}
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
@@ -210,10 +212,12 @@ async fn serve_log(listener: TcpListener, received: Received) {
 async fn the_log_server_gets_all_entries_after_its_outage_and_a_change_of_the_leader() {
     let mut cluster = Cluster::start(3).await;
     wait_for_audit(&cluster).await;
-    let (listener, received) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Received::default());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let received = Received::default();
     let url = format!("http://{}/log?key=hunter2", listener.local_addr().unwrap());
     tokio::spawn(serve_log(listener, received.clone()));
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let audit = AuditApiClient::new(connect_admin(&cluster, follower).await);
     let request = v1::SetAuditServerRequest {
         request_id: new_request_id(),

@@ -31,7 +31,8 @@ impl BackgroundWriter {
     pub fn start(cluster: &Cluster) -> Self {
         let cell = CredentialsCell::new(cluster.context().credentials().unwrap());
         let addresses = Arc::new(Mutex::new(cluster.addresses()));
-        let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let acknowledged = Arc::new(AtomicU64::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
         let task = tokio::spawn(write(cell, addresses.clone(), acknowledged.clone(), stop.clone()));
         BackgroundWriter { acknowledged, addresses, stop, task }
     }

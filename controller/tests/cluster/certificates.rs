@@ -77,8 +77,8 @@ async fn wait_for_admin(
 async fn a_revoked_identity_loses_its_streams_and_renewals() {
     let cluster = Cluster::start(2).await;
     wait_for_audit(&cluster).await;
-    let (first, leaked) =
-        (wait_for_admin(&cluster, 0, |_| true).await, wait_for_admin(&cluster, 1, |_| true).await);
+    let first = wait_for_admin(&cluster, 0, |_| true).await;
+    let leaked = wait_for_admin(&cluster, 1, |_| true).await;
     assert_ne!(first.identity(), leaked.identity());
     let follower = cluster.follower().await;
     let renewed = renew(&leaked, connect_as(&cluster, follower, &leaked).await).await.unwrap();
@@ -157,15 +157,18 @@ async fn a_revoked_identity_loses_its_streams_and_renewals() {
 async fn a_rotation_survives_the_loss_of_the_leader_and_ends_the_trust_in_the_old_authority() {
     let mut cluster = Cluster::start(3).await;
     wait_for_audit(&cluster).await;
-    let (old_admin, old_token) = (cluster.context().credentials().unwrap(), cluster.token("registry").await);
+    let old_admin = cluster.context().credentials().unwrap();
+    let old_token = cluster.token("registry").await;
     let registry = CredentialsCell::new(join_registry(&cluster, &old_token, "registry").await.unwrap());
     let directory = IdentityDirectory::new(cluster.directory().join("registry"));
     let renewal =
         spawn_renewal(registry.clone(), directory, Dialer::new(cluster.addresses(), registry.clone()));
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let old_connection = connect_admin(&cluster, follower).await;
     let api = CertificateApiClient::new(old_connection.clone());
-    // Uses are recorded a moment later, and the killed leader would lose them. Real registries keep making calls.
+    // Uses are recorded a moment later, and the killed leader would lose them. Real registries keep making
+    // calls.
     wait_for("the recorded uses", || async {
         let listed =
             api.clone().list_certificates(v1::ListCertificatesRequest {}).await.unwrap().into_inner();

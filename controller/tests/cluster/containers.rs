@@ -1,5 +1,5 @@
-//! Standalone containers (`docker run`), created by clients of the cluster and by agents for the users of their sockets, and
-//! containers of `wharf run`.
+//! Standalone containers (`docker run`), created by clients of the cluster and by agents for the users of
+//! their sockets, and containers of `wharf run`.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,8 @@ async fn start(count: usize) -> Cluster {
     cluster
 }
 
-/// Returns the template of a standalone container. Its stored request, which only Docker's API reads, is any 100 bytes.
+/// Returns the template of a standalone container. Its stored request, which only Docker's API reads, is any
+/// 100 bytes.
 fn create_template() -> TaskTemplate {
     let lifecycle = Lifecycle { request: vec![7; 100].into(), ..Lifecycle::default() };
     let container = ContainerSpec {
@@ -334,7 +335,8 @@ async fn create_at_node(
     Ok((created.service.expect("a service"), created.task.expect("a task")))
 }
 
-/// Sends a request to the cluster's endpoint of Docker's API, as a container on the agent's node. Returns the response.
+/// Sends a request to the cluster's endpoint of Docker's API, as a container on the agent's node. Returns the
+/// response.
 async fn open_tunnel(cluster: &Cluster, agent: &Agent) -> (Sender<EngineData>, Streaming<EngineData>) {
     let (sender, requests) = tokio::sync::mpsc::channel(1);
     let request = b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n".to_vec();
@@ -392,8 +394,8 @@ fn admin_cell(cluster: &Cluster) -> wharf_identity::CredentialsCell {
     wharf_identity::CredentialsCell::new(cluster.context().credentials().unwrap())
 }
 
-/// Starts a run (`wharf run`), and returns the frames for its client. The client sends nothing more, but its stream
-/// stays open until the returned sender is dropped.
+/// Starts a run (`wharf run`), and returns the frames for its client. The client sends nothing more, but its
+/// stream stays open until the returned sender is dropped.
 async fn start_run(client: &mut Client, name: &str) -> (Sender<ClientFrame>, Streaming<ServerFrame>) {
     let mut template = create_template();
     // Only standalone containers have a lifecycle.
@@ -431,7 +433,8 @@ async fn a_run_is_removed_if_its_node_does_not_start_it_for_its_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_is_removed_if_leadership_moves_before_its_client_is_attached() {
     let cluster = start(2).await;
-    let (leader, next) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let next = cluster.follower().await;
     let mut client = cluster.client(leader).await;
     let (_open, mut responses) = start_run(&mut client, "once").await;
     let note = responses.message().await.unwrap().and_then(|frame| frame.frame);

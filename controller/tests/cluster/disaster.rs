@@ -181,7 +181,8 @@ async fn agents_reconnect_to_a_cluster_restored_from_a_backup() {
     cluster.restart(restored).await;
     assert_eq!(list_task_ids(&wait_for_running(&cluster.client(restored).await, 4).await), now);
     cluster.kill(restored).await;
-    let (mut other, settings) = (bytes, cluster.settings[restored].clone());
+    let mut other = bytes;
+    let settings = cluster.settings[restored].clone();
     *other.last_mut().unwrap() ^= 1;
     fs::write(&file, other).unwrap();
     let refused = start_controller(settings).await.err().expect("another backup");

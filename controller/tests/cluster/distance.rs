@@ -41,7 +41,8 @@ async fn forward_slowly(listener: TcpListener, target: String) {
     while let Ok((near, _)) = listener.accept().await {
         let Ok(far) = TcpStream::connect(&target).await else { continue };
         near.set_nodelay(true).and_then(|()| far.set_nodelay(true)).unwrap();
-        let ((from_near, to_near), (from_far, to_far)) = (near.into_split(), far.into_split());
+        let (from_near, to_near) = near.into_split();
+        let (from_far, to_far) = far.into_split();
         tokio::spawn(delay_data(from_near, to_far));
         tokio::spawn(delay_data(from_far, to_near));
     }

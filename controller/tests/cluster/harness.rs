@@ -31,8 +31,8 @@ pub const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_millis(200),
     missed_heartbeats: 10,
     missed_if_unreachable: 10,
-    // Delay before nodes that vanish together count as down. It is longer than any test. Tests about the end of this
-    // time set a shorter one.
+    // Delay before nodes that vanish together count as down. It is longer than any test. Tests about the end
+    // of this time set a shorter one.
     mass_loss_hold: Duration::from_secs(600),
     certificate_lifetime: Duration::from_secs(3600),
 };
@@ -49,8 +49,8 @@ pub async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, mut probe: i
     }
 }
 
-/// Starts a controller. While another test starts a program, its process has copies of all open files of this one. So the log and the
-/// port of a controller that has just stopped can still be in use.
+/// Starts a controller. While another test starts a program, its process has copies of all open files of this
+/// one. So the log and the port of a controller that has just stopped can still be in use.
 pub async fn start_controller(settings: Settings) -> anyhow::Result<Controller> {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
@@ -97,8 +97,9 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster with one controller of the feature level `max_feature_level`. `first_entry` becomes the first
-    /// entry of its log: the file `founding` holds this entry, as after an interrupted creation of the cluster.
+    /// Starts a cluster with one controller of the feature level `max_feature_level`. `first_entry` becomes
+    /// the first entry of its log: the file `founding` holds this entry, as after an interrupted creation of
+    /// the cluster.
     pub async fn with_first_entry(first_entry: &[u8], max_feature_level: Level) -> Self {
         let mut cluster = Self::empty();
         cluster.max_feature_level = max_feature_level;
@@ -272,7 +273,8 @@ pub fn find_free_port() -> u16 {
         // try the same ports.
         let next = NEXT.fetch_add(1, Ordering::Relaxed) + std::process::id() * 61;
         let port = 10_000 + (next % 20_000) as u16;
-        // Each test has a process of its own. The UDP port with the same number reserves the port until this one ends.
+        // Each test has a process of its own. The UDP port with the same number reserves the port until this
+        // one ends.
         if let Ok(reservation) = std::net::UdpSocket::bind(("127.0.0.1", port))
             && std::net::TcpListener::bind(("127.0.0.1", port)).is_ok()
         {

@@ -145,10 +145,8 @@ async fn a_certificate_of_another_role_is_refused() {
     let cluster = Cluster::start(1).await;
     let agent = Agent::start(&cluster, "one").await;
     let admin = CredentialsCell::new(cluster.context().credentials().unwrap());
-    let (as_agent, as_admin) = (
-        connect(&cluster.address(0), &agent.cell).await.unwrap(),
-        connect(&cluster.address(0), &admin).await.unwrap(),
-    );
+    let as_agent = connect(&cluster.address(0), &agent.cell).await.unwrap();
+    let as_admin = connect(&cluster.address(0), &admin).await.unwrap();
     let get = GetRequest { kind: Kind::Node.into(), ..GetRequest::default() };
     let refused = ControlApiClient::new(as_agent.clone()).get(get).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
@@ -249,7 +247,8 @@ async fn admins_certificates_are_valid_for_a_year_and_every_controller_has_one()
     assert_eq!(renewed.identity(), admin.identity());
     assert!(renewed.not_after() > SystemTime::now() + NEARLY_A_YEAR);
 
-    // The first context is elsewhere, as with `--admin-context`. The second controller has joined the cluster.
+    // The first context is elsewhere, as with `--admin-context`. The second controller has joined the
+    // cluster.
     for settings in &cluster.settings {
         let path = settings.data_dir.join("admin.json");
         let context =

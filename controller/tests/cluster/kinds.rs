@@ -1,4 +1,5 @@
-//! Accounts, routes and certificates in `Get` and `Watch`, compared with their own calls, and the causes of errors.
+//! Accounts, routes and certificates in `Get` and `Watch`, compared with their own calls, and the causes of
+//! errors.
 
 use tonic::{Code, Status, Streaming, transport::Channel};
 
@@ -51,7 +52,8 @@ async fn apply_route(admin: &Channel, stack: &str, host: &str) {
 async fn only_admins_read_accounts_and_never_their_secrets() {
     let cluster = Cluster::start(1).await;
     wait_for_audit(&cluster).await;
-    let (admin, alice) = (connect_admin(&cluster, 0).await, connect_viewer(&cluster, 0).await);
+    let admin = connect_admin(&cluster, 0).await;
+    let alice = connect_viewer(&cluster, 0).await;
     let mut changes = watch(&admin, Kind::Account).await;
     let hash = "ab".repeat(32);
     let account = v1::Account {
@@ -97,7 +99,8 @@ async fn only_admins_read_accounts_and_never_their_secrets() {
 async fn users_read_the_routes_and_certificates_of_their_stacks() {
     let cluster = Cluster::start(1).await;
     wait_for_audit(&cluster).await;
-    let (admin, alice) = (connect_admin(&cluster, 0).await, connect_viewer(&cluster, 0).await);
+    let admin = connect_admin(&cluster, 0).await;
+    let alice = connect_viewer(&cluster, 0).await;
     let mut changes = watch(&alice, Kind::Route).await;
     apply_route(&admin, "bank", "bank.test").await;
     apply_route(&admin, "shop", "shop.test").await;

@@ -1,4 +1,5 @@
-//! Limits that hold whatever a client sends: for the files of projects, and for strangers at the console's host name.
+//! Limits that hold whatever a client sends: for the files of projects, and for strangers at the console's
+//! host name.
 
 use std::collections::BTreeMap;
 
@@ -28,15 +29,18 @@ fn get_mounts(service: &mut v1::ServiceSpec) -> &mut Vec<v1::Mount> {
     &mut service.template.as_mut().unwrap().container.as_mut().unwrap().mounts
 }
 
-/// Returns a stack with a mount for each name, whose only file repeats one chunk. The file `a` hides them in the project's listing.
+/// Returns a stack with a mount for each name, whose only file repeats one chunk. The file `a` hides them in
+/// the project's listing.
 fn create_stack_with_files(names: &[&str], mebibytes: usize) -> v1::StackSpec {
     let hiding = ProjectEntry { path: "a".to_owned(), ..Default::default() };
     let layout = Some(v1::ProjectLayout::default());
     let listing = Some(ProjectListing { layout, ..ProjectListing::from_entries([hiding]) });
-    let (mut spec, mut project) = (create_web_stack(1), v1::Project { listing, ..Default::default() });
+    let mut spec = create_web_stack(1);
+    let mut project = v1::Project { listing, ..Default::default() };
     let chunks = vec![digest_chunk(&vec![0; CHUNK_BYTES]); (mebibytes << 20) / CHUNK_BYTES];
     for name in names {
-        let (path, target) = (format!("a/{name}"), format!("/{name}"));
+        let path = format!("a/{name}");
+        let target = format!("/{name}");
         let size = (mebibytes as u64) << 20;
         let file =
             ProjectEntry { path: (*name).to_owned(), size, chunks: chunks.clone(), ..Default::default() };
@@ -72,8 +76,8 @@ fn assert_too_large<T: std::fmt::Debug>(result: Result<T, Status>, limit: &str) 
 async fn repeated_chunks_count_towards_the_limits_of_a_project() {
     let cluster = Cluster::start(1).await;
     cluster.wait_for_newest_level().await;
-    let (mut client, projects) =
-        (cluster.any_client().await, ProjectApiClient::new(connect_as_admin(&cluster).await));
+    let mut client = cluster.any_client().await;
+    let projects = ProjectApiClient::new(connect_as_admin(&cluster).await);
     let upload =
         v1::UploadProjectRequest { stack: "shop".to_owned(), chunks: vec![vec![0; CHUNK_BYTES].into()] };
     wait_for("the cluster has its key", || async {

@@ -68,7 +68,8 @@ async fn requests_to_a_starting_task_wait_for_it() {
     let mut client = cluster.client(0).await;
     apply(&mut client, create_web_stack(1)).await.unwrap();
     agent.wait("its task", |state| !state.assigned.is_empty()).await;
-    let (mut reader, mut executor) = (client.clone(), client.clone());
+    let mut reader = client.clone();
+    let mut executor = client.clone();
     let read = tokio::spawn(async move { read(&mut reader, "shop/web").await });
     let executed = tokio::spawn(async move { exec(&mut executor, "shop/web.1").await });
     // Both requests have arrived when a later one is completed.

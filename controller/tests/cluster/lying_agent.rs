@@ -1,4 +1,5 @@
-//! An agent that lies in every answer changes neither the tasks of other nodes, nor images, traffic or numbers of replicas.
+//! An agent that lies in every answer changes neither the tasks of other nodes, nor images, traffic or
+//! numbers of replicas.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -43,7 +44,8 @@ impl Registry {
         let served = digest.clone();
         let server = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while stream.read_line(&mut head).await.is_ok_and(|length| length > "\r\n".len()) {}
                 let start = match served.lock().as_ref().filter(|_| !head.contains("/tags/list")) {
                     Some(digest) => format!("200 OK\r\nDocker-Content-Digest: {digest}"),
@@ -69,7 +71,8 @@ impl Registry {
         resolve_at(client, &self.host).await
     }
 
-    /// Deploys a service that follows its tag and runs on the liar, and returns the digest of its first update.
+    /// Deploys a service that follows its tag and runs on the liar, and returns the digest of its first
+    /// update.
     async fn follow_tag(&self, client: &mut Client, stack: &str, follow: &str) -> String {
         let image = format!("{}/app:1@{}", self.host, create_digest('0'));
         let mut spec = create_stack(stack, "liar");
@@ -116,7 +119,8 @@ async fn an_agent_that_lies_in_every_answer_decides_nothing_for_other_nodes() {
     cluster.wait_for_newest_level().await;
     let mut client = cluster.any_client().await;
     // The liar has the lowest id, and so comes first among equals.
-    let (liar, honest) = (Agent::start(&cluster, "liar").await, Agent::start(&cluster, "honest").await);
+    let liar = Agent::start(&cluster, "liar").await;
+    let honest = Agent::start(&cluster, "honest").await;
     liar.state.lock().digest = Some(create_digest('f'));
     liar.state.lock().milli_requests = Some(u64::MAX);
 
@@ -205,7 +209,8 @@ async fn reports_change_no_tasks_and_no_replicas(client: &mut Client, liar: &Age
     honest.wait("a task and a proxy", |state| state.assigned.len() == 1 && state.has_proxy).await;
     assert!(!liar.state.lock().has_proxy);
 
-    // The leader reads the messages of a session in order, so the acknowledgement also covers the counts of requests.
+    // The leader reads the messages of a session in order, so the acknowledgement also covers the counts of
+    // requests.
     liar.wait("a report of requests", |state| state.load_reports > 0).await;
     let task = honest.state.lock().assigned.values().next().unwrap().clone();
     let failure = TaskReport { state: "failed".to_owned(), pid: None, ..report(&task) };

@@ -1,6 +1,7 @@
-//! Many nodes that become unreachable at once: more than a third of all nodes, and at least two, within about the timeout
-//! of a node (2 s with `TIMINGS`). Their tasks are not replaced until an operator declares the nodes down, or until no
-//! node has changed for `Timings::mass_loss_hold` (longer than any test with `TIMINGS`).
+//! Many nodes that become unreachable at once: more than a third of all nodes, and at least two, within about
+//! the timeout of a node (2 s with `TIMINGS`). Their tasks are not replaced until an operator declares the
+//! nodes down, or until no node has changed for `Timings::mass_loss_hold` (longer than any test with
+//! `TIMINGS`).
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -92,7 +92,8 @@ async fn a_leader_is_removed_under_load() {
     let writer = BackgroundWriter::start(&cluster);
     writer.wait_for_progress().await;
 
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let name = cluster.settings[leader].name.clone();
     let mut client = cluster.client(follower).await;
     let ended = tokio::spawn(expect_removed(cluster.take_controller(leader)));
@@ -192,9 +193,12 @@ async fn changes_that_would_lose_the_majority_are_refused() {
     let leader = cluster.leader().await;
     let client = cluster.client(leader).await;
     let mut others = (0..3).filter(|member| *member != leader);
-    let (lost, other) = (others.next().unwrap(), others.next().unwrap());
+    let lost = others.next().unwrap();
+    let other = others.next().unwrap();
     let name = |member: usize| cluster.settings[member].name.clone();
-    let (leader_name, lost_name, other_name) = (name(leader), name(lost), name(other));
+    let leader_name = name(leader);
+    let lost_name = name(lost);
+    let other_name = name(other);
     cluster.kill(lost).await;
     wait_until_unreachable(&client, &lost_name).await;
     for (what, refused) in [

@@ -34,7 +34,8 @@ async fn a_missing_name_is_reported() {
     assert_eq!(get(&mut client, request).await.unwrap().len(), 1);
     // A request has to name the kind of the objects.
     assert_eq!(get(&mut client, GetRequest::default()).await.unwrap_err().code(), Code::InvalidArgument);
-    // `list_tasks` adds the kind. A stack that does not exist is no error here, because it only filters the tasks.
+    // `list_tasks` adds the kind. A stack that does not exist is no error here, because it only filters the
+    // tasks.
     let elsewhere = GetRequest { stack: "other".to_owned(), ..GetRequest::default() };
     assert!(list_tasks(&mut client, elsewhere).await.unwrap().is_empty());
 }

@@ -41,7 +41,8 @@ async fn a_registry_learns_which_machines_are_members_and_what_they_push() {
     assert_eq!(members.controller_addresses, cluster.addresses());
     assert_eq!(members.nodes, [MemberNode { id: node.id.clone(), pushes: Vec::new() }]);
 
-    // The agent of this test does not open the requested stream, so the request waits until its client is gone.
+    // The agent of this test does not open the requested stream, so the request waits until its client is
+    // gone.
     let build = Build { name: "r.lan/app:1".to_owned(), ..Build::default() };
     let interaction = Interaction { target: "one".to_owned(), what: Some(interaction::What::Build(build)) };
     let begin = ClientFrame { frame: Some(client_frame::Frame::Begin(interaction)) };

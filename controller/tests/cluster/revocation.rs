@@ -11,7 +11,8 @@ use wharf_proto::v1::{
     control_api_client::ControlApiClient, interaction::What,
 };
 
-/// The node kills the commands of a removed user, and may do so before the controller has ended their streams.
+/// The node kills the commands of a removed user, and may do so before the controller has ended their
+/// streams.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_user_gets_the_reason_instead_of_an_exit_code() {
     let cluster = Cluster::start(1).await;
@@ -27,7 +28,8 @@ async fn a_removed_user_gets_the_reason_instead_of_an_exit_code() {
     let mut alice = ControlApiClient::new(connect_viewer(&cluster, 0).await);
     let mut frames =
         alice.interact(tokio_stream::once(begin).chain(tokio_stream::pending())).await.unwrap().into_inner();
-    let (kind, name) = ("account".to_owned(), "alice".to_owned());
+    let kind = "account".to_owned();
+    let name = "alice".to_owned();
     admin.remove_access(RemoveAccessRequest { request_id: new_request_id(), kind, name }).await.unwrap();
     END_OF_WAIT.notify_one();
     let error = frames.message().await.unwrap_err();

@@ -121,7 +121,8 @@ async fn the_tasks_of_a_silent_node_are_replaced_on_other_nodes() {
         desired.map(|task| task.name.clone()).collect()
     };
     wait_for("one task of each slot", || async {
-        let (here, there) = (list_desired_tasks(&silent_agent), list_desired_tasks(&other_agent));
+        let here = list_desired_tasks(&silent_agent);
+        let there = list_desired_tasks(&other_agent);
         let distinct_names: BTreeSet<&String> = here.iter().chain(&there).collect();
         let is_spread = !here.is_empty() && !there.is_empty();
         (is_spread && here.len() + there.len() == 3 && distinct_names.len() == 3).then_some(())

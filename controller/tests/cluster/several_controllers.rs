@@ -52,8 +52,10 @@ async fn any_controller_accepts_a_write_and_a_retry_is_executed_once() {
 async fn a_leader_stays_while_its_threads_for_calls_are_busy() {
     let cluster = Cluster::start(3).await;
     let status = cluster.controller(cluster.leader().await).core().raft.status();
-    let (term, config) = (status.borrow().term, RaftConfig::new(1));
-    // This test's only thread serves the calls of all three controllers. A leader steps down after two timeouts at the latest.
+    let term = status.borrow().term;
+    let config = RaftConfig::new(1);
+    // This test's only thread serves the calls of all three controllers. A leader steps down after two
+    // timeouts at the latest.
     std::thread::sleep(config.tick * 3 * u32::try_from(config.election_ticks).unwrap());
     let after = status.borrow().clone();
     assert!(after.leading && after.term == term, "{after:?}");
@@ -101,7 +103,8 @@ async fn a_controller_without_leader_rejects_requests_quickly() {
     }
     let client = cluster.client(remaining).await;
     wait_for("refusals at once", || async {
-        let (mut client, started) = (client.clone(), Instant::now());
+        let mut client = client.clone();
+        let started = Instant::now();
         assert_eq!(list_services(&mut client).await.unwrap_err().code(), Code::Unavailable);
         assert_eq!(list_controllers(&mut client).await.unwrap_err().code(), Code::Unavailable);
         assert_eq!(apply(&mut client, create_web_stack(1)).await.unwrap_err().code(), Code::Unavailable);
@@ -156,7 +159,8 @@ async fn a_completely_stopped_cluster_continues_from_its_disks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_on_request_and_when_the_leader_stops() {
     let mut cluster = Cluster::start(3).await;
-    let (leader, next) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let next = cluster.follower().await;
     let mut client = cluster.client(next).await;
     let request = TransferLeadershipRequest {
         request_id: new_request_id(),
@@ -235,8 +239,8 @@ async fn a_controller_that_joins_late_gets_the_complete_state() {
 async fn an_interrupted_join_can_be_repeated() {
     let mut cluster = Cluster::start(1).await;
     let token: wharf_identity::JoinToken = cluster.token("controller").await.parse().unwrap();
-    // Simulates a joining controller that got its id, but stopped before it could store the id. The second attempt has
-    // another key, but the same address and name (`c2`), so it gets the same id.
+    // Simulates a joining controller that got its id, but stopped before it could store the id. The second
+    // attempt has another key, but the same address and name (`c2`), so it gets the same id.
     let lost = wharf_identity::IdentityDirectory::new(cluster.directory().join("lost"));
     let address = format!("127.0.0.1:{}", crate::harness::find_free_port());
     let details = wharf_identity::JoinDetails {
@@ -292,7 +296,8 @@ async fn a_leader_that_has_ended_is_replaced_before_the_election_timeout() {
     let mut cluster = Cluster::start(3).await;
     // A busy machine can delay single elections.
     for _ in 0..20 {
-        let (leader, killed_at) = (cluster.leader().await, Instant::now());
+        let leader = cluster.leader().await;
+        let killed_at = Instant::now();
         cluster.kill(leader).await;
         cluster.leader().await;
         if killed_at.elapsed() < shortest_timeout {

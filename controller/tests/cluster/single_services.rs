@@ -38,7 +38,8 @@ async fn a_service_is_created_and_changed_alone() {
 
     let mut dependent = spec.clone();
     dependent.depends_on.insert("db".to_owned(), v1::Dependency::default());
-    // An outdated version, a new dependency, an invalid name, the reserved stack `run`, and a service that does not exist.
+    // An outdated version, a new dependency, an invalid name, the reserved stack `run`, and a service that
+    // does not exist.
     for (name, spec, version, code) in [
         ("docker/web", spec.clone(), 1, Code::Aborted),
         ("docker/web", dependent, 2, Code::InvalidArgument),

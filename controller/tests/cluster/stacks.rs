@@ -175,7 +175,8 @@ async fn a_move_or_restore_that_would_part_nested_directories_is_refused() {
             .insert(name.to_owned(), v1::VolumeSpec { directory: Some(directory), ..Default::default() });
     }
     apply(&mut client, spec).await.unwrap();
-    let (name, node) = ("shop_dir.data--db".to_owned(), "one".to_owned());
+    let name = "shop_dir.data--db".to_owned();
+    let node = "one".to_owned();
     client.use_volume(v1::UseVolumeRequest { request_id: new_request_id(), name, node }).await.unwrap();
 
     let secrets = [("password".to_owned(), "word".to_owned())].into();

@@ -137,7 +137,8 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&self) -> SnapshotEncoder {
-        let (applied_commands, contexts) = (self.applied_commands.clone(), self.contexts.clone());
+        let applied_commands = self.applied_commands.clone();
+        let contexts = self.contexts.clone();
         Box::new(move |to| {
             // Each record has two numbers, the length of its payload, and the payload.
             let mut put = |numbers: [u64; 2], payload: &[u8]| {
@@ -161,7 +162,8 @@ impl StateMachine for Machine {
         Box::new(|from| {
             let mut bytes = Vec::new();
             from.read_to_end(&mut bytes).map_err(|error| RestoreError(error.to_string()))?;
-            let (mut rest, mut restored) = (&bytes[..], Restored::default());
+            let mut rest = &bytes[..];
+            let mut restored = Restored::default();
             let take = |rest: &mut &[u8], len: usize| {
                 let (head, tail) = rest.split_at_checked(len).ok_or(RestoreError("too short".into()))?;
                 *rest = tail;
@@ -169,7 +171,9 @@ impl StateMachine for Machine {
             };
             while !rest.is_empty() {
                 let mut number = || Ok(u64::from_le_bytes(take(&mut rest, 8)?.try_into().unwrap()));
-                let (first, second, len) = (number()?, number()?, number()?);
+                let first = number()?;
+                let second = number()?;
+                let len = number()?;
                 let payload = take(&mut rest, len as usize)?;
                 if first == 0 {
                     restored.contexts.insert(second, payload);
@@ -191,6 +195,7 @@ impl StateMachine for Machine {
         let recorded = observations.applied.range(..=index).count();
         assert_eq!(recorded, applied_commands.len(), "a snapshot lacks something that was applied");
         drop(observations);
-        (self.applied_commands, self.contexts) = (applied_commands, contexts);
+        self.applied_commands = applied_commands;
+        self.contexts = contexts;
     }
 }

@@ -34,7 +34,8 @@ async fn test_leader_failure(fail: fn(&LossyFile), reason: &str, repair: Repair)
     fail(cluster.disk(1));
     let handle = cluster.handle(1);
     let writers = (0..8).map(|writer| {
-        let (handle, checker) = (handle.clone(), cluster.checker.clone());
+        let handle = handle.clone();
+        let checker = cluster.checker.clone();
         tokio::spawn(async move {
             let command = format!("into the failure {writer}").into_bytes();
             match handle.propose(command.clone()).await {

@@ -1,5 +1,6 @@
-//! Tests `LogStore`, the log in a file: reading, detection of corruption, and reuse of space. The argument of `load` is
-//! the size of the newest entries that it returns in `tail`; 1 MiB is enough for all entries of most tests.
+//! Tests `LogStore`, the log in a file: reading, detection of corruption, and reuse of space. The argument of
+//! `load` is the size of the newest entries that it returns in `tail`; 1 MiB is enough for all entries of
+//! most tests.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -91,7 +92,8 @@ fn persisted_data_survives_a_restart() {
 fn a_log_of_an_earlier_version_works_without_a_journal() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft.redb");
-    // Earlier versions wrote a plain file of the database `redb`. Newer logs start with a journal for small appends.
+    // Earlier versions wrote a plain file of the database `redb`. Newer logs start with a journal for small
+    // appends.
     drop(redb::Database::create(&path).unwrap());
     let store = create_log(&path);
     for index in 1..=5 {
@@ -201,7 +203,8 @@ fn compaction_frees_disk_space() {
     let path = dir.path().join("raft.redb");
     let store = create_log(&path);
     let size = || fs::metadata(&path).unwrap().len();
-    let (mut index, mut peak) = (0, 0);
+    let mut index = 0;
+    let mut peak = 0;
     for round in 1..=6u64 {
         for _ in 0..20 {
             let entries = (index + 1..=index + 100).map(|i| create_entry(i, 1, 1000));
@@ -238,7 +241,8 @@ fn corruption_is_detected_at_any_offset() {
     drop(store);
     let copy = dir.path().join("damaged.redb");
     let length = fs::metadata(&path).unwrap().len();
-    let (mut found, mut harmless) = (0, 0);
+    let mut found = 0;
+    let mut harmless = 0;
     // The step does not divide the page size, so the offsets are at different positions of the pages.
     for offset in (0..length).step_by(509) {
         fs::copy(&path, &copy).unwrap();
@@ -307,7 +311,9 @@ fn corruption_after_a_crash_loses_at_most_the_last_commit() {
     };
     let last = read(image.clone()).unwrap();
     assert_eq!(last.1.len(), 203);
-    let (mut rejected, mut went_back, mut harmless) = (0, 0, 0);
+    let mut rejected = 0;
+    let mut went_back = 0;
+    let mut harmless = 0;
     // The step does not divide the page size, so the offsets are at different positions of the pages.
     for offset in (0..image.len()).step_by(1021) {
         let mut damaged = image.clone();

@@ -25,8 +25,8 @@ fn memory_usage(line: &str) -> u64 {
     value.split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
 }
 
-/// The next test runs this one in a separate process, so that other tests do not affect its memory usage. Otherwise it
-/// does nothing.
+/// The next test runs this one in a separate process, so that other tests do not affect its memory usage.
+/// Otherwise it does nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child_is_flooded() {
     if std::env::var_os(CHILD).is_none() {
@@ -67,7 +67,8 @@ async fn child_is_flooded() {
     };
     let grown = memory_usage("VmHWM:").saturating_sub(before);
     store.set_behavior(Behavior::Normal);
-    let (mut accepted, mut overloaded) = (0, 0);
+    let mut accepted = 0;
+    let mut overloaded = 0;
     for proposal in proposals {
         match proposal.await.unwrap() {
             Ok(_) => accepted += 1,
@@ -123,7 +124,8 @@ async fn a_follower_with_a_blocked_disk_delays_no_writes_and_catches_up_later() 
 
     cluster.disk(3).block_syncs(false);
     let behind = leader.first_index;
-    let (mut last, mut round) = (0, 0);
+    let mut last = 0;
+    let mut round = 0;
     // Writes continue until the follower has caught up.
     while cluster.handle(3).status().borrow().applied + 5 < leader.last_index {
         round += 1;

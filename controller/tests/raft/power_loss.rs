@@ -141,7 +141,8 @@ impl LogTest {
 
     /// Persists batches of (term, commit, entries) together.
     fn persist(&mut self, steps: &[(u64, u64, Vec<Entry>)]) -> Result<(), StoreError> {
-        let (mut next, mut batches) = (self.acknowledged.clone(), Vec::new());
+        let mut next = self.acknowledged.clone();
+        let mut batches = Vec::new();
         for (term, commit, entries) in steps {
             let batch = Batch {
                 hard_state: HardState { term: *term, vote: *term % 3, commit: *commit },
@@ -172,8 +173,8 @@ impl LogTest {
         Ok(record)
     }
 
-    /// Installs a snapshot that ends at `at`, and deletes the log entries up to `compact`. If the log does not contain
-    /// the entry `at`, the snapshot is from the leader and replaces the whole log.
+    /// Installs a snapshot that ends at `at`, and deletes the log entries up to `compact`. If the log does
+    /// not contain the entry `at`, the snapshot is from the leader and replaces the whole log.
     fn snapshot(&mut self, at: LogPosition, compact: LogPosition, size: usize) -> Result<(), StoreError> {
         let bytes = at.index.to_le_bytes().repeat(size / 8);
         let record = SnapshotRecord { term: at.term, ..self.write_snapshot(at.index, &bytes)? };
@@ -216,7 +217,8 @@ impl LogTest {
         self.open()?;
         self.load()?;
         self.persist(&[(6, 34, create_entries(35..=40, 6, 1000))])?;
-        // These entries do not all fit into the journal, the part of the file that small changes are written to first.
+        // These entries do not all fit into the journal, the part of the file that small changes are written
+        // to first.
         for index in 41..=58 {
             self.persist(&[(6, index - 1, create_entries([index], 6, 15_000))])?;
         }
@@ -273,7 +275,8 @@ impl LogTest {
 
 fn summarize(contents: &Contents) -> String {
     let Contents { id, hard_state, compacted, entries, snapshot } = contents;
-    let (first, last) = (entries.first_key_value(), entries.last_key_value());
+    let first = entries.first_key_value();
+    let last = entries.last_key_value();
     format!(
         "id {id:?}, {hard_state:?}, after {compacted:?}, entries {:?} to {:?}, snapshot at {:?}",
         first.map(|(index, _)| index),
@@ -303,7 +306,8 @@ fn list_surviving_changes(seed: u64) -> Vec<SurvivingChanges> {
     .collect()
 }
 
-/// Runs the life cycle without a fault. Returns the number of its writes and syncs, and the number of its reads.
+/// Runs the life cycle without a fault. Returns the number of its writes and syncs, and the number of its
+/// reads.
 fn count_operations() -> (u64, u64) {
     let mut test = LogTest::with_file(LossyFile::default());
     test.run().unwrap();
@@ -436,7 +440,9 @@ fn a_batch_costs_one_sync() {
         // When the file grows, each new length is synced first.
         let grows = test.file.contents().len() > length;
         assert!(now - synced == 1 || grows, "{} syncs in round {round}", now - synced);
-        (synced, length, grown) = (now, test.file.contents().len(), grown + u64::from(grows));
+        synced = now;
+        length = test.file.contents().len();
+        grown = grown + u64::from(grows);
     }
     assert!(grown <= 5, "it grew in {grown} rounds");
     let before = test.file.written_and_synced();

@@ -1,5 +1,5 @@
-//! Runs simulated Raft replicas with random schedules of all kinds of events. A checker verifies Raft's invariants after
-//! every step, and the replicas must agree after the faults have stopped.
+//! Runs simulated Raft replicas with random schedules of all kinds of events. A checker verifies Raft's
+//! invariants after every step, and the replicas must agree after the faults have stopped.
 
 use proptest::prelude::*;
 

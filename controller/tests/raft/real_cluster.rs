@@ -44,7 +44,8 @@ async fn state_survives_a_restart_of_all_replicas_and_new_members_get_a_snapshot
     let mut cluster = Cluster::start(2).await;
     let leader = cluster.handle(1);
     let writers = (0..16).map(|writer| {
-        let (leader, checker) = (leader.clone(), cluster.checker.clone());
+        let leader = leader.clone();
+        let checker = cluster.checker.clone();
         tokio::spawn(async move {
             for round in 0..50 {
                 let command = format!("writer {writer} round {round}").into_bytes();

@@ -63,7 +63,8 @@ impl TestTransport {
             return queue.clone();
         }
         let (sender, mut receiver) = mpsc::channel::<Bytes>(256);
-        let (network, from) = (self.network.clone(), self.own_id);
+        let network = self.network.clone();
+        let from = self.own_id;
         self.runtime.spawn(async move {
             while let Some(message) = receiver.recv().await {
                 if let Some(peer) = network.find(from, to) {
@@ -87,7 +88,8 @@ impl Transport for TestTransport {
     }
 
     fn send_snapshot(&self, mut snapshot: OutgoingSnapshot) {
-        let (network, from) = (self.network.clone(), self.own_id);
+        let network = self.network.clone();
+        let from = self.own_id;
         self.runtime.spawn(async move {
             let Some(peer) = network.find(from, snapshot.to()) else { return };
             while let Ok(Some(chunk)) = snapshot.next_chunk() {
@@ -110,7 +112,8 @@ pub struct Cluster {
     pub threads: HashMap<u64, RaftThread>,
 }
 
-/// Returns settings with short ticks and frequent snapshots, so that short tests contain elections and snapshots.
+/// Returns settings with short ticks and frequent snapshots, so that short tests contain elections and
+/// snapshots.
 pub fn config(id: u64) -> RaftConfig {
     RaftConfig {
         tick: Duration::from_millis(20),
@@ -122,7 +125,8 @@ pub fn config(id: u64) -> RaftConfig {
 impl Cluster {
     /// Starts a cluster on real disks.
     pub async fn start(count: u64) -> Self {
-        // Votes wait for the disk, and so does a replica during its first slow sync. The election timeout has to outlast that.
+        // Votes wait for the disk, and so does a replica during its first slow sync. The election timeout has
+        // to outlast that.
         let wait_longer = |config| RaftConfig { election_ticks: 150, election_jitter: 0..75, ..config };
         Self::start_with(count, None, wait_longer).await
     }

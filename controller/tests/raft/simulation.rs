@@ -192,7 +192,8 @@ impl Sim {
         let batches: Vec<_> = node.writes.drain(..).take(count).map(|write| write.batch).collect();
         node.store.persist(&batches).unwrap();
         node.store.crash();
-        (node.snapshot_job, node.restore_job) = (None, None);
+        node.snapshot_job = None;
+        node.restore_job = None;
     }
 
     /// Loses all packets from one replica to another. Packets in the other direction still arrive.
@@ -240,7 +241,8 @@ impl Sim {
     pub fn finish_jobs(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(core) = node.core.as_mut() else { return };
-        let (snapshot_job, restore_job) = (node.snapshot_job.take(), node.restore_job.take());
+        let snapshot_job = node.snapshot_job.take();
+        let restore_job = node.restore_job.take();
         if snapshot_job.is_none() && restore_job.is_none() {
             return;
         }
@@ -257,7 +259,8 @@ impl Sim {
     pub fn propose(&mut self, id: u64) -> Vec<u8> {
         self.last_number += 1;
         let command = format!("command {}", self.last_number).into_bytes();
-        let (checker, proposed) = (self.checker.clone(), command.clone());
+        let checker = self.checker.clone();
+        let proposed = command.clone();
         let Some(core) = self.core(id) else { return command };
         let reply = move |result: Result<wharf_controller::raft::Applied<usize>, ProposeError>| match result {
             Ok(applied) => checker.observations().acknowledge(applied.index, proposed),

@@ -21,8 +21,8 @@ fn write(sim: &mut Sim, count: usize) {
     }
 }
 
-/// Runs the cluster until `done` returns true, but leaves the third replica's snapshots unread: creating and reading
-/// snapshots are jobs, and only those of the other two replicas are finished.
+/// Runs the cluster until `done` returns true, but leaves the third replica's snapshots unread: creating and
+/// reading snapshots are jobs, and only those of the other two replicas are finished.
 fn run_without_restore_on_3(sim: &mut Sim, done: impl Fn(&Sim) -> bool) {
     for _ in 0..500 {
         if done(sim) {
@@ -52,8 +52,8 @@ fn a_replica_that_reads_a_snapshot_accepts_entries_and_starts_no_election() {
     let last = sim.status(1).last_index;
     run_without_restore_on_3(&mut sim, |sim| sim.status(1).applied == last && sim.status(3).commit == last);
     assert_eq!((sim.status(3).applied, sim.status(1).term), (before, term));
-    // The third replica starts no election even if it hears from no leader for far longer than the election timeout: it must
-    // apply the snapshot first.
+    // The third replica starts no election even if it hears from no leader for far longer than the election
+    // timeout: it must apply the snapshot first.
     sim.isolate(3);
     for _ in 0..100 {
         sim.tick(3);
@@ -89,7 +89,8 @@ fn entries_committed_while_a_snapshot_is_read_take_little_memory() {
 #[test]
 fn a_snapshot_that_is_replaced_while_it_is_read_is_ignored() {
     let mut sim = create_cluster_with_unrestored_snapshot();
-    let (first, received) = (sim.status(3).snapshot_index, sim.snapshots_received());
+    let first = sim.status(3).snapshot_index;
+    let received = sim.snapshots_received();
     sim.isolate(3);
     for _ in 0..60 {
         sim.propose(1);

@@ -88,8 +88,8 @@ impl ContextManifest {
             if all.len() == MAX_FILES {
                 return Err(ManifestError::TooManyFiles);
             }
-            // If a file changed during the scan, its names can have different contents. Such names are not linked to
-            // each other.
+            // If a file changed during the scan, its names can have different contents. Such names are not
+            // linked to each other.
             let hard_link = entry.hard_link.filter(|number| match &entry.kind {
                 EntryKind::File { digest, .. } => {
                     let file = (*digest, entry.mode);

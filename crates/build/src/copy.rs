@@ -17,8 +17,8 @@ use crate::tree::{Content, FileNode, NodeKind};
 
 pub(crate) use select::{Selection, add_source};
 
-/// Version of the rules for unpacking archives. This version must change when the same archive results in other files
-/// than before, so that cached results of the previous rules are not used.
+/// Version of the rules for unpacking archives. This version must change when the same archive results in
+/// other files than before, so that cached results of the previous rules are not used.
 const ARCHIVE_VERSION: u64 = 2;
 
 /// File to write.
@@ -34,8 +34,8 @@ pub(crate) struct TargetFile {
     pub link_to: Option<String>,
 }
 
-/// First target of each copied file that has several names (hard links). The key identifies the file within its source
-/// tree (see [`FileNode::hard_link`]).
+/// First target of each copied file that has several names (hard links). The key identifies the file within
+/// its source tree (see [`FileNode::hard_link`]).
 #[derive(Debug, Default)]
 pub(crate) struct HardLinks(BTreeMap<(u64, u64), String>);
 
@@ -63,8 +63,8 @@ pub(crate) struct TargetFiles {
 }
 
 impl TargetFiles {
-    /// Adds everything that affects the result to a cache key: names, types, permissions, owners and contents, but not
-    /// times. Owners are added only with `keep_owner`, because `--chown` replaces them.
+    /// Adds everything that affects the result to a cache key: names, types, permissions, owners and
+    /// contents, but not times. Owners are added only with `keep_owner`, because `--chown` replaces them.
     pub(crate) fn add_to_key(
         &self,
         key: &mut CacheKey,
@@ -87,7 +87,8 @@ impl TargetFiles {
             }
             match &node.kind {
                 NodeKind::File(content) => key.add_text("content").add_digest(&content.digest()?),
-                // The text is an earlier name of directories. Another text would make all cached results unusable.
+                // The text is an earlier name of directories. Another text would make all cached results
+                // unusable.
                 NodeKind::Directory => key.add_text("folder"),
                 NodeKind::Link(target) => key.add_text("link").add_text(target),
                 NodeKind::Device(kind, number) => {
@@ -134,7 +135,8 @@ mod tests {
     use crate::tree::FileTree;
 
     fn select(root: &Path, sources: &[&str]) -> TargetFiles {
-        let (tree, exclude) = (FileTree::Directory(root.to_owned()), IgnorePatterns::default());
+        let tree = FileTree::Directory(root.to_owned());
+        let exclude = IgnorePatterns::default();
         let selection = Selection {
             tree: &tree,
             exclude: &exclude,
@@ -149,7 +151,8 @@ mod tests {
         target_files
     }
 
-    /// Writes the files twice, so that the second time replaces existing files, and returns the inode of each path.
+    /// Writes the files twice, so that the second time replaces existing files, and returns the inode of each
+    /// path.
     fn write(target_files: &TargetFiles, paths: [&str; 3]) -> [u64; 3] {
         let directory = tempfile::tempdir().unwrap();
         let root = TargetRoot::open(directory.path()).unwrap();
@@ -167,7 +170,8 @@ mod tests {
 
     #[test]
     fn hard_links_are_preserved_within_a_source() {
-        let (linked, copied) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let linked = tempfile::tempdir().unwrap();
+        let copied = tempfile::tempdir().unwrap();
         for root in [linked.path(), copied.path()] {
             fs::create_dir(root.join("a")).unwrap();
             fs::create_dir(root.join("b")).unwrap();

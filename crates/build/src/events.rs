@@ -51,7 +51,8 @@ pub enum StepWork {
     Instruction {
         /// Position of the stage in the Dockerfile.
         stage: usize,
-        /// Number of instructions that follow in the stage. Unlike a position, it does not depend on the base image's triggers.
+        /// Number of instructions that follow in the stage. Unlike a position, it does not depend on the base
+        /// image's triggers.
         remaining: usize,
     },
 }

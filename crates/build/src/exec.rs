@@ -1,5 +1,5 @@
-//! Builds images. Stages run in parallel. Each step runs in a new root file system, unless its result is in the
-//! cache.
+//! Builds images. Stages run in parallel. Each step runs in a new root file system, unless its result is in
+//! the cache.
 
 mod cache;
 mod cache_mounts;
@@ -103,7 +103,8 @@ pub type Output = Arc<dyn Fn(&[u8]) + Send + Sync>;
 /// Runs commands in containers.
 #[async_trait]
 pub trait ContainerRunner: Send + Sync + 'static {
-    /// Runs a command, and returns its exit code. The container is removed afterwards, even if the call is dropped.
+    /// Runs a command, and returns its exit code. The container is removed afterwards, even if the call is
+    /// dropped.
     ///
     /// # Errors
     /// If the command cannot be started.
@@ -156,8 +157,8 @@ impl std::fmt::Debug for BuildSpec {
 
 /// Image that was built. Its content is protected from garbage collection until this value is dropped.
 pub struct BuiltImage {
-    /// Record of the image. With several platforms, it is the image for this node's platform, or else for the first
-    /// one.
+    /// Record of the image. With several platforms, it is the image for this node's platform, or else for the
+    /// first one.
     pub image: Arc<ImageRecord>,
     /// Manifest of the image, or the index with the manifests for several platforms.
     pub target: Descriptor,
@@ -200,8 +201,8 @@ struct Inner {
 }
 
 impl Builder {
-    /// Opens the builder. Persistent files are stored in `root`, and temporary files in `scratch`. This function
-    /// blocks.
+    /// Opens the builder. Persistent files are stored in `root`, and temporary files in `scratch`. This
+    /// function blocks.
     ///
     /// # Errors
     /// If the directories cannot be used.
@@ -252,8 +253,8 @@ impl Builder {
         &self.inner.files
     }
 
-    /// Deletes the directories of `--mount=type=cache` that no command has mounted, and the files of contexts that no
-    /// build has used for some time. Returns their size in bytes.
+    /// Deletes the directories of `--mount=type=cache` that no command has mounted, and the files of contexts
+    /// that no build has used for some time. Returns their size in bytes.
     ///
     /// # Errors
     /// If a file cannot be deleted.

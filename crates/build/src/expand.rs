@@ -1,11 +1,13 @@
-//! Replaces variables in a Dockerfile (`$x`, `${x}`, `${x:-d}`, `${x#pattern}`), and removes quotes and escapes.
+//! Replaces variables in a Dockerfile (`$x`, `${x}`, `${x:-d}`, `${x#pattern}`), and removes quotes and
+//! escapes.
 
 mod value_pattern;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use value_pattern::{Edge, Preference, ValuePattern};
 
-/// Largest size of the result in bytes. Without a limit, variables that repeat other variables could fill the memory.
+/// Largest size of the result in bytes. Without a limit, variables that repeat other variables could fill the
+/// memory.
 const MAX_RESULT_SIZE: usize = 1 << 20;
 /// Largest depth of nested variables. Each level is a recursive call, which needs space on the stack.
 const MAX_DEPTH: usize = 32;
@@ -131,7 +133,8 @@ impl Scanner<'_, '_> {
         }
     }
 
-    /// Reads the name of a variable, or a special parameter of a shell such as `12` or `@`. The latter are never set.
+    /// Reads the name of a variable, or a special parameter of a shell such as `12` or `@`. The latter are
+    /// never set.
     fn read_name(&mut self) -> String {
         let end = match self.peek() {
             Some(c) if "@*#?-$!".contains(c) => Some(1),
@@ -200,8 +203,8 @@ impl Scanner<'_, '_> {
     }
 }
 
-/// Returns the result of `${name-word}`, `${name+word}` or `${name?word}`. `value` is `None` if the variable is not
-/// set.
+/// Returns the result of `${name-word}`, `${name+word}` or `${name?word}`. `value` is `None` if the variable
+/// is not set.
 fn apply_modifier(name: &str, value: Option<String>, modifier: char, word: String) -> Result<String> {
     match (modifier, value) {
         ('-' | '?', Some(value)) => Ok(value),

@@ -22,8 +22,8 @@ pub struct GitSource {
 }
 
 impl GitSource {
-    /// Parses a source of `ADD`. Returns `None` if it is not the address of a Git repository: an HTTP address whose
-    /// path ends in `.git`, an address with the scheme `git` or `ssh`, or `USER@HOST:PATH`.
+    /// Parses a source of `ADD`. Returns `None` if it is not the address of a Git repository: an HTTP address
+    /// whose path ends in `.git`, an address with the scheme `git` or `ssh`, or `USER@HOST:PATH`.
     ///
     /// # Errors
     /// If the fragment (`#REFERENCE:DIRECTORY`) or the query is invalid.
@@ -117,7 +117,8 @@ impl GitSource {
         }
     }
 
-    /// Returns whether the repository is accessed with SSH, as at every address without a scheme (`USER@HOST:PATH`).
+    /// Returns whether the repository is accessed with SSH, as at every address without a scheme
+    /// (`USER@HOST:PATH`).
     pub fn uses_ssh(&self) -> bool {
         self.remote.split_once("://").is_none_or(|(scheme, _)| scheme.eq_ignore_ascii_case("ssh"))
     }

@@ -250,8 +250,8 @@ impl BuildGraph {
         })
     }
 
-    /// Returns the stage that a base refers to, if it is before stage `end`. Stage numbers are not accepted, because
-    /// they can be image names.
+    /// Returns the stage that a base refers to, if it is before stage `end`. Stage numbers are not accepted,
+    /// because they can be image names.
     fn find_base(&self, name: &str, end: usize) -> Option<usize> {
         self.stages_by_name.get(&name.to_ascii_lowercase()).copied().filter(|index| *index < end)
     }
@@ -279,7 +279,8 @@ impl BuildGraph {
         if let Some(stage) = self.find_stage(from, index) {
             return Ok(Origin::Stage(stage));
         }
-        // A stage cannot copy from itself or from a later one. An image with the same name would be somebody else's.
+        // A stage cannot copy from itself or from a later one. An image with the same name would be somebody
+        // else's.
         let mut other_names = self.stage_names.iter().skip(index).flatten();
         if from.parse::<usize>().is_ok() || other_names.any(|name| name.eq_ignore_ascii_case(from)) {
             let message =

@@ -119,8 +119,8 @@ fn compile(pattern: &str) -> Vec<Token> {
             continue;
         };
         rest = after.strip_prefix('/').unwrap_or(after);
-        // `**.env` matches all paths that end in `.env`. With another wildcard, as in `**.env*`, the last part must
-        // start with `.env`.
+        // `**.env` matches all paths that end in `.env`. With another wildcard, as in `**.env*`, the last
+        // part must start with `.env`.
         let is_suffix =
             tokens.is_empty() && !after.starts_with('/') && !rest.contains(['*', '?', '[', ']', '\\']);
         tokens.push(if rest.is_empty() || is_suffix { Token::Anything } else { Token::Directories });
@@ -128,8 +128,8 @@ fn compile(pattern: &str) -> Vec<Token> {
     tokens
 }
 
-/// Returns whether a pattern matches a path or one of its parents, because a pattern that matches a directory also
-/// applies to its content.
+/// Returns whether a pattern matches a path or one of its parents, because a pattern that matches a directory
+/// also applies to its content.
 fn matches_path_or_parent(pattern: &[Token], path: &str) -> bool {
     let mut matcher = Matcher::new(pattern);
     for c in path.chars() {
@@ -143,7 +143,8 @@ fn matches_path_or_parent(pattern: &[Token], path: &str) -> bool {
     !path.is_empty() && matcher.is_match()
 }
 
-/// Returns whether a pattern can match a path below the directory. A match of the directory itself does not count.
+/// Returns whether a pattern can match a path below the directory. A match of the directory itself does not
+/// count.
 fn may_match_below(pattern: &[Token], directory: &str) -> bool {
     let mut matcher = Matcher::new(pattern);
     directory.chars().chain(['/']).all(|c| matcher.advance(c))
@@ -154,8 +155,8 @@ struct Matcher<'a> {
     pattern: &'a [Token],
     /// Contains true at `i` if the first `i` tokens match the characters so far.
     matched: Vec<bool>,
-    /// Contains true at `i` if token `i` is [`Token::Directories`], and the tokens before it have matched at some
-    /// point.
+    /// Contains true at `i` if token `i` is [`Token::Directories`], and the tokens before it have matched at
+    /// some point.
     in_directories: Vec<bool>,
 }
 

@@ -3,8 +3,8 @@
 use wharf_image::Digest;
 use wharf_image::formats::digest::Hasher;
 
-/// Cache key that is being computed. Each part is added with its length, so that different parts cannot result in the
-/// same key.
+/// Cache key that is being computed. Each part is added with its length, so that different parts cannot
+/// result in the same key.
 #[derive(Clone)]
 pub struct CacheKey(Hasher);
 

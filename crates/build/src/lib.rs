@@ -1,5 +1,5 @@
-//! Builds images from Dockerfiles: parses them, orders their stages, runs their steps in containers of a node, and defines the
-//! protocol between client and node.
+//! Builds images from Dockerfiles: parses them, orders their stages, runs their steps in containers of a
+//! node, and defines the protocol between client and node.
 
 #![cfg_attr(not(target_os = "linux"), allow(unused, reason = "only the client is built for other systems"))]
 

@@ -4,7 +4,8 @@ use std::str::Chars;
 
 /// Returns whether a file name or path matches. `*` and `?` do not match `/`.
 pub fn matches_path(pattern: &str, path: &str) -> bool {
-    let (pattern, text) = (compile(pattern), path.chars().collect::<Vec<_>>());
+    let pattern = compile(pattern);
+    let text = path.chars().collect::<Vec<_>>();
     matches(&pattern, &text)
 }
 
@@ -62,7 +63,8 @@ pub(crate) fn next_piece(chars: &mut Chars<'_>) -> Option<Piece> {
     })
 }
 
-/// Parses a character class after its `[`. Returns the class and the text after it, or `None` if it is not closed.
+/// Parses a character class after its `[`. Returns the class and the text after it, or `None` if it is not
+/// closed.
 fn parse_class(text: &str) -> Option<(Piece, &str)> {
     // As in Go, only `^` negates a class, and `!` is a normal character.
     let body = text.strip_prefix('^');
@@ -92,8 +94,8 @@ fn parse_class(text: &str) -> Option<(Piece, &str)> {
 }
 
 impl Piece {
-    /// Returns whether a character matches. Wildcards and classes only match characters for which `is_wildcard_match`
-    /// returns true.
+    /// Returns whether a character matches. Wildcards and classes only match characters for which
+    /// `is_wildcard_match` returns true.
     pub(crate) fn matches_char(&self, c: char, is_wildcard_match: impl Fn(char) -> bool) -> bool {
         match self {
             Piece::AnyText | Piece::AnyCharacter => is_wildcard_match(c),
@@ -105,11 +107,12 @@ impl Piece {
     }
 }
 
-/// Returns whether the whole text matches. Only the last `*` is retried, so the time is at most the product of both
-/// lengths.
+/// Returns whether the whole text matches. Only the last `*` is retried, so the time is at most the product
+/// of both lengths.
 fn matches(pattern: &[Piece], text: &[char]) -> bool {
     let is_wildcard_match = |c| c != '/';
-    let (mut pattern_index, mut text_index) = (0, 0);
+    let mut pattern_index = 0;
+    let mut text_index = 0;
     // Position of the last `*` in the pattern, and of the first character that it does not cover yet.
     let mut retry: Option<(usize, usize)> = None;
     while text_index < text.len() || pattern_index < pattern.len() {
@@ -123,13 +126,15 @@ fn matches(pattern: &[Piece], text: &[char]) -> bool {
             _ => false,
         };
         if is_match {
-            (pattern_index, text_index) = (pattern_index + 1, text_index + 1);
+            pattern_index = pattern_index + 1;
+            text_index = text_index + 1;
             continue;
         }
         match retry {
             Some((star, from)) if from < text.len() && is_wildcard_match(text[from]) => {
                 retry = Some((star, from + 1));
-                (pattern_index, text_index) = (star + 1, from + 1);
+                pattern_index = star + 1;
+                text_index = from + 1;
             }
             _ => return false,
         }

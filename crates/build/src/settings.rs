@@ -12,8 +12,8 @@ use crate::dockerfile::RunNetwork;
 pub struct CommandSettings {
     /// Network for `RUN` instructions that do not set one.
     pub network: RunNetwork,
-    /// Let instructions choose the node's network, as BuildKit's entitlement `network.host` does. They also may if `network` is
-    /// that network.
+    /// Let instructions choose the node's network, as BuildKit's entitlement `network.host` does. They also
+    /// may if `network` is that network.
     pub allow_host_network: bool,
     /// Additional entries of `/etc/hosts`. The address `host-gateway` means the node.
     pub hosts: Vec<(String, String)>,
@@ -35,7 +35,8 @@ pub enum CacheMode {
 
 impl CacheMode {
     /// Parses a cache image: `NAME` or `type=registry,ref=NAME[,mode=min|max]`. `NAME` alone exports
-    /// all steps. The second form has the default of BuildKit, and exports only steps whose layers are part of the image.
+    /// all steps. The second form has the default of BuildKit, and exports only steps whose layers are part
+    /// of the image.
     ///
     /// # Errors
     /// For another kind of cache.
@@ -44,7 +45,8 @@ impl CacheMode {
             return Ok((text, CacheMode::Max));
         }
         let invalid = |reason: &str| anyhow::anyhow!("{reason}");
-        let (mut name, mut mode) = (None, CacheMode::Min);
+        let mut name = None;
+        let mut mode = CacheMode::Min;
         for field in text.split(',') {
             match field.split_once('=') {
                 Some(("type", "registry")) => {}

@@ -1,5 +1,5 @@
-//! Connections from the commands of a build to SSH agents of the client. Private keys never leave the client, which
-//! only lists and uses them.
+//! Connections from the commands of a build to SSH agents of the client. Private keys never leave the client,
+//! which only lists and uses them.
 
 pub mod client;
 #[cfg(target_os = "linux")]
@@ -10,6 +10,6 @@ mod protocol;
 pub const DEFAULT_ID: &str = "default";
 /// Largest number of simultaneous connections of a build.
 const MAX_CONNECTIONS: usize = 64;
-/// Largest number of received messages that wait in a connection. A peer that sends more does not follow the protocol
-/// of SSH agents, in which each request waits for its reply.
+/// Largest number of received messages that wait in a connection. A peer that sends more does not follow the
+/// protocol of SSH agents, in which each request waits for its reply.
 const MAX_WAITING: usize = 64;

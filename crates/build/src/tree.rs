@@ -26,8 +26,8 @@ pub struct FileNode {
     pub gid: u32,
     /// Modification time in seconds since 1970. If absent, the current time is used.
     pub mtime: Option<i64>,
-    /// Identifies a regular file with several names (hard links) within its tree: device and inode, or 0 and a number in
-    /// the context. `None` for other files.
+    /// Identifies a regular file with several names (hard links) within its tree: device and inode, or 0 and
+    /// a number in the context. `None` for other files.
     pub hard_link: Option<(u64, u64)>,
 }
 
@@ -109,18 +109,20 @@ impl FileTree<'_> {
         }
     }
 
-    /// Finds a file, and returns its resolved path. All symbolic links are followed, but cannot lead out of the tree.
+    /// Finds a file, and returns its resolved path. All symbolic links are followed, but cannot lead out of
+    /// the tree.
     pub fn resolve(&self, path: &str) -> io::Result<Option<(String, FileNode)>> {
         self.resolve_links(path, true)
     }
 
-    /// Like [`Self::resolve`], but if the path itself is a symbolic link, returns this link instead of its target.
+    /// Like [`Self::resolve`], but if the path itself is a symbolic link, returns this link instead of its
+    /// target.
     pub fn resolve_parents(&self, path: &str) -> io::Result<Option<(String, FileNode)>> {
         self.resolve_links(path, false)
     }
 
-    /// Returns the path at which a new file with this path would be created: symbolic links are followed, also if their
-    /// target does not exist.
+    /// Returns the path at which a new file with this path would be created: symbolic links are followed,
+    /// also if their target does not exist.
     pub fn resolve_new(&self, path: &str) -> io::Result<String> {
         Ok(self.follow_links(path, true, OnMissing::Accept)?.unwrap_or_default())
     }
@@ -209,7 +211,9 @@ pub(crate) fn inspect_file(path: &Path) -> io::Result<Option<FileNode>> {
     } else {
         return Ok(None);
     };
-    let (mode, uid, gid) = (metadata.mode() & 0o7777, metadata.uid(), metadata.gid());
+    let mode = metadata.mode() & 0o7777;
+    let uid = metadata.uid();
+    let gid = metadata.gid();
     Ok(Some(FileNode { kind, mode, uid, gid, mtime: Some(metadata.mtime()), hard_link }))
 }
 

@@ -1,4 +1,5 @@
-//! Client side of a build session: sends the request, the lists of files, and the contents that the node lacks.
+//! Client side of a build session: sends the request, the lists of files, and the contents that the node
+//! lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -62,7 +63,8 @@ impl BuildRequest {
 }
 
 impl<F: Send> Upload<F> {
-    /// Sends the request and the lists of files, and then the contents that arrive in `missing`. Ends with the session.
+    /// Sends the request and the lists of files, and then the contents that arrive in `missing`. Ends with
+    /// the session.
     ///
     /// # Errors
     /// If a file cannot be read, or changes.
@@ -71,8 +73,8 @@ impl<F: Send> Upload<F> {
         request: BuildRequest,
         mut missing: mpsc::Receiver<Vec<Digest>>,
     ) -> Result<()> {
-        // The names of the contexts are sent as separate messages. A node that does not support named contexts rejects
-        // these messages, instead of building another image.
+        // The names of the contexts are sent as separate messages. A node that does not support named
+        // contexts rejects these messages, instead of building another image.
         let names: Vec<String> = request.contexts.keys().cloned().collect();
         self.send(&Message::Request(Box::new(request))).await?;
         // `None` is the main context.
@@ -115,7 +117,8 @@ impl<F: Send> Upload<F> {
         let failed = |error: std::io::Error| anyhow!("cannot read {}: {error}", path.display());
         self.send(&Message::Content(digest, size)).await?;
         let mut file = std::fs::File::open(path).map_err(failed)?;
-        // The file may have changed since its digest was calculated, such as a log to which another program writes.
+        // The file may have changed since its digest was calculated, such as a log to which another program
+        // writes.
         let changed = || {
             anyhow!(
                 "{} changed while it was read; start the build again, or add the file to .dockerignore",

@@ -1,4 +1,5 @@
-//! Protocol between client and node for builds. Messages are sent in a byte stream, each after its type and length.
+//! Protocol between client and node for builds. Messages are sent in a byte stream, each after its type and
+//! length.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde::de::DeserializeOwned;
@@ -70,8 +71,8 @@ pub struct BuildRequest {
     pub cache_mode: CacheMode,
 }
 
-/// Format of the platforms in a request. Versions that build for a single platform expect one platform, or nothing.
-/// They reject a list, instead of building an image for one of its platforms.
+/// Format of the platforms in a request. Versions that build for a single platform expect one platform, or
+/// nothing. They reject a list, instead of building an image for one of its platforms.
 mod platforms {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use wharf_image::Platform;
@@ -144,7 +145,8 @@ pub enum Message {
     Event(Event),
     /// Node: the build has succeeded. The last message; an archive is sent before it.
     Built(BuildSummary),
-    /// Node: a command connects to the SSH agent with this ID. The number identifies the connection from now on.
+    /// Node: a command connects to the SSH agent with this ID. The number identifies the connection from now
+    /// on.
     SshOpen(u32, String),
     /// Data of a connection to an SSH agent, in both directions.
     SshData(u32, Vec<u8>),
@@ -306,7 +308,8 @@ mod tests {
             #[serde(rename = "platform", default, with = "platforms")]
             platforms: Vec<Platform>,
         }
-        let (amd64, arm64) = (Platform::linux("amd64"), Platform::linux("arm64"));
+        let amd64 = Platform::linux("amd64");
+        let arm64 = Platform::linux("arm64");
         for (platforms, wanted) in [
             (vec![], r#"{"platform":null}"#),
             (vec![amd64.clone()], r#"{"platform":{"os":"linux","architecture":"amd64"}}"#),

@@ -28,8 +28,8 @@ fn create_graph(text: &str) -> Result<BuildGraph, String> {
     create_graph_with(text, &[], None)
 }
 
-/// Returns the steps and the config of the last stage. The base image only sets `PATH`, a command and a trigger, whose step
-/// is the first one.
+/// Returns the steps and the config of the last stage. The base image only sets `PATH`, a command and a
+/// trigger, whose step is the first one.
 fn evaluate(text: &str, args: &[(&str, &str)]) -> Result<(Vec<Step>, ImageConfig), String> {
     let graph = create_graph_with(text, args, None)?;
     let base = ImageConfig {
@@ -420,7 +420,8 @@ fn copy_steps_have_sources_and_destinations() {
     assert_eq!((copies[0].destination.as_str(), copies[0].into_directory), ("/w/sub", true));
     assert_eq!(copies[0].chown.as_deref(), Some("1:2"));
     let chmod = copies[0].chmod.as_ref().unwrap();
-    let (file, directory) = (chmod.apply(0o600, false), chmod.apply(0o700, true));
+    let file = chmod.apply(0o600, false);
+    let directory = chmod.apply(0o700, true);
     assert_eq!((file, directory), (0o644, 0o755));
     assert_eq!(copies[1].sources, [CopySource::Url("https://x.example/y.tar".into())]);
     assert!(copies[1].unpack_local && !copies[1].unpack_fetched);

@@ -1,4 +1,5 @@
-//! Follows the addresses of the controllers, so that a client still reaches a cluster whose controllers are replaced.
+//! Follows the addresses of the controllers, so that a client still reaches a cluster whose controllers are
+//! replaced.
 
 use crate::{
     Controllers,
@@ -12,7 +13,8 @@ use wharf_proto::v1::{Kind, control_api_client::ControlApiClient};
 const UPDATE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Controllers {
-    /// Learns of the controllers that are added or removed, for ever. Programs that run for long poll this beside their work.
+    /// Learns of the controllers that are added or removed, for ever. Programs that run for long poll this
+    /// beside their work.
     pub async fn follow_addresses(&self) -> Infallible {
         let mut previous = Vec::new();
         loop {
@@ -36,8 +38,8 @@ impl Controllers {
 
 /// Returns the addresses that the controllers advertise, or `None` if the controller does not report any.
 pub async fn fetch_addresses(connection: &Connected) -> Option<Vec<String>> {
-    // Do not use a stale read: a controller that is disconnected from the others may report controllers that were
-    // replaced.
+    // Do not use a stale read: a controller that is disconnected from the others may report controllers that
+    // were replaced.
     let response =
         ControlApiClient::new(connection.channel.clone()).get(list_request(Kind::Controller)).await.ok()?;
     let addresses =
@@ -48,9 +50,9 @@ pub async fn fetch_addresses(connection: &Connected) -> Option<Vec<String>> {
 
 /// Returns the addresses to use: the known ones in their current order, then new ones.
 ///
-/// An address is dropped if the cluster has reported it in the `previous` list, and no longer does. Other addresses are the user's:
-/// DNS names, or the outer addresses of NAT gateways and tunnels. Without a previous list, all unreported addresses are dropped if
-/// the connection uses a reported address.
+/// An address is dropped if the cluster has reported it in the `previous` list, and no longer does. Other
+/// addresses are the user's: DNS names, or the outer addresses of NAT gateways and tunnels. Without a
+/// previous list, all unreported addresses are dropped if the connection uses a reported address.
 pub fn merge_addresses(
     known: &[String],
     connected: &str,

@@ -1,5 +1,5 @@
-//! From a Compose file to a running stack. [`Client::deploy`] takes all steps. Programs that show the plan first, or that
-//! prepare images in another way, call the steps themselves.
+//! From a Compose file to a running stack. [`Client::deploy`] takes all steps. Programs that show the plan
+//! first, or that prepare images in another way, call the steps themselves.
 
 use crate::{
     Client, Error, ErrorKind, Result,
@@ -35,7 +35,8 @@ pub enum ApplyError {
     /// Nodes cannot pull the images of these services. Nothing was changed.
     #[error("{}", describe_problems(.0))]
     MissingImages(Vec<ImageProblem>),
-    /// The stack is invalid, or a call has failed. [`ErrorKind::Conflict`] means that the stack has changed since the plan.
+    /// The stack is invalid, or a call has failed. [`ErrorKind::Conflict`] means that the stack has changed
+    /// since the plan.
     #[error(transparent)]
     Call(#[from] Error),
     /// The stack was applied, but its tasks do not run.
@@ -54,7 +55,8 @@ pub struct Stack {
     pub spec: StackSpec,
     /// Content of the files.
     pub project: Project,
-    /// Names of the services that are done when their program ends with code 0, although the files do not say so.
+    /// Names of the services that are done when their program ends with code 0, although the files do not say
+    /// so.
     pub completing_services: Vec<String>,
     /// Warnings about the files.
     pub warnings: Vec<Diagnostic>,
@@ -69,8 +71,8 @@ impl Stack {
         Loader::local().load_stack(input)
     }
 
-    /// Loads the stack `name` from the text of a Compose file. It reads no files and no environment. Relative paths begin at
-    /// `/`.
+    /// Loads the stack `name` from the text of a Compose file. It reads no files and no environment. Relative
+    /// paths begin at `/`.
     ///
     /// # Errors
     /// If the text is invalid, or needs another file.
@@ -144,7 +146,8 @@ impl Client {
         rollout::wait_until_running(self, &scope, &before, timeout, &mut report).await
     }
 
-    /// Adds the cluster's default registry and the digests to the images of a stack, as [`images::pin_images`] does.
+    /// Adds the cluster's default registry and the digests to the images of a stack, as
+    /// [`images::pin_images`] does.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -179,9 +182,9 @@ impl Client {
         Ok(plan)
     }
 
-    /// Creates or updates a stack, if it still has the version of its plan. A plan without changes is worth applying, too,
-    /// because controllers of older versions list only the changes of services. Uploads the files of its project
-    /// that the cluster lacks.
+    /// Creates or updates a stack, if it still has the version of its plan. A plan without changes is worth
+    /// applying, too, because controllers of older versions list only the changes of services. Uploads the
+    /// files of its project that the cluster lacks.
     ///
     /// # Errors
     /// As [`Client::call`]. The kind is [`ErrorKind::Conflict`] if the stack has another version.
@@ -209,8 +212,9 @@ impl Client {
         ))
     }
 
-    /// Checks that the controllers know the settings of a stack. Older ones ignore unknown fields: a plugin's volume would
-    /// become a directory, a volume would get no backups, and a job with a schedule would run at once.
+    /// Checks that the controllers know the settings of a stack. Older ones ignore unknown fields: a plugin's
+    /// volume would become a directory, a volume would get no backups, and a job with a schedule would run at
+    /// once.
     ///
     /// # Errors
     /// If they do not, or the request fails.

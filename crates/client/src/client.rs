@@ -43,8 +43,8 @@ impl From<Arc<Controllers>> for Client {
 }
 
 impl Client {
-    /// Returns a client of the controllers at these addresses (`HOST:PORT`). The first call connects. For another timeout or
-    /// for hooks, convert [`Controllers`].
+    /// Returns a client of the controllers at these addresses (`HOST:PORT`). The first call connects. For
+    /// another timeout or for hooks, convert [`Controllers`].
     ///
     /// # Examples
     #[doc = example!("connect")]
@@ -63,8 +63,8 @@ impl Client {
         Ok(Self::new(context.addresses, credentials))
     }
 
-    /// Returns a client that uses only this connection, and so has only its permissions. Each call is made once, without a
-    /// timeout.
+    /// Returns a client that uses only this connection, and so has only its permissions. Each call is made
+    /// once, without a timeout.
     pub fn over(transport: Transport) -> Self {
         Client(Connection::Given(transport))
     }
@@ -94,8 +94,8 @@ impl Client {
         }
     }
 
-    /// Sends a write. The request must contain an id from [`request_id`], so that the cluster applies the write only
-    /// once even if it is retried.
+    /// Sends a write. The request must contain an id from [`request_id`], so that the cluster applies the
+    /// write only once even if it is retried.
     ///
     /// # Errors
     /// As [`Client::call`].

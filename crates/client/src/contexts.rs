@@ -1,6 +1,7 @@
-//! Contexts: the clusters that the user can connect to. The configuration directory has a file for each context in
-//! `contexts/`, and `settings.json` with the current context, and the registry and the login of each context. `addresses/` has
-//! the addresses that each cluster has last reported. Any command may write them, so they are not part of the settings.
+//! Contexts: the clusters that the user can connect to. The configuration directory has a file for each
+//! context in `contexts/`, and `settings.json` with the current context, and the registry and the login of
+//! each context. `addresses/` has the addresses that each cluster has last reported. Any command may write
+//! them, so they are not part of the settings.
 
 use crate::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
@@ -201,8 +202,8 @@ impl Contexts {
         }
     }
 
-    /// Returns the name of the context to use: the given one, the current one, the one named `default`, or the only
-    /// one.
+    /// Returns the name of the context to use: the given one, the current one, the one named `default`, or
+    /// the only one.
     ///
     /// # Errors
     /// If there is no context, or none of several is selected.

@@ -32,8 +32,8 @@ pub fn retry_delays(first: Duration) -> ExponentialBackoff {
 /// Additions of a program to its calls. By default, each does nothing.
 #[tonic::async_trait]
 pub trait Hooks: Send + Sync {
-    /// Runs before each attempt, for one attempt at a time. Returns whether it has replaced the credentials, which then need
-    /// a new connection.
+    /// Runs before each attempt, for one attempt at a time. Returns whether it has replaced the credentials,
+    /// which then need a new connection.
     ///
     /// # Errors
     /// If the credentials are unusable. The call is retried after [`ErrorKind::Unreachable`].
@@ -72,8 +72,8 @@ struct AttemptError {
 }
 
 impl Controllers {
-    /// Returns the controllers at these addresses (`HOST:PORT`). Each new connection uses the credentials that are then in
-    /// the cell.
+    /// Returns the controllers at these addresses (`HOST:PORT`). Each new connection uses the credentials
+    /// that are then in the cell.
     pub fn new(addresses: Vec<String>, credentials: CredentialsCell) -> Self {
         let dialer = Dialer::new(addresses, credentials);
         Controllers { dialer, timeout: DEFAULT_TIMEOUT, hooks: Arc::new(()), connection: Mutex::default() }
@@ -86,7 +86,8 @@ impl Controllers {
     {
         let started = Instant::now();
         let deadline = started + self.timeout;
-        let (mut last_error, mut is_reported) = (describe_timeout(self.timeout), false);
+        let mut last_error = describe_timeout(self.timeout);
+        let mut is_reported = false;
         for delay in retry_delays(RETRY_DELAY) {
             match timeout_at(deadline, self.attempt(&call)).await {
                 Err(_) => break,
@@ -135,7 +136,8 @@ impl Controllers {
             Err(status) => status,
         };
         // A cluster without disk space has responded, so it is not unreachable.
-        let (is_retryable, is_full) = (is_transient(&status), status.code() == Code::ResourceExhausted);
+        let is_retryable = is_transient(&status);
+        let is_full = status.code() == Code::ResourceExhausted;
         let mut error = Error::from(status);
         if is_retryable {
             self.deprioritize(&connection.address).await;
@@ -168,8 +170,9 @@ impl Controllers {
         Ok(current.insert(connection).clone())
     }
 
-    /// Closes the connection to the controller at `address`, and tries the other controllers first from now on. If
-    /// another call has connected to a different controller in the meantime, that connection stays open.
+    /// Closes the connection to the controller at `address`, and tries the other controllers first from now
+    /// on. If another call has connected to a different controller in the meantime, that connection stays
+    /// open.
     async fn deprioritize(&self, address: &str) {
         self.connection.lock().await.take_if(|connection| connection.address == address);
         self.dialer.demote(address);

@@ -1,5 +1,5 @@
-//! Decrypts the files of a stack that SOPS has encrypted, between loading and planning it. The plain values are then in the
-//! stack's secrets, and nowhere else.
+//! Decrypts the files of a stack that SOPS has encrypted, between loading and planning it. The plain values
+//! are then in the stack's secrets, and nowhere else.
 
 use crate::{Client, Error, ErrorKind, Result, apply::Stack};
 use std::collections::BTreeSet;
@@ -75,7 +75,8 @@ fn create_error(name: &str, cause: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, format!("cannot decrypt {name}: {cause}"))
 }
 
-/// Fails if a secret would be one value of an encrypted file. The reader of a secret's `file` finds that by itself.
+/// Fails if a secret would be one value of an encrypted file. The reader of a secret's `file` finds that by
+/// itself.
 pub(crate) fn reject_ciphertext(project: &wharf_compose::Project) -> Result<()> {
     for secret in project.secrets.values() {
         if let Origin::Content(value) | Origin::Environment { value, .. } = &secret.origin
@@ -121,7 +122,8 @@ impl Stack {
 }
 
 impl Client {
-    /// Decrypts the variables and secrets of a stack, and returns warnings. Makes no call if nothing is encrypted.
+    /// Decrypts the variables and secrets of a stack, and returns warnings. Makes no call if nothing is
+    /// encrypted.
     ///
     /// # Errors
     /// As [`Client::call`]. The kind is [`ErrorKind::Invalid`] if a file is damaged, or no key fits.
@@ -178,7 +180,8 @@ impl Client {
             error
         })?;
         DataKey::try_from(&response.data_key[..]).map_err(|_| {
-            let (stack, flag) = (&keys.stack, if keys.previews { " --previews" } else { "" });
+            let stack = &keys.stack;
+            let flag = if keys.previews { " --previews" } else { "" };
             let cause = format!(
                 "no key fits; add the recipient that `wharf secret recipient {stack}{flag}` prints to .sops.yaml, and run: \
                  sops updatekeys FILE"

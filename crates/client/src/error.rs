@@ -117,8 +117,8 @@ impl From<std::io::Error> for Error {
     }
 }
 
-/// Returns whether a retry of the call, possibly at another controller, may succeed: the connection broke, or the
-/// controller is temporarily unable to respond.
+/// Returns whether a retry of the call, possibly at another controller, may succeed: the connection broke, or
+/// the controller is temporarily unable to respond.
 pub fn is_transient(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::ResourceExhausted => true,

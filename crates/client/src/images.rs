@@ -206,7 +206,8 @@ pub struct PreferredRegistry<'a> {
 }
 
 impl PreferredRegistry<'_> {
-    /// Returns the name of an image in this registry, unless the name has a registry or this is the default one.
+    /// Returns the name of an image in this registry, unless the name has a registry or this is the default
+    /// one.
     pub fn name_image(&self, image: &str) -> Option<String> {
         let is_short = !image.is_empty() && explicit_registry(image).is_none();
         (is_short && self.host != self.default_registry).then(|| format!("{}/{image}", self.host))
@@ -237,7 +238,8 @@ impl PreferredRegistry<'_> {
                 Some(Err(cause)) => {
                     let qualified = qualify_image_name(strip_digest(&container.image), self.default_registry);
                     let keeps_current = current.find(service, &qualified).is_some();
-                    let (service, cause) = (service.to_owned(), cause.clone());
+                    let service = service.to_owned();
+                    let cause = cause.clone();
                     problems.push(ImageProblem {
                         service,
                         image,
@@ -252,8 +254,8 @@ impl PreferredRegistry<'_> {
     }
 }
 
-/// Services whose image is written without a registry. Such a name can lead to a stranger's image when a registry is lost or a
-/// setting changes.
+/// Services whose image is written without a registry. Such a name can lead to a stranger's image when a
+/// registry is lost or a setting changes.
 pub struct ShortNames(BTreeSet<String>);
 
 impl ShortNames {
@@ -264,8 +266,8 @@ impl ShortNames {
         ShortNames(short.map(|image| image.service.to_owned()).collect())
     }
 
-    /// Returns an error for each of these services that uses the same repository of another registry than `spec` has now. A
-    /// mirror does not count, because an admin has declared that it has the same images.
+    /// Returns an error for each of these services that uses the same repository of another registry than
+    /// `spec` has now. A mirror does not count, because an admin has declared that it has the same images.
     pub fn list_moves<'a>(
         &self,
         spec: &mut StackSpec,
@@ -279,7 +281,8 @@ impl ShortNames {
         let mut problems = Vec::new();
         for Image { service, container } in list_images(spec) {
             let Some(before) = current.0.get(service).filter(|_| self.0.contains(service)) else { continue };
-            let (from, to) = (image_registry(before), image_registry(&container.image));
+            let from = image_registry(before);
+            let to = image_registry(&container.image);
             let name = strip_registry(&container.image);
             let is_same_repository =
                 ImageParts::split(strip_registry(before)).repository == ImageParts::split(name).repository;
@@ -307,8 +310,8 @@ fn strip_registry(image: &str) -> &str {
     path.strip_prefix("library/").filter(|_| image_registry(image) == DOCKER_HUB).unwrap_or(path)
 }
 
-/// Adds digests to images, and returns the services whose image has none. These keep the digest that they have in the
-/// cluster, or stay unpinned. The latter is an error if their nodes cannot pull the image.
+/// Adds digests to images, and returns the services whose image has none. These keep the digest that they
+/// have in the cluster, or stay unpinned. The latter is an error if their nodes cannot pull the image.
 pub async fn pin_images(
     images: Vec<Image<'_>>,
     current: &CurrentImages,
@@ -328,7 +331,8 @@ pub async fn pin_images(
                 let is_error = cause.is_final()
                     && kept.is_none()
                     && container.pull_policy != PullPolicy::Never.keyword();
-                let (service, cause) = (service.to_owned(), cause.clone());
+                let service = service.to_owned();
+                let cause = cause.clone();
                 problems.push(ImageProblem {
                     service,
                     image,

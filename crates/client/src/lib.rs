@@ -1,9 +1,13 @@
-//! Client of Wharf's control API, for `wharf`, the console, Docker's API and other programs. It prints nothing.
+//! Client of Wharf's control API, for `wharf`, the console, Docker's API and other programs. It prints
+//! nothing.
 //!
-//! * [`Client`]: calls; [`Controllers`]: finds a controller that answers; [`contexts`]: the clusters that `wharf` knows
-//! * [`objects`], [`watch`]: lists of objects, and their changes; [`Session`]: interactions with tasks and nodes
+//! * [`Client`]: calls; [`Controllers`]: finds a controller that answers; [`contexts`]: the clusters that
+//!   `wharf` knows
+//! * [`objects`], [`watch`]: lists of objects, and their changes; [`Session`]: interactions with tasks and
+//!   nodes
 //! * [`problems`]: what is wrong in the cluster
-//! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and [`rollout`]
+//! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and
+//!   [`rollout`]
 //! * [`project`]: loads a Compose project with its files, and gets it back from the cluster
 
 /// Shows a file of `examples/calls` in the documentation. It needs a cluster, so rustdoc ignores it, and

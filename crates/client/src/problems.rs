@@ -49,9 +49,10 @@ pub async fn list_problems(client: &Client, stack: &str) -> Result<Problems> {
     } else if controllers.iter().all(|controller| controller.role != "leader") {
         problems.insert(0, describe_lost_leader());
     }
-    let incomplete = match stale {
-        true => "no leader has answered, so this is what one controller last knew",
-        false => "the controllers are too old to check routes, certificates and disks",
+    let incomplete = if stale {
+        "no leader has answered, so this is what one controller last knew"
+    } else {
+        "the controllers are too old to check routes, certificates and disks"
     };
     Ok(Problems { problems, incomplete: incomplete.to_owned(), ..Problems::default() })
 }

@@ -24,8 +24,8 @@ pub use upload::Upload;
 
 use std::path::{Path, PathBuf};
 
-/// Returns the directory in which the project of a stack pretends to be, if it comes from no directory of a client. Below feature
-/// level 7, nodes keep the data of its relative mounts there.
+/// Returns the directory in which the project of a stack pretends to be, if it comes from no directory of a
+/// client. Below feature level 7, nodes keep the data of its relative mounts there.
 pub fn default_root(stack: &str) -> PathBuf {
     Path::new(wharf_proto::project::RELOCATED_ROOTS).join(stack)
 }

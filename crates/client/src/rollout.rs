@@ -62,7 +62,8 @@ pub struct RolloutError {
 pub enum Scope {
     /// Services by full name, which must exist.
     Services(Vec<String>),
-    /// All services of a stack. The listed ones must be created, and services that are being removed must disappear.
+    /// All services of a stack. The listed ones must be created, and services that are being removed must
+    /// disappear.
     Stack {
         /// Name of the stack.
         name: String,
@@ -88,7 +89,8 @@ impl Scope {
             }
             (Scope::Services(names), _) => match &names[..] {
                 [one] => GetRequest { service: one.clone(), all: true, ..list_request(kind) },
-                // A request can select the tasks of only one service, so the tasks of all services are requested.
+                // A request can select the tasks of only one service, so the tasks of all services are
+                // requested.
                 _ => GetRequest { all: true, ..list_request(kind) },
             },
         }
@@ -151,12 +153,13 @@ pub async fn record_state(client: &Client, stacks: &[&str]) -> Result<StateBefor
     Ok(before)
 }
 
-/// Waits until every service has the desired number of tasks of its current version, and no others. New tasks have to
-/// stay up for the monitoring period of updates, unless they have passed a health check. A canary that only a user can
-/// promote ends the wait when it runs.
+/// Waits until every service has the desired number of tasks of its current version, and no others. New tasks
+/// have to stay up for the monitoring period of updates, unless they have passed a health check. A canary
+/// that only a user can promote ends the wait when it runs.
 ///
 /// # Errors
-/// If an update is paused or rolled back, tasks fail repeatedly, no node can run them, or the timeout expires.
+/// If an update is paused or rolled back, tasks fail repeatedly, no node can run them, or the timeout
+/// expires.
 pub async fn wait_until_running(
     client: &Client,
     scope: &Scope,
@@ -200,7 +203,8 @@ struct RolloutWatcher<'a> {
     services: BTreeMap<String, Service>,
     /// Tasks of the scope by ID.
     tasks: BTreeMap<String, Task>,
-    /// Last failed task of each service that has been removed since. A rollback removes the task of a migration.
+    /// Last failed task of each service that has been removed since. A rollback removes the task of a
+    /// migration.
     removed_failures: BTreeMap<String, Task>,
     monitor: TaskMonitor,
     /// Names of the services that have failed.
@@ -216,7 +220,8 @@ impl RolloutWatcher<'_> {
         };
         let updates = futures::stream::select(watch(Kind::Service), watch(Kind::Task));
         let mut batches = pin!(updates.ready_chunks(MAX_BATCH));
-        let (mut services_listed, mut tasks_listed) = (false, false);
+        let mut services_listed = false;
+        let mut tasks_listed = false;
         loop {
             // At the end of a monitoring period, an empty batch causes another check.
             let next = match self.monitor.take_next_end() {
@@ -240,8 +245,8 @@ impl RolloutWatcher<'_> {
         }
     }
 
-    /// Fails if a service that must exist is gone. A rollback removes the new services that have waited for the failed
-    /// service, and has the better reason.
+    /// Fails if a service that must exist is gone. A rollback removes the new services that have waited for
+    /// the failed service, and has the better reason.
     async fn handle_removal(&mut self, client: &Client, removed: &Service) -> Result<(), ApplyError> {
         self.services.remove(&removed.name);
         if !self.scope.expected_services().contains(&removed.name) {
@@ -256,7 +261,8 @@ impl RolloutWatcher<'_> {
         Err(self.create_error(format!("service {} was removed in the meantime", removed.name), false))
     }
 
-    /// Applies an update other than the removal of a service. Returns whether it marks the end of the initial list.
+    /// Applies an update other than the removal of a service. Returns whether it marks the end of the initial
+    /// list.
     fn apply(&mut self, update: Update) -> bool {
         match update {
             Update::Listed => return true,
@@ -309,7 +315,8 @@ impl RolloutWatcher<'_> {
                     let period = humantime::format_duration(period);
                     status = ServiceStatus::Pending(format!("monitoring new tasks for {period}"));
                 } else if running.len() < service.up_to_date as usize {
-                    // Services and tasks are watched separately: a task that has just failed may still be counted.
+                    // Services and tasks are watched separately: a task that has just failed may still be
+                    // counted.
                     status = ServiceStatus::Pending(String::new());
                 }
             }
@@ -344,8 +351,8 @@ impl RolloutWatcher<'_> {
         rollout.state().filter(|_| self.before.rollouts.get(&service.name) != Some(&rollout.since))
     }
 
-    /// Returns the service, without its rollout if that had finished before the change. A requested rollback that has
-    /// ended counts as a completed update.
+    /// Returns the service, without its rollout if that had finished before the change. A requested rollback
+    /// that has ended counts as a completed update.
     fn without_old_rollout(&self, service: &Service) -> Service {
         let mut service = service.clone();
         let previous = self.before.rollouts.get(&service.name).copied();
@@ -361,12 +368,14 @@ impl RolloutWatcher<'_> {
 
     fn create_error(&self, message: String, is_timeout: bool) -> ApplyError {
         let mut services = self.services.clone();
-        // Services and tasks are watched separately, so a service may still count the task whose failure has ended the wait.
+        // Services and tasks are watched separately, so a service may still count the task whose failure has
+        // ended the wait.
         for service in services.values_mut().filter(|service| self.failed_services.contains(&service.name)) {
             let live = self.tasks.values().filter(|task| task.service == service.name && !is_final(task));
             service.running = service.running.min(u32::try_from(live.count()).unwrap_or(u32::MAX));
         }
-        let (failed_services, failed_tasks) = (self.failed_services.clone(), self.latest_failed_tasks());
+        let failed_services = self.failed_services.clone();
+        let failed_tasks = self.latest_failed_tasks();
         ApplyError::Rollout(Box::new(RolloutError {
             message,
             is_timeout,
@@ -379,7 +388,8 @@ impl RolloutWatcher<'_> {
     /// Returns the latest failed task of each failed service.
     fn latest_failed_tasks(&self) -> Vec<Task> {
         let latest = |name: &String| {
-            // A task that has not started has no log to show. If its program ended at once, only its exit may be known.
+            // A task that has not started has no log to show. If its program ended at once, only its exit may
+            // be known.
             let has_started = |task: &&Task| task.started.is_some() || task.exit_code.is_some();
             let known = self.tasks.values().chain(self.removed_failures.values());
             let tasks = known.filter(|task| task.service == *name).filter(has_started);
@@ -396,8 +406,8 @@ impl RolloutWatcher<'_> {
         self.failed_services.iter().filter_map(latest).cloned().collect()
     }
 
-    /// Adds the different reasons why tasks do not run to a message, each with the name of one affected task. Reasons that the
-    /// message contains already are left out.
+    /// Adds the different reasons why tasks do not run to a message, each with the name of one affected task.
+    /// Reasons that the message contains already are left out.
     fn add_task_reasons(&self, message: &str) -> String {
         let mut found: BTreeMap<&str, &Task> = BTreeMap::new();
         let has_reason = |task: &&Task| {

@@ -1,4 +1,5 @@
-//! Interactions with tasks and nodes, such as commands in containers. Each is a stream of frames in both directions.
+//! Interactions with tasks and nodes, such as commands in containers. Each is a stream of frames in both
+//! directions.
 
 use crate::{Api, Client, Result};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +25,8 @@ pub struct Session {
 pub struct Frames(Streaming<ServerFrame>);
 
 impl Frames {
-    /// Returns the next frame, or `None` if the controller has closed the stream. The last frame of a complete session is
-    /// [`Frame::Ended`].
+    /// Returns the next frame, or `None` if the controller has closed the stream. The last frame of a
+    /// complete session is [`Frame::Ended`].
     ///
     /// # Errors
     /// If the request is refused, or the connection is lost.
@@ -41,8 +42,8 @@ impl Frames {
 }
 
 impl Client {
-    /// Starts an interaction. `target` is a task, or a node for actions on a node. If it is empty, the controller chooses a
-    /// node.
+    /// Starts an interaction. `target` is a task, or a node for actions on a node. If it is empty, the
+    /// controller chooses a node.
     ///
     /// # Errors
     /// As [`Client::call`].

@@ -1,5 +1,5 @@
-//! Watches objects: lists the existing ones, then reports every change. Continues at another controller if one fails.
-//! The new controller sends a complete list again, from which only the differences are reported.
+//! Watches objects: lists the existing ones, then reports every change. Continues at another controller if
+//! one fails. The new controller sends a complete list again, from which only the differences are reported.
 
 use crate::{Client, Error, Result, is_transient, retry_delays};
 use backon::ExponentialBackoff;
@@ -27,7 +27,8 @@ pub enum Message {
     Closed(Option<Error>),
 }
 
-/// Streams of changes, one after the other. Unlike a [`Watch`], it keeps no objects, so each stream repeats all of them.
+/// Streams of changes, one after the other. Unlike a [`Watch`], it keeps no objects, so each stream repeats
+/// all of them.
 pub struct Subscription {
     client: Client,
     request: GetRequest,
@@ -41,7 +42,8 @@ pub struct Subscription {
 impl Subscription {
     /// Returns a subscription to the objects that `request` selects.
     pub fn new(client: &Client, request: GetRequest) -> Self {
-        let (client, delays) = (client.clone(), retry_delays(RETRY_DELAY));
+        let client = client.clone();
+        let delays = retry_delays(RETRY_DELAY);
         Subscription { client, request, stream: None, delays, interval: None, is_first_attempt: true }
     }
 
@@ -51,7 +53,8 @@ impl Subscription {
         Subscription { interval: Some(interval), ..self }
     }
 
-    /// Returns the next message. After an error or the end of a stream, the next call waits, and opens another stream.
+    /// Returns the next message. After an error or the end of a stream, the next call waits, and opens
+    /// another stream.
     ///
     /// # Errors
     /// If no stream can be opened.
@@ -108,8 +111,8 @@ impl Watch {
         Watch { subscription: Subscription::new(client, request), objects: KnownObjects::default() }
     }
 
-    /// Returns the stream of updates. It yields an error if no controller is reachable any more or a controller rejects
-    /// the request. The stream never ends: after an error, the next poll tries again.
+    /// Returns the stream of updates. It yields an error if no controller is reachable any more or a
+    /// controller rejects the request. The stream never ends: after an error, the next poll tries again.
     pub fn updates(self) -> impl Stream<Item = Result<Update>> + Send {
         futures::stream::unfold(self, |mut watch| async {
             let update = watch.next().await;
@@ -175,8 +178,8 @@ impl KnownObjects {
         }
     }
 
-    /// Removes the known objects that are missing in the completed list. Events are an exception: old ones are dropped
-    /// from the list, which is no change to report.
+    /// Removes the known objects that are missing in the completed list. Events are an exception: old ones
+    /// are dropped from the list, which is no change to report.
     fn end_list(&mut self) {
         let listed = self.keys_in_list.take().unwrap_or_default();
         let removed: Vec<String> = self.known.keys().filter(|key| !listed.contains(*key)).cloned().collect();

@@ -1,9 +1,10 @@
 //! Measures how many GPUs the scheduler gives out for Alibaba's trace "openb":
 //! `cargo run --release -p wharf-cluster --example openb -- NODES.csv PODS.csv [SEEDS]`.
 //!
-//! The method is that of Weng et al., "Beware of Fragmentation" (USENIX ATC 2023). The pods are shuffled. Random ones are
-//! repeated or left out until they want 130 % of the GPUs. They come one by one and never leave, and a pod without a node is
-//! dropped. Each pod is a stack with default settings, so the scheduler knows only the pods that have come.
+//! The method is that of Weng et al., "Beware of Fragmentation" (USENIX ATC 2023). The pods are shuffled.
+//! Random ones are repeated or left out until they want 130 % of the GPUs. They come one by one and never
+//! leave, and a pod without a node is dropped. Each pod is a stack with default settings, so the scheduler
+//! knows only the pods that have come.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -133,13 +134,15 @@ fn create_pod(row: &Row, models: &BTreeSet<&String>) -> Input<ServiceSpec> {
     "pod".clone_into(&mut template.container.image);
     template.resources.reservations.nano_cpus = u64::from(read_number(row, "cpu_milli")?) * 1_000_000;
     template.resources.reservations.memory = u64::from(read_number(row, "memory_mib")?) << 20;
-    let (count, share) = (read_number(row, "num_gpu")?, u16::try_from(read_number(row, "gpu_milli")?)?);
+    let count = read_number(row, "num_gpu")?;
+    let share = u16::try_from(read_number(row, "gpu_milli")?)?;
     if count == 0 || share == 0 {
         return Ok(spec);
     }
     let request = DeviceRequest::Any { kind: "gpu".to_owned(), count: Some(count) };
     template.container.devices.requests.push(request.with_share(share));
-    // The column lists the models that the pod accepts. Constraints have no "or", so they exclude the other ones.
+    // The column lists the models that the pod accepts. Constraints have no "or", so they exclude the other
+    // ones.
     if let Some(accepted) = row.get("gpu_spec").filter(|accepted| !accepted.is_empty()) {
         let others = models.iter().filter(|model| accepted.split('|').all(|name| name != model.as_str()));
         template.placement.constraints.extend(others.map(|model| Constraint {
@@ -164,7 +167,8 @@ fn choose_pods(pods: &[ServiceSpec], capacity: u64, seed: u32) -> Vec<&ServiceSp
     for last in (1..chosen.len()).rev() {
         chosen.swap(last, random.choose_below(last + 1));
     }
-    let (mut wanted, target) = (pods.iter().map(measure_wish).sum::<u64>(), capacity * WANTED_PERCENT / 100);
+    let mut wanted = pods.iter().map(measure_wish).sum::<u64>();
+    let target = capacity * WANTED_PERCENT / 100;
     if wanted > target {
         while wanted > target {
             let position = random.choose_below(chosen.len());
@@ -182,10 +186,12 @@ fn choose_pods(pods: &[ServiceSpec], capacity: u64, seed: u32) -> Vec<&ServiceSp
     }
 }
 
-/// Returns the percentages of the GPUs that are given out when the pods have wanted all of them, and at the end.
+/// Returns the percentages of the GPUs that are given out when the pods have wanted all of them, and at the
+/// end.
 fn place_pods(nodes: &[NodeDescription], pods: &[&ServiceSpec], capacity: u64) -> [f64; 2] {
     let mut cluster = Cluster::new(nodes);
-    let (mut wanted, mut given_when_full) = (0, None);
+    let mut wanted = 0;
+    let mut given_when_full = None;
     for (number, pod) in pods.iter().enumerate() {
         cluster.offer_pod(format!("pod-{number}"), pod);
         wanted += measure_wish(pod);

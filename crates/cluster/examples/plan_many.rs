@@ -23,13 +23,16 @@ fn main() {
         Some(Ok(number)) => number,
         _ => default,
     };
-    let (nodes, services, tasks) = (next_argument(10_000), next_argument(100).max(1), next_argument(100_000));
+    let nodes = next_argument(10_000);
+    let services = next_argument(100).max(1);
+    let tasks = next_argument(100_000);
     let mut state = create_cluster(nodes);
     let apply = Command::ApplyStack { spec: create_stack(services, tasks), expected_version: None };
     let mut queue = ReconcileQueue::with_all_services();
     execute(&mut state, &mut queue, apply);
     let (mut orchestrator_time, mut scheduler_time, mut state_time) = Default::default();
-    // As on the leader, the orchestrators create tasks and the scheduler places them, until nothing is left to do.
+    // As on the leader, the orchestrators create tasks and the scheduler places them, until nothing is left
+    // to do.
     loop {
         let changes = measure(&mut orchestrator_time, || {
             let scope = queue.take_scope(&state, NOW);

@@ -1,12 +1,16 @@
-//! Decides what a user may do. The leader calls these functions before it proposes a command, so a corrected rule needs no
-//! feature level. The exception is in `authors`.
+//! Decides what a user may do. The leader calls these functions before it proposes a command, so a corrected
+//! rule needs no feature level. The exception is in `authors`.
 //!
-//! * `grants`: roles and patterns as text; `rights`: the roles of a caller; `actions`: the role that each action needs
+//! * `grants`: roles and patterns as text; `rights`: the roles of a caller; `actions`: the role that each
+//!   action needs
 //! * `forward_auth`: the services that decide who may pass a route
-//! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that admins have made
-//! * `commands`: checks that the rules of commands use; `objects`: those about volumes, networks, secrets and configs
+//! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that
+//!   admins have made
+//! * `commands`: checks that the rules of commands use; `objects`: those about volumes, networks, secrets and
+//!   configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
-//! * `images`: who may write an image; `pulls`: what nodes get from each other; `routes`: who may use a host name
+//! * `images`: who may write an image; `pulls`: what nodes get from each other; `routes`: who may use a host
+//!   name
 //! * `connections`: who may make a controller call a server
 //! * `authors`: what happens later without a caller stays within the rights of whoever wrote the spec
 //! * `quotas`: limits and usage

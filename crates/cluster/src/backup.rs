@@ -1,5 +1,6 @@
-//! Decisions about snapshots and backups of volumes: when they are due, where they go, which ones stay, and what happens to the programs that
-//! use the volumes. The leader executes them (`controller/src/features/volume_jobs`).
+//! Decisions about snapshots and backups of volumes: when they are due, where they go, which ones stay, and
+//! what happens to the programs that use the volumes. The leader executes them
+//! (`controller/src/features/volume_jobs`).
 
 mod checks;
 mod cluster_repository;
@@ -49,8 +50,8 @@ pub struct DueBackup {
     pub volumes: Vec<Arc<str>>,
 }
 
-/// Returns the backups that have to start. A backup is due until its result is recorded, so the next leader repeats an
-/// interrupted one.
+/// Returns the backups that have to start. A backup is due until its result is recorded, so the next leader
+/// repeats an interrupted one.
 #[must_use]
 pub fn find_due_backups(state: &State, now: Timestamp) -> Vec<DueBackup> {
     let mut backups: Vec<DueBackup> = Vec::new();
@@ -135,11 +136,13 @@ impl BackupHistory {
         if let Some(due) = due.filter(|due| *due > self.handled_until) {
             self.attempts += 1;
             if is_good || self.attempts >= MAX_ATTEMPTS {
-                (self.handled_until, self.attempts) = (due, 0);
+                self.handled_until = due;
+                self.attempts = 0;
             }
         }
         if is_good {
-            (self.last_good, self.failure) = (Some(result), None);
+            self.last_good = Some(result);
+            self.failure = None;
         } else {
             self.failure = Some(result);
         }

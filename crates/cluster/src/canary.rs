@@ -1,8 +1,9 @@
 //! Judges the canary of an update: compares the answers of both versions, which the proxies have counted.
 //!
-//! A canary fails if its errors, or its slow answers, exceed a limit by more than chance explains. It passes if they are within
-//! the limit. In between it continues, because more requests settle the question. A version that fails most requests is no
-//! measure: the canary does not pass by failing as often, nor fail by answering later.
+//! A canary fails if its errors, or its slow answers, exceed a limit by more than chance explains. It passes
+//! if they are within the limit. In between it continues, because more requests settle the question. A
+//! version that fails most requests is no measure: the canary does not pass by failing as often, nor fail by
+//! answering later.
 //!
 //! # States
 //!
@@ -31,7 +32,8 @@ use wharf_units::format_duration;
 
 /// Factor by which a rate of the new version may exceed that of the old one.
 const TOLERATED_FACTOR: f64 = 1.25;
-/// Rates of errors and of slow answers that are tolerated on top. A new task is slow until its caches are filled.
+/// Rates of errors and of slow answers that are tolerated on top. A new task is slow until its caches are
+/// filled.
 const TOLERATED_ERRORS: f64 = 0.002;
 const TOLERATED_SLOW_ANSWERS: f64 = 0.05;
 /// Rate of errors from which a version counts as not working.
@@ -64,7 +66,9 @@ impl Rate {
 
     /// Returns the lowest and the highest true rate that fits the measurement (Wilson's interval).
     fn find_bounds(self) -> (f64, f64) {
-        let (rate, all, square) = (self.value(), self.all.max(1) as f64, DEVIATIONS * DEVIATIONS);
+        let rate = self.value();
+        let all = self.all.max(1) as f64;
+        let square = DEVIATIONS * DEVIATIONS;
         let centre = rate + square / (2.0 * all);
         let radius = DEVIATIONS * (rate * (1.0 - rate) / all + square / (4.0 * all * all)).sqrt();
         ((centre - radius) / (1.0 + square / all), (centre + radius) / (1.0 + square / all))
@@ -96,7 +100,8 @@ pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Tim
     if verdict == CanaryVerdict::Failed
         && let Err(refusal) = check_automatic_rollback(state, service, rollout.from)
     {
-        (verdict, message) = (CanaryVerdict::Stuck, format!("{message}; it can't go back: {refusal}"));
+        verdict = CanaryVerdict::Stuck;
+        message = format!("{message}; it can't go back: {refusal}");
     }
     Some(Command::JudgeCanary {
         service: service.id,
@@ -175,8 +180,8 @@ fn explain_refusals(new: &Answers) -> String {
     }
 }
 
-/// Returns the position in [`ANSWER_TIMES`] from which an answer is slow: the step after the time within which the old version
-/// answers nine of ten requests.
+/// Returns the position in [`ANSWER_TIMES`] from which an answer is slow: the step after the time within
+/// which the old version answers nine of ten requests.
 fn find_slow_step(old: &Answers) -> usize {
     let usual = old.slower.iter().take_while(|slower| **slower > old.requests / 10).count();
     (usual + 1).min(ANSWER_TIMES.len() - 1)

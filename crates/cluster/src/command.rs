@@ -33,8 +33,8 @@ use std::{
     sync::Arc,
 };
 
-/// Largest number of tasks that the leader puts into one command. A replica answers no peer while it applies a command, and a
-/// leader whose followers are silent for an election timeout steps down.
+/// Largest number of tasks that the leader puts into one command. A replica answers no peer while it applies
+/// a command, and a leader whose followers are silent for an election timeout steps down.
 pub(crate) const MAX_TASKS_PER_COMMAND: usize = 1000;
 
 /// Change that the state machine accepts or rejects. A command that is marked with a feature level is only
@@ -98,8 +98,8 @@ pub enum Command {
         /// Version that the record must have; 0 if it must not exist.
         expected_version: u64,
     },
-    /// Removes such a record. Accounts leave a removed group, and the accounts of a removed provider are removed, too.
-    /// (Since feature level 5.)
+    /// Removes such a record. Accounts leave a removed group, and the accounts of a removed provider are
+    /// removed, too. (Since feature level 5.)
     RemoveAccess { kind: AccessKind, name: String },
 
     /// Adds entries to the audit log that belong to no command. (Since feature level 5.)
@@ -159,7 +159,8 @@ pub enum Command {
     },
     /// Sets the number of replicas of several services, all or none.
     ScaleServices { replicas: Vec<(ServiceName, u32)> },
-    /// Replaces every task of a service without a change of its spec. For a job with a schedule, starts an execution.
+    /// Replaces every task of a service without a change of its spec. For a job with a schedule, starts an
+    /// execution.
     RestartService { service: ServiceName },
     /// Rolls a service back to an older template.
     UndoRollout {
@@ -169,15 +170,15 @@ pub enum Command {
     },
     /// Lets an update continue after its canary. (Since feature level 6.)
     PromoteRollout { service: ServiceName },
-    /// Proposed by the leader: what the canary of a service has shown. The command is ignored unless the service has this
-    /// version, and its canary still runs. (Since feature level 6.)
+    /// Proposed by the leader: what the canary of a service has shown. The command is ignored unless the
+    /// service has this version, and its canary still runs. (Since feature level 6.)
     JudgeCanary { service: ServiceId, version: u64, verdict: crate::model::CanaryVerdict, message: Arc<str> },
 
-    /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The command is ignored
-    /// unless the service has this version. (Since feature level 6.)
+    /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The
+    /// command is ignored unless the service has this version. (Since feature level 6.)
     RecordImageNews { service: ServiceId, version: u64, news: crate::model::ImageCheckResult },
-    /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.) The `companions` get
-    /// it in the same change. (Since feature level 7.)
+    /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.) The
+    /// `companions` get it in the same change. (Since feature level 7.)
     UpdateImage {
         service: ServiceId,
         version: u64,
@@ -278,15 +279,16 @@ pub enum Command {
         /// True if the target node has all data. Else the volume stays on its node.
         complete: bool,
     },
-    /// Starts the move of a running task and its volumes to another node. The task keeps running on its node. (Since feature
-    /// level 5.)
+    /// Starts the move of a running task and its volumes to another node. The task keeps running on its node.
+    /// (Since feature level 5.)
     MoveTask { task: TaskId, to: NodeId },
     /// Ends the move of a task and its volumes. (Since feature level 5.)
     EndTaskMove {
         task: TaskId,
         /// Number of the move. A move with another number is not changed.
         number: u64,
-        /// True if the new node has restored the container, and may let it run. Else the task continues on its node.
+        /// True if the new node has restored the container, and may let it run. Else the task continues on
+        /// its node.
         complete: bool,
     },
     /// Stops a task, and places its successor on another node. (Since feature level 5.)
@@ -295,18 +297,20 @@ pub enum Command {
     RebalanceTask { step: crate::model::RebalanceMove },
     /// Sets what the cluster does by itself about the load of its nodes. (Since feature level 6.)
     SetBalance { settings: crate::model::BalanceSettings },
-    /// Stops the tasks that use volumes, and lets none start until the volumes are released. (Since feature level 5.)
+    /// Stops the tasks that use volumes, and lets none start until the volumes are released. (Since feature
+    /// level 5.)
     HoldVolumes {
         names: Vec<String>,
-        /// Number of the hold. The leader chooses it, so that it can release the volumes without knowing this command's result.
+        /// Number of the hold. The leader chooses it, so that it can release the volumes without knowing this
+        /// command's result.
         number: u64,
     },
     /// Lets tasks use the volumes of a hold again. (Since feature level 5.)
     ReleaseVolumes { number: u64 },
     /// Changes the standby of volumes. (Since feature level 7.)
     Standby { change: crate::model::StandbyChange },
-    /// Replaces the record of a CSI volume, if it still has the identity and the revision of the new one. (Since feature
-    /// level 5.)
+    /// Replaces the record of a CSI volume, if it still has the identity and the revision of the new one.
+    /// (Since feature level 5.)
     UpdateCsiVolume { name: String, csi: Arc<CsiVolume> },
     /// Ends the removal of a CSI volume, which its driver has deleted. (Since feature level 5.)
     ForgetCsiVolume {
@@ -336,7 +340,8 @@ pub enum Command {
         /// Node that has stored a good backup.
         node: Option<NodeId>,
     },
-    /// Declares that a node has the right data of a volume, so that its backups go on. A volume without a node in the cluster is assigned to this node. (Since feature level 6.)
+    /// Declares that a node has the right data of a volume, so that its backups go on. A volume without a
+    /// node in the cluster is assigned to this node. (Since feature level 6.)
     AcceptVolumeData { name: String, node: NodeId },
     /// Sets the node that has the directories of a slot's bind mounts. (Since feature level 5.)
     UseDirectories {
@@ -460,7 +465,8 @@ pub enum Command {
         /// All volumes; `None` if the version of the agent does not report them.
         held: Option<Vec<String>>,
     },
-    /// Proposed by the dispatcher: files that both a project and a container have changed. (Since feature level 7.)
+    /// Proposed by the dispatcher: files that both a project and a container have changed. (Since feature
+    /// level 7.)
     ReportConflicts {
         node: NodeId,
         /// All such paths of the node, by volume.
@@ -477,8 +483,8 @@ pub enum Command {
     /// Proposed by the scheduler: nodes for tasks. Placements that are no longer feasible are ignored, the
     /// others apply.
     PlaceTasks { placements: Vec<(TaskId, NodeId)> },
-    /// Proposed by the scheduler: tasks that stop for more important ones. Preemptions that would no longer help are
-    /// ignored. (Since feature level 6.)
+    /// Proposed by the scheduler: tasks that stop for more important ones. Preemptions that would no longer
+    /// help are ignored. (Since feature level 6.)
     #[serde(rename = "DisplaceTasks")]
     PreemptTasks {
         #[serde(rename = "displacements")]
@@ -517,8 +523,8 @@ pub enum Command {
         /// Reason, for users.
         message: Arc<str>,
     },
-    /// Proposed by the leader: the number of tasks that the load of a service needs. The command is ignored if the service has
-    /// another version now. (Since feature level 6.)
+    /// Proposed by the leader: the number of tasks that the load of a service needs. The command is ignored
+    /// if the service has another version now. (Since feature level 6.)
     ScaleByLoad {
         service: ServiceId,
         version: u64,
@@ -534,8 +540,8 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "is_default")]
         awake_reason: String,
     },
-    /// Proposed by orchestrators: the execution of a job that is due, together with its tasks. The command is ignored if
-    /// this time is handled already, or another execution runs. (Since feature level 5.)
+    /// Proposed by orchestrators: the execution of a job that is due, together with its tasks. The command is
+    /// ignored if this time is handled already, or another execution runs. (Since feature level 5.)
     StartExecution {
         service: ServiceId,
         /// Time of the schedule.
@@ -545,7 +551,8 @@ pub enum Command {
     QueueRun { service: ServiceName, values: crate::model::Values },
     /// Ends executions of a job with parameters. (Since feature level 6.)
     CancelRuns { service: ServiceName, numbers: BTreeSet<u64> },
-    /// Proposed by orchestrators: starts the waiting executions for which a job has free slots. (Since feature level 6.)
+    /// Proposed by orchestrators: starts the waiting executions for which a job has free slots. (Since
+    /// feature level 6.)
     StartWaitingRuns { service: ServiceId },
     /// Proposed by orchestrators: an execution that is due, but does not start. (Since feature level 5.)
     SkipExecution {

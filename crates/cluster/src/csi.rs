@@ -1,4 +1,5 @@
-//! Decisions about the volumes of CSI drivers. The leader makes all calls for a volume, one at a time, through the agents.
+//! Decisions about the volumes of CSI drivers. The leader makes all calls for a volume, one at a time,
+//! through the agents.
 //!
 //! * `plan`: finds what a volume needs next; `call`: the calls, and how they change a volume's record
 //! * `retries`: decides when a failed call is repeated; `plugins`: finds the containers that answer calls
@@ -52,12 +53,13 @@ pub(crate) fn create_record(state: &State, volume: &Volume) -> CsiVolume {
     }
 }
 
-/// Records that a user has declared these machines to be off. Their volumes are then detached without an unmount, unless a task still
-/// counts as running there.
+/// Records that a user has declared these machines to be off. Their volumes are then detached without an
+/// unmount, unless a task still counts as running there.
 pub fn give_up_nodes(state: &State, csi: &mut CsiVolume, nodes: &[NodeId]) {
     for (_, attachment) in csi.attachments.iter_mut().filter(|(node, _)| nodes.contains(node)) {
         if attachment.tasks.iter().all(|id| state.task(*id).is_none_or(|task| task.is_final())) {
-            (attachment.is_given_up, attachment.is_leaving) = (true, true);
+            attachment.is_given_up = true;
+            attachment.is_leaving = true;
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Decides which tasks match the current template of their service, so that an update need not replace them. A change
-//! of the placement rules alone replaces no task whose node still meets them.
+//! Decides which tasks match the current template of their service, so that an update need not replace them.
+//! A change of the placement rules alone replaces no task whose node still meets them.
 
 use crate::{
     ids::{NodeId, TaskId},
@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct CurrentTasks<'a> {
     state: &'a State,
     service: &'a Service,
-    /// Template versions that differ from the current one at most in their placement rules, including the current one.
+    /// Template versions that differ from the current one at most in their placement rules, including the
+    /// current one.
     equivalent_versions: BTreeSet<u64>,
     /// Tasks of older versions that exceed the number that is now allowed per node.
     excess: BTreeSet<TaskId>,
@@ -32,8 +33,8 @@ impl<'a> CurrentTasks<'a> {
         current
     }
 
-    /// Returns whether a template version differs from the current one at most in its placement rules. This ignores the
-    /// nodes of its tasks, which [`CurrentTasks::contains`] checks too.
+    /// Returns whether a template version differs from the current one at most in its placement rules. This
+    /// ignores the nodes of its tasks, which [`CurrentTasks::contains`] checks too.
     #[must_use]
     pub fn is_equivalent_version(&self, version: u64) -> bool {
         version == self.service.template_version || self.equivalent_versions.contains(&version)
@@ -53,8 +54,8 @@ impl<'a> CurrentTasks<'a> {
         let candidate = Candidate { template: &template.spec, service: self.service.id, slot: task.slot };
         match task.node.and_then(|node| self.state.node(node)) {
             Some(node) => check_placement_rules(candidate, node).is_ok() && !self.state.breaks_affinity(task),
-            // The scheduler will choose a node by the placement rules of the task's own version. An older version may
-            // have outdated rules.
+            // The scheduler will choose a node by the placement rules of the task's own version. An older
+            // version may have outdated rules.
             None => task.template_version == version,
         }
     }

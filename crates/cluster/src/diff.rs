@@ -34,7 +34,8 @@ impl fmt::Display for Difference {
 /// Returns the settings in which two specs of a service of `stack` differ.
 #[must_use]
 pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
-    let (before, after) = (collect_settings(stack, from), collect_settings(stack, to));
+    let before = collect_settings(stack, from);
+    let after = collect_settings(stack, to);
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let mut found = Vec::new();
     for name in names {
@@ -86,9 +87,10 @@ fn describe_changes(name: &str, before: Option<&Setting>, after: Option<&Setting
 /// Describes the change of an image. Digests are omitted if the names differ.
 fn describe_image_change(before: &str, after: &str) -> String {
     let name = |image: &str| image.split_once('@').map_or(image, |(name, _)| name).to_owned();
-    match name(before) == name(after) {
-        true => format!("another build of {}", name(after)),
-        false => format!("{} -> {}", name(before), name(after)),
+    if name(before) == name(after) {
+        format!("another build of {}", name(after))
+    } else {
+        format!("{} -> {}", name(before), name(after))
     }
 }
 
@@ -160,6 +162,7 @@ fn shorten(text: &str, from: usize) -> String {
     let skipped = from.saturating_sub(CONTEXT_LENGTH);
     let mut rest = text.chars().skip(skipped);
     let shown: String = rest.by_ref().take(MAX_LENGTH).collect();
-    let (before, after) = (if skipped > 0 { "…" } else { "" }, if rest.next().is_some() { "…" } else { "" });
+    let before = if skipped > 0 { "…" } else { "" };
+    let after = if rest.next().is_some() { "…" } else { "" };
     format!("{before}{shown}{after}")
 }

@@ -1,5 +1,5 @@
-//! Gives the writable relative paths of a stack their volumes. The stack and the path alone identify the data, so it stays the same
-//! for any service, and wherever the project lies.
+//! Gives the writable relative paths of a stack their volumes. The stack and the path alone identify the
+//! data, so it stays the same for any service, and wherever the project lies.
 //!
 //! * `nested`: the volumes that copies and moves have to include
 //! * `rollback`: the volumes that an older template has to mount
@@ -60,7 +60,8 @@ pub fn list_outer_paths(path: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0))
 }
 
-/// Returns the name of the volume for a path. Nodes store the data under it, so it must stay the same in later versions.
+/// Returns the name of the volume for a path. Nodes store the data under it, so it must stay the same in
+/// later versions.
 #[must_use]
 pub fn name_volume(stack: &str, path: &str) -> String {
     if path == "." {
@@ -93,7 +94,8 @@ pub fn has_data(state: &State, volume: &Volume) -> bool {
         || state.nodes_with_volume_data(&volume.name).next().is_some()
 }
 
-/// Returns the volumes that these mounts need. A writable path gets its own volume, unless it is within an existing one.
+/// Returns the volumes that these mounts need. A writable path gets its own volume, unless it is within an
+/// existing one.
 #[must_use]
 pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement {
     let writers = || uses.iter().filter(|used| used.is_writable);
@@ -171,7 +173,8 @@ impl Arrangement {
         self.volumes.values().map(|(name, spec)| (name.as_str(), spec))
     }
 
-    /// Returns the mount for a source, without the project's files. `None` means that nothing can write there.
+    /// Returns the mount for a source, without the project's files. `None` means that nothing can write
+    /// there.
     #[must_use]
     pub fn find_mount(&self, source: &str) -> Option<DirectoryMount> {
         let (volume, spec) = self.volumes.get(self.find_path(source)?)?;
@@ -185,7 +188,8 @@ impl Arrangement {
         })
     }
 
-    /// Returns the mounts that a container needs to see the other volumes within a source, each with its path there.
+    /// Returns the mounts that a container needs to see the other volumes within a source, each with its path
+    /// there.
     #[must_use]
     pub fn list_inner(&self, source: &str) -> Vec<(String, DirectoryMount)> {
         let prefix = format!("{source}/");
@@ -195,8 +199,8 @@ impl Arrangement {
             .collect()
     }
 
-    /// Returns these mounts with their targets for a container that has the source at `target`. It leaves out the mounts that
-    /// would be hidden by the container's other `targets`.
+    /// Returns these mounts with their targets for a container that has the source at `target`. It leaves out
+    /// the mounts that would be hidden by the container's other `targets`.
     #[must_use]
     pub fn list_inner_mounts(
         &self,

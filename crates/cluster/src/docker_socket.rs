@@ -1,24 +1,26 @@
-//! Paths of Docker's sockets in bind mounts. Containers that mount the socket of a Docker daemon get an endpoint of the
-//! Docker Engine API that Wharf serves.
+//! Paths of Docker's sockets in bind mounts. Containers that mount the socket of a Docker daemon get an
+//! endpoint of the Docker Engine API that Wharf serves.
 
 use std::path::{Component, Path, PathBuf};
 
-/// Source of a bind mount that gives a container the endpoint of the cluster. Each node replaces it by a socket of its
-/// agent.
+/// Source of a bind mount that gives a container the endpoint of the cluster. Each node replaces it by a
+/// socket of its agent.
 pub const CLUSTER_SOCKET: &str = "/run/wharf/cluster.sock";
 
-/// Name and value of the label with which an admin chooses the nodes for containers that mount [`CLUSTER_SOCKET`].
+/// Name and value of the label with which an admin chooses the nodes for containers that mount
+/// [`CLUSTER_SOCKET`].
 pub const SOCKET_NODE_LABEL: (&str, &str) = ("wharf.cluster-socket", "allow");
 
 /// Path at which programs look for the socket of a Docker daemon.
 const DOCKER_SOCKET: &str = "/run/docker.sock";
 
-/// Returns whether the source of a bind mount is [`CLUSTER_SOCKET`], however it is written. Controllers call this function
-/// to refuse the mount to users of a node's socket, and agents to insert their own socket. So no spelling passes the check
-/// of a controller and still gets the socket from an agent.
+/// Returns whether the source of a bind mount is [`CLUSTER_SOCKET`], however it is written. Controllers call
+/// this function to refuse the mount to users of a node's socket, and agents to insert their own socket. So
+/// no spelling passes the check of a controller and still gets the socket from an agent.
 ///
-/// For a directory that contains the socket, such as `/run`, this returns `false`: monitoring programs mount `/` or `/run`.
-/// Such a mount gives the users of a node's socket nothing new, because they have the rights of root on the node.
+/// For a directory that contains the socket, such as `/run`, this returns `false`: monitoring programs mount
+/// `/` or `/run`. Such a mount gives the users of a node's socket nothing new, because they have the rights
+/// of root on the node.
 #[must_use]
 pub fn is_cluster_socket(source: &Path) -> bool {
     is_same_path(source, CLUSTER_SOCKET)

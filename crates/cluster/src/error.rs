@@ -1,4 +1,5 @@
-//! Errors of checks and plans. Those of commands are [`crate::state::Rejection`] and [`crate::access::Refusal`].
+//! Errors of checks and plans. Those of commands are [`crate::state::Rejection`] and
+//! [`crate::access::Refusal`].
 
 use thiserror::Error;
 

@@ -19,7 +19,8 @@ use std::{
 };
 
 /// Change of the state. An event contains everything that is needed to apply it, except the time, which is
-/// the command's. Controllers store and exchange only commands, and each one creates the same events from them.
+/// the command's. Controllers store and exchange only commands, and each one creates the same events from
+/// them.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "the fields are named after what they hold")]
 pub enum Event {
@@ -75,8 +76,8 @@ pub enum Event {
     StackRemoved { stack: Arc<str> },
     /// A service was created.
     ServiceCreated { id: ServiceId, name: ServiceName, spec: Arc<ServiceSpec> },
-    /// The spec of a service changed. Its tasks should run `template_version`. If that is another version than
-    /// before, `rollout` contains the reason.
+    /// The spec of a service changed. Its tasks should run `template_version`. If that is another version
+    /// than before, `rollout` contains the reason.
     ServiceUpdated {
         id: ServiceId,
         spec: Arc<ServiceSpec>,
@@ -85,21 +86,22 @@ pub enum Event {
     },
     /// A standalone container was renamed. `spec` has the new name in place of the old one.
     ServiceRenamed { id: ServiceId, name: ServiceName, spec: Arc<ServiceSpec> },
-    /// The removal of a service started. It ends when its tasks have ended. `volumes` is true if its anonymous
-    /// volumes are removed then.
+    /// The removal of a service started. It ends when its tasks have ended. `volumes` is true if its
+    /// anonymous volumes are removed then.
     ServiceRemoving { id: ServiceId, volumes: bool },
     /// A service was removed.
     ServiceRemoved { id: ServiceId },
     /// The state of a rollout changed.
     RolloutChanged { id: ServiceId, rollout: Rollout },
-    /// A rollback has restored a job, which does not run again. An event before this one has created or updated it.
+    /// A rollback has restored a job, which does not run again. An event before this one has created or
+    /// updated it.
     RunSkipped { id: ServiceId },
     /// A stack was applied with the version to which an automatic rollback has returned this service.
     RollbackAccepted { id: ServiceId },
     /// An execution of a job has started, has ended or was skipped.
     ExecutionRecorded { id: ServiceId, execution: Execution },
-    /// The reason why tasks of a template version have no node changed. `is_wait` is true if they only wait for a
-    /// dependency.
+    /// The reason why tasks of a template version have no node changed. `is_wait` is true if they only wait
+    /// for a dependency.
     UnplacedExplained { id: ServiceId, template_version: u64, reason: Option<Arc<str>>, is_wait: bool },
 
     /// The cluster has changed the number of a service's tasks because of its load.
@@ -262,11 +264,11 @@ pub enum Event {
     TaskLost { id: TaskId, lost: bool },
     /// An agent reported the state of a task.
     TaskReported { report: TaskReport },
-    /// A task ended without a report of its agent: its node has left or is down (`orphaned`), or the task never had a
-    /// node.
+    /// A task ended without a report of its agent: its node has left or is down (`orphaned`), or the task
+    /// never had a node.
     TaskEnded { id: TaskId, orphaned: bool, message: Arc<str> },
-    /// A running task joined a network. `names` are the names that only this task has there, and `address` is its
-    /// fixed address.
+    /// A running task joined a network. `names` are the names that only this task has there, and `address` is
+    /// its fixed address.
     TaskConnected { id: TaskId, network: Arc<str>, names: Vec<String>, address: Option<Ipv4Addr> },
     /// A running task left a network.
     TaskDisconnected { id: TaskId, network: Arc<str> },

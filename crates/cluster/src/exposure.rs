@@ -95,7 +95,8 @@ impl Exposure {
 
 impl fmt::Display for Exposure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (targets, protocol) = (self.targets, self.protocol.keyword());
+        let targets = self.targets;
+        let protocol = self.protocol.keyword();
         match self.published {
             Some(published) if published == targets => write!(f, "port {targets}/{protocol}")?,
             Some(published) => write!(f, "port {published}/{protocol} (to {targets})")?,

@@ -32,8 +32,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Checks whether the task `candidate` may run on `node`, which has `load`. `locations` contains the nodes of volumes
-/// and networks.
+/// Checks whether the task `candidate` may run on `node`, which has `load`. `locations` contains the nodes of
+/// volumes and networks.
 ///
 /// # Errors
 /// Returns the reason of the first filter that rejects the node.
@@ -83,12 +83,13 @@ pub fn compute_allocation(
     let ports = template.container.ports.iter().filter(|port| occupies_ports && port.mode == PortMode::Host);
     for port in ports {
         let Some(range) = port.published.map(PortRange::from).or(port.published_range) else { continue };
-        // `load` has ports that tasks publish on this node only, `locations` those that services publish on all nodes.
+        // `load` has ports that tasks publish on this node only, `locations` those that services publish on
+        // all nodes.
         let is_free = |number: &u16| {
             !load.is_port_taken(*number, port.protocol) && !locations.is_published(*number, port.protocol)
         };
-        // The service's tasks on the node use one port of the range each. The node chooses these ports, so `load` does
-        // not contain them, and as many free ones are skipped.
+        // The service's tasks on the node use one port of the range each. The node chooses these ports, so
+        // `load` does not contain them, and as many free ones are skipped.
         let used_by_service = if port.published.is_some() { 0 } else { load.count_tasks(candidate.service) };
         if range.numbers().filter(is_free).nth(used_by_service as usize).is_none() {
             return Err(Reason::HostPort(range, port.protocol));
@@ -124,8 +125,8 @@ fn assign_devices(
             .map_err(|reason| Reason::Devices(reason.0))
     };
     if !user_requests.is_empty() {
-        // This only checks that enough devices are free. The tasks that will share the namespaces get theirs when
-        // they are placed.
+        // This only checks that enough devices are free. The tasks that will share the namespaces get theirs
+        // when they are placed.
         choose(&requests.iter().copied().chain(user_requests).collect::<Vec<_>>())?;
     }
     choose(&requests)

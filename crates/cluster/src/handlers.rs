@@ -53,8 +53,8 @@ use crate::{
 use rules::EventsResult;
 
 impl State {
-    /// Checks and applies a command: the complete step of a replica. A request id that was seen before changes
-    /// nothing and gets the first response.
+    /// Checks and applies a command: the complete step of a replica. A request id that was seen before
+    /// changes nothing and gets the first response.
     pub fn execute(&mut self, envelope: &Envelope) -> (Outcome, Vec<Event>) {
         self.execute_with(envelope, derive_events)
     }

@@ -117,8 +117,8 @@ pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Optio
     (found.stage == Stage::Due).then_some(found.image)
 }
 
-/// Returns whether the leader should ask the registry of a service now. It also does so right before an update, because the
-/// image may have been withdrawn.
+/// Returns whether the leader should ask the registry of a service now. It also does so right before an
+/// update, because the image may have been withdrawn.
 #[must_use]
 pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
     let Some(policy) = find_policy(state, &service.spec).filter(|_| !service.removing) else { return false };
@@ -179,15 +179,16 @@ pub fn list_names_to_check(service: &Service, policy: &ImagePolicy, tags: &[Stri
 #[must_use]
 pub fn is_new_image(service: &Service, policy: &ImagePolicy, image: &str) -> bool {
     let running = &service.spec.template.container.image;
-    let (current, next) = (ImageParts::split(running), ImageParts::split(image));
+    let current = ImageParts::split(running);
+    let next = ImageParts::split(image);
     current.repository == next.repository
         && !has_same_digest(running, image)
         && (current.tag == next.tag
             || policy.find_range().is_some_and(|range| range.is_successor(current.tag, next.tag)))
 }
 
-/// Returns the volumes that get a backup before a service gets a new image: those of its tasks and its companions whose stack
-/// backs them up.
+/// Returns the volumes that get a backup before a service gets a new image: those of its tasks and its
+/// companions whose stack backs them up.
 #[must_use]
 pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>> {
     let mut names: BTreeSet<Arc<str>> = BTreeSet::new();
@@ -216,13 +217,15 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
             .with_remedy("check the name of the image, and the settings of its registry: wharf registry ls");
     }
     let offered = history.candidates.iter().filter(|known| is_new_image(service, policy, &known.image));
-    let (mut usable, mut skipped) = (Vec::new(), None);
+    let mut usable = Vec::new();
+    let mut skipped = None;
     let own_tag = ImageParts::split(&service.spec.template.container.image).tag;
     for candidate in offered {
         if history.skips(&candidate.image) {
             skipped = skipped.or(Some(candidate));
         } else if skipped.is_none() || ImageParts::split(&candidate.image).tag == own_tag {
-            // The versions before a failed one probably have the same fault, and each attempt can cost an outage.
+            // The versions before a failed one probably have the same fault, and each attempt can cost an
+            // outage.
             usable.push(candidate);
         }
     }

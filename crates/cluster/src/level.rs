@@ -23,8 +23,9 @@ impl Level {
     /// Data safety: reports of volumes and full disks, moves of volumes, and tasks that return with their
     /// nodes; a cache for registries.
     pub const FOURTH: Level = Level(4);
-    /// Nodes that shut down, directories of nodes that tasks use, file systems below bind mounts, reasons for the end
-    /// of a task, moves of tasks, schedules, volume plugins, CSI drivers, backups of volumes, users, and routes.
+    /// Nodes that shut down, directories of nodes that tasks use, file systems below bind mounts, reasons for
+    /// the end of a task, moves of tasks, schedules, volume plugins, CSI drivers, backups of volumes, users,
+    /// and routes.
     pub const FIFTH: Level = Level(5);
     /// Authors of templates, and reasons of waits and failures as fields.
     pub const SIXTH: Level = Level(6);

@@ -1,11 +1,11 @@
 //! Data types of the cluster: nodes, stacks, services, tasks and what they use. Plain data, with methods that
 //! only read a value's own fields.
 //!
-//! A service has a `template` with the settings of its tasks: `container`, `placement` and others. These modules
-//! contain parts of the container's settings: `isolation` (and devices), `kernel_settings`, `hooks`,
-//! `shared_namespaces`, and `standalone_container` for containers of `docker run`. An `allocation` is what a task got
-//! on its node, `directory` contains the directories of nodes that belong to slots, and `file` contains secrets and configs.
-//! `access` and `provider` contain what decides the rights of users.
+//! A service has a `template` with the settings of its tasks: `container`, `placement` and others. These
+//! modules contain parts of the container's settings: `isolation` (and devices), `kernel_settings`, `hooks`,
+//! `shared_namespaces`, and `standalone_container` for containers of `docker run`. An `allocation` is what a
+//! task got on its node, `directory` contains the directories of nodes that belong to slots, and `file`
+//! contains secrets and configs. `access` and `provider` contain what decides the rights of users.
 
 mod access;
 mod affinity;

@@ -5,17 +5,20 @@
 //! between calls. Everything that it needs is in the state, so a new leader continues where the previous one
 //! stopped.
 //!
-//! * `replicated`, `global`, `job`, `run`: one module for each kind of service; a run is a standalone container or a task
-//!   of `wharf run`
-//! * `scheduled_job`: starts and skips the executions of jobs with a schedule; `execution`: follows their tasks to the end
-//! * `queued_job`: starts the executions of jobs with parameters, in their order; `job_rollback`: jobs in rollbacks
-//! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after failures
+//! * `replicated`, `global`, `job`, `run`: one module for each kind of service; a run is a standalone
+//!   container or a task of `wharf run`
+//! * `scheduled_job`: starts and skips the executions of jobs with a schedule; `execution`: follows their
+//!   tasks to the end
+//! * `queued_job`: starts the executions of jobs with parameters, in their order; `job_rollback`: jobs in
+//!   rollbacks
+//! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after
+//!   failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `fallback`: starts the previous version of a service that has slept, while its update is held up
 //! * `handover`: lets tasks continue on a drained node until their successors run
 //! * `rebalanced`: completes the moves of a rebalancing
-//! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full disk, for
-//!   example
+//! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full
+//!   disk, for example
 //! * `stop_order`: stops tasks before those that they depend on
 //! * `reaper`: deletes the records of ended tasks and removed services
 //! * `unreplaced_tasks`: finds failed tasks that get no successor, for users
@@ -97,8 +100,8 @@ pub struct Reconciliation {
     pub later_reconciliations: Vec<(ServiceId, Timestamp)>,
 }
 
-/// Returns the changes for the services in `scope`. Proposing them twice has the same effect as proposing them
-/// once.
+/// Returns the changes for the services in `scope`. Proposing them twice has the same effect as proposing
+/// them once.
 #[must_use]
 pub fn reconcile(state: &State, scope: &Scope, now: Timestamp, limits: &Limits) -> Reconciliation {
     // The state's time is that of the latest command. A leader whose clock is behind must not wait for its

@@ -1,5 +1,5 @@
-//! Decides how the packets of containers travel between two nodes: plainly within a site, and otherwise encrypted, through NAT
-//! or through a third node (docs/adr/0031-nodes-of-different-sites-use-wireguard.md).
+//! Decides how the packets of containers travel between two nodes: plainly within a site, and otherwise
+//! encrypted, through NAT or through a third node (docs/adr/0031-nodes-of-different-sites-use-wireguard.md).
 
 pub use crate::model::PeerPath;
 
@@ -12,7 +12,8 @@ use std::{cmp::Reverse, collections::BTreeSet, net::Ipv4Addr};
 
 /// Label of nodes that names their site. If both nodes of a pair have it, their addresses are ignored.
 pub const SITE_LABEL: &str = "wharf.site";
-/// Number of relays. With a second relay, traffic continues while the first relay and the controllers are lost.
+/// Number of relays. With a second relay, traffic continues while the first relay and the controllers are
+/// lost.
 const RELAYS: usize = 2;
 
 /// Tells from where a node's address can be reached. Each kind of node reaches those of the later kinds.
@@ -49,7 +50,8 @@ fn share_site(a: &Node, b: &Node) -> bool {
     }
     match (find_reach(a), find_reach(b)) {
         (None, _) | (_, None) | (Some(Reach::Private), Some(Reach::Private)) => true,
-        // Two machines behind one NAT gateway do not have the same address, unless another gateway is between them.
+        // Two machines behind one NAT gateway do not have the same address, unless another gateway is between
+        // them.
         (Some(Reach::Translated), Some(Reach::Translated)) => {
             a.description.translated_address == b.description.translated_address
                 && a.description.address != b.description.address
@@ -93,7 +95,8 @@ impl Relays {
     pub fn choose(state: &State) -> Self {
         let nodes = || state.nodes().filter_map(|node| Some((&**node, find_reach(node)?)));
         let can_relay = |node: &Node| !node.description.is_rootless() && !node.description.host_network_only;
-        // A node can claim a public address, and then drop the packets. Others relay only if no trusted node can.
+        // A node can claim a public address, and then drop the packets. Others relay only if no trusted node
+        // can.
         let has_trusted = nodes()
             .any(|(node, reach)| reach > Reach::Translated && can_relay(node) && state.is_trusted(node));
         let candidates =
@@ -123,7 +126,8 @@ impl Relays {
     /// Returns the path on which `from` reaches `to`.
     #[must_use]
     pub fn choose_path(&self, from: &Node, to: &Node) -> PeerPath {
-        let (own, other) = (find_reach(from), find_reach(to));
+        let own = find_reach(from);
+        let other = find_reach(to);
         if share_site(from, to) {
             PeerPath::Plain
         } else if own.max(other) == Some(Reach::Translated)

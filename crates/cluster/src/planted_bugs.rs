@@ -10,7 +10,8 @@ pub enum Bug {
     VoteForgotten,
     /// A retried request is applied again.
     RequestsForgotten,
-    /// The time of a command also depends on how the replica groups commands into batches, instead of the log alone.
+    /// The time of a command also depends on how the replica groups commands into batches, instead of the log
+    /// alone.
     LocalTime,
     /// Snapshots do not contain the responses to requests.
     SnapshotWithoutRequests,

@@ -131,11 +131,13 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
     let command = Command::ApplyStack { spec: spec.clone(), expected_version: None };
     let events = derive_events(state, &command)?;
     let after = simulate(state, spec)?;
-    let (mut placements, mut unplaced, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut placements = Vec::new();
+    let mut unplaced = Vec::new();
+    let mut notes = Vec::new();
     for service in after.services_of(&spec.name) {
         let is_new = |task: &&Arc<Task>| {
-            // In the simulation, a task completes if other services wait for that. It counts as new too, because it
-            // needs a node.
+            // In the simulation, a task completes if other services wait for that. It counts as new too,
+            // because it needs a node.
             let fills_slot = task.is_wanted() || has_completed(&after, task);
             fills_slot && state.task(task.id).is_none_or(|before| before.node.is_none())
         };

@@ -1,5 +1,5 @@
-//! Moves running tasks so that the nodes have an even load. No plan is stored: each move is one command, which the orchestrator
-//! completes.
+//! Moves running tasks so that the nodes have an even load. No plan is stored: each move is one command,
+//! which the orchestrator completes.
 //!
 //! * `report`: what only the nodes know
 //! * `planner`: chooses the moves; `plan`: describes them and their gain for users

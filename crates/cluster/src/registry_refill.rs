@@ -22,8 +22,8 @@ pub struct RefilledImage {
     pub is_current: bool,
 }
 
-/// Returns the images of all versions of all services that came from `lost`, those in use first. They include the images of a
-/// registry that `lost` has replaced earlier, and of which it is therefore a mirror.
+/// Returns the images of all versions of all services that came from `lost`, those in use first. They include
+/// the images of a registry that `lost` has replaced earlier, and of which it is therefore a mirror.
 #[must_use]
 pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<RefilledImage> {
     let is_lost = |host: &str| {
@@ -43,7 +43,8 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             let ImageParts { repository, tag, digest } = ImageParts::split(name);
             let path = repository.strip_prefix(host).unwrap_or(repository);
             let is_current = *version == service.template_version;
-            // Anybody can write any digest after a tag. So a tag counts only if its writer could have moved it.
+            // Anybody can write any digest after a tag. So a tag counts only if its writer could have moved
+            // it.
             let may_move_tag = template.author.as_ref().is_none_or(|author| {
                 let write = ImageWrite::Repository(path.trim_start_matches('/'));
                 check_image_write(state, &author.to_rights(), write).is_ok()
@@ -68,7 +69,8 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
         }
     }
     let mut images: Vec<RefilledImage> = images.into_values().collect();
-    // A name without a digest always asks for its tag, so it must not come before a pinned image that has the better claim.
+    // A name without a digest always asks for its tag, so it must not come before a pinned image that has the
+    // better claim.
     images.sort_by_key(|image| (!image.is_current, !image.name.contains('@')));
     images
 }

@@ -1,10 +1,12 @@
-//! Routes by host name. They are not stored: the leader derives them from the labels of services, so a corrected rule needs no
-//! feature level, and a rollback restores them.
+//! Routes by host name. They are not stored: the leader derives them from the labels of services, so a
+//! corrected rule needs no feature level, and a rollback restores them.
 //!
 //! * `builder`: joins the labels of all services to one table; `middlewares`: finds those that a route names
-//! * `helpers`: the services and files that middlewares need; `entry_points`, `handshakes`: what routers get from Traefik's options and files
+//! * `helpers`: the services and files that middlewares need; `entry_points`, `handshakes`: what routers get
+//!   from Traefik's options and files
 //! * `barriers`: keep the requests of unreadable routers closed; `shadows`: routes that get no requests
-//! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the proxies
+//! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the
+//!   proxies
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 
@@ -47,7 +49,8 @@ use wharf_routes::{
     table::{Reach, Table},
 };
 
-/// Time for which a task that has to stop may finish the requests of proxies, unless its labels say otherwise.
+/// Time for which a task that has to stop may finish the requests of proxies, unless its labels say
+/// otherwise.
 const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 /// The same for the only task of a service, because new requests wait for its successor meanwhile.
 const LAST_TASK_DRAIN: Duration = Duration::from_secs(5);
@@ -179,7 +182,8 @@ impl Routing {
     }
 }
 
-/// Returns the time for which a task that has to stop may finish the requests of proxies; zero if it has no routes.
+/// Returns the time for which a task that has to stop may finish the requests of proxies; zero if it has no
+/// routes.
 #[must_use]
 pub fn find_drain_time(state: &State, task: &Task) -> Duration {
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;

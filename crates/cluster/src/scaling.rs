@@ -1,8 +1,8 @@
-//! Decides how many tasks a service with `deploy.x-wharf-scale` gets. The leader collects the loads and proposes the commands
-//! (`controller/src/features/scaling.rs`).
+//! Decides how many tasks a service with `deploy.x-wharf-scale` gets. The leader collects the loads and
+//! proposes the commands (`controller/src/features/scaling.rs`).
 //!
-//! Tasks are added at once, and removed only down to the highest need of the cooldown. They are added above 110 % of the target and
-//! removed below 100 %, so a load that jitters changes nothing.
+//! Tasks are added at once, and removed only down to the highest need of the cooldown. They are added above
+//! 110 % of the target and removed below 100 %, so a load that jitters changes nothing.
 //!
 //! * `need`: the tasks that the present load needs; `wake_reasons`: what keeps a service awake
 
@@ -83,7 +83,8 @@ pub struct Scaler {
 struct Observation {
     /// Number of tasks after the last decision. Any other number was chosen by somebody else.
     replicas: u32,
-    /// Needs of the cooldown that no later one has reached, each with its time and reason. The first is the highest.
+    /// Needs of the cooldown that no later one has reached, each with its time and reason. The first is the
+    /// highest.
     peaks: VecDeque<(Timestamp, u32, String)>,
     /// Present obstacle, and the time since which it is the same.
     obstacle: (Option<ScalingObstacle>, Timestamp),
@@ -92,9 +93,11 @@ struct Observation {
 }
 
 impl Scaler {
-    /// Returns the commands that make all services follow their loads. They must be applied before the next call.
+    /// Returns the commands that make all services follow their loads. They must be applied before the next
+    /// call.
     pub fn decide(&mut self, state: &State, loads: &Loads, now: Timestamp) -> Vec<Command> {
-        let (mut known, mut commands) = (std::mem::take(&mut self.services), Vec::new());
+        let mut known = std::mem::take(&mut self.services);
+        let mut commands = Vec::new();
         // Services can share a quota, so each decision sees those before it.
         let mut after = state.clone();
         let mut needed = find_needed(state);
@@ -107,7 +110,8 @@ impl Scaler {
             let (change, obstacle) =
                 observation.decide(&after, service, policy, loads, wake_reason.as_ref(), now);
             if let Some((replicas, reason)) = change {
-                let (version, reason) = (service.version, reason.into());
+                let version = service.version;
+                let reason = reason.into();
                 let command = Command::ScaleByLoad { service: service.id, version, replicas, reason };
                 for event in derive_events(&after, &command).unwrap_or_default() {
                     apply(&mut after, &event);
@@ -126,13 +130,14 @@ impl Scaler {
                 observation.last_request.is_some_and(|at| now.millis_since(at) <= policy.cooldown);
             // An obstacle says why a service stays awake although nothing needs it.
             let is_explained = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
-            let awake_reason = match can_sleep
+            let awake_reason = if can_sleep
                 && observation.replicas > 0
                 && !is_explained
                 && state.level() >= Level::SEVENTH
             {
-                true => describe_wakefulness(service, wake_reason.as_ref(), has_recent_request),
-                false => String::new(),
+                describe_wakefulness(service, wake_reason.as_ref(), has_recent_request)
+            } else {
+                String::new()
             };
             if service.scaling.obstacle != obstacle || service.scaling.awake_reason != awake_reason {
                 commands.push(Command::ExplainScaling { service: service.id, obstacle, awake_reason });
@@ -144,7 +149,8 @@ impl Scaler {
 }
 
 impl Observation {
-    /// Returns the next number of tasks with its reason, if it differs, and what keeps it from following the load.
+    /// Returns the next number of tasks with its reason, if it differs, and what keeps it from following the
+    /// load.
     fn decide(
         &mut self,
         state: &State,
@@ -210,7 +216,8 @@ fn limit_to_quotas(state: &State, service: &Service, wanted: u32) -> u32 {
             .is_ok()
     };
     // A quota counts a sleeping service with one task, so it can always wake.
-    let (mut allowed, mut highest) = (count_replicas(&service.spec).max(1), wanted);
+    let mut allowed = count_replicas(&service.spec).max(1);
+    let mut highest = wanted;
     // A service that stays at its quota needs only this check.
     if allowed < highest && !is_allowed(allowed + 1) {
         return allowed;

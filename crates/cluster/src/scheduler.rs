@@ -1,12 +1,14 @@
 //! Chooses nodes for tasks, and explains why some tasks have none.
 //!
-//! [`schedule`] handles all tasks of the same service and template version together, as a group: it filters the nodes
-//! once by [`crate::feasibility`], then distributes the tasks and updates the load of each node. The leader proposes the
-//! resulting [`Decisions`].
+//! [`schedule`] handles all tasks of the same service and template version together, as a group: it filters
+//! the nodes once by [`crate::feasibility`], then distributes the tasks and updates the load of each node.
+//! The leader proposes the resulting [`Decisions`].
 //!
 //! * `order`: chooses the order of the groups
-//! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first; `rank`: compares nodes
-//! * `preemption`: preempts tasks with a lower priority; `claims`: reserves the freed capacity; `neighbours`: affinities
+//! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first; `rank`:
+//!   compares nodes
+//! * `preemption`: preempts tasks with a lower priority; `claims`: reserves the freed capacity; `neighbours`:
+//!   affinities
 //! * `sleepers`: reserves the capacity of sleeping services
 //! * `fragmentation`: rates what a placement makes useless of a node's devices
 //! * `cluster_view`: the nodes with their loads, including the tasks placed so far
@@ -59,8 +61,8 @@ pub struct Decisions {
     pub preemptions: BTreeMap<NodeId, Preemption>,
     /// Tasks without a suitable node.
     pub unplaced: Vec<UnplacedGroup>,
-    /// Services and template versions whose tasks all have nodes now, although the state still contains a reason why
-    /// some had none.
+    /// Services and template versions whose tasks all have nodes now, although the state still contains a
+    /// reason why some had none.
     pub obsolete_reasons: Vec<(ServiceId, u64)>,
     /// True if the call reached its limit and more tasks have to be placed.
     pub is_incomplete: bool,
@@ -134,8 +136,9 @@ pub fn schedule(state: &State) -> Decisions {
     let mut view = ClusterView::new(state, &empty_load);
     let mut groups: Vec<Group<'_>> =
         groups.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
-    // Among equally important groups, successors come first, because the resources that previous tasks release are reserved
-    // for them. Groups with affinities follow the services that these are about, and readers of a path follow its writers.
+    // Among equally important groups, successors come first, because the resources that previous tasks
+    // release are reserved for them. Groups with affinities follow the services that these are about, and
+    // readers of a path follow its writers.
     groups.sort_by_key(|group| {
         let follows = !group.template.placement.affinities.is_empty();
         let reads = group.template.container.list_read_directories().next().is_some();

@@ -1,5 +1,6 @@
-//! Decides which sleeping services are needed, and who waits for them. A sleeping service is wanted like a running one: whatever
-//! needs it wakes it, waits for it, and keeps it awake. [`crate::scaling`] proposes the changes.
+//! Decides which sleeping services are needed, and who waits for them. A sleeping service is wanted like a
+//! running one: whatever needs it wakes it, waits for it, and keeps it awake. [`crate::scaling`] proposes the
+//! changes.
 //!
 //! * `reserved_capacity`: the nodes on which a sleeping service can wake
 
@@ -25,7 +26,8 @@ enum Link {
 
 /// Returns the services that a service needs directly.
 fn list_links<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = (Link, &'a Service)> {
-    let (spec, stack) = (&service.spec, &service.name.stack);
+    let spec = &service.spec;
+    let stack = &service.name.stack;
     let dependencies =
         spec.depends_on.keys().map(move |name| (Link::Dependency, ServiceName::new(stack, name)));
     let rules = spec.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
@@ -43,8 +45,8 @@ fn list_links<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item 
     names.filter_map(move |(link, name)| Some((link, &**state.service_named(&name)?)))
 }
 
-/// Visits the services that `first` needs through any chain, the nearest first, except for those in `visited` and behind them.
-/// `visit` also gets the last link, and the service that has it.
+/// Visits the services that `first` needs through any chain, the nearest first, except for those in `visited`
+/// and behind them. `visit` also gets the last link, and the service that has it.
 fn follow_links<'a>(
     state: &'a State,
     first: &'a Service,
@@ -73,7 +75,8 @@ fn is_active(state: &State, service: &Service) -> bool {
 
 /// Returns the services that can sleep and that another service needs now, each with the reason for users.
 pub(crate) fn find_needed(state: &State) -> BTreeMap<ServiceId, String> {
-    let (mut reasons, mut visited) = (BTreeMap::new(), BTreeSet::new());
+    let mut reasons = BTreeMap::new();
+    let mut visited = BTreeSet::new();
     if !state.services().any(|service| service.spec.can_sleep()) {
         return reasons;
     }
@@ -114,8 +117,8 @@ pub(crate) fn list_needed_sleepers<'a>(state: &'a State, service: &'a Service) -
     sleepers
 }
 
-/// Returns why the new tasks of a service wait for a service that wakes. They would have found it healthy if it had not slept, so
-/// they wait for that, whatever their conditions are.
+/// Returns why the new tasks of a service wait for a service that wakes. They would have found it healthy if
+/// it had not slept, so they wait for that, whatever their conditions are.
 pub(crate) fn find_wait(state: &State, service: &Service) -> Option<String> {
     // A task that replaces another task starts at once, as it does without sleep.
     let is_first = || {
@@ -126,14 +129,16 @@ pub(crate) fn find_wait(state: &State, service: &Service) -> Option<String> {
     };
     let is_awaited = |other: &&Service| match state.activity(other) {
         Activity::Asleep => true,
-        // A service that has not slept yet starts for the first time, and the conditions of `depends_on` decide.
+        // A service that has not slept yet starts for the first time, and the conditions of `depends_on`
+        // decide.
         Activity::Waking => !other.scaling.changes.is_empty() && !has_failed_task(state, other) && is_first(),
         Activity::Stopped | Activity::Running => false,
     };
     let other = list_needed_sleepers(state, service).into_iter().find(is_awaited)?;
-    Some(match other.name.stack == service.name.stack {
-        true => format!("waiting for {} to be healthy", other.name.service),
-        false => format!("waiting for {} to be healthy", other.name),
+    Some(if other.name.stack == service.name.stack {
+        format!("waiting for {} to be healthy", other.name.service)
+    } else {
+        format!("waiting for {} to be healthy", other.name)
     })
 }
 
@@ -145,7 +150,8 @@ fn has_failed_task(state: &State, service: &Service) -> bool {
     state.tasks_of(service.id).any(|task| task.desired != DesiredState::Remove && has_ended(task))
 }
 
-/// Returns whether it is worth waiting for a service that is kept awake: no task runs yet, and nothing is known that prevents it.
+/// Returns whether it is worth waiting for a service that is kept awake: no task runs yet, and nothing is
+/// known that prevents it.
 #[must_use]
 pub fn is_about_to_run(state: &State, id: ServiceId) -> bool {
     let Some(service) = state.service(id) else { return false };
@@ -173,7 +179,8 @@ pub fn explain_missing_node(state: &State, service: &Service) -> Option<String> 
     obstacles.next().map(|(other, reason)| format!("it needs {}, which finds no node: {reason}", other.name))
 }
 
-/// Returns the reason why a task of a service has no node, unless an earlier task is about to release the room.
+/// Returns the reason why a task of a service has no node, unless an earlier task is about to release the
+/// room.
 fn find_lasting_obstacle<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
     let is_stopping = |task: &Task| {
         let node = task.node.and_then(|node| state.node(node));

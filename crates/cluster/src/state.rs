@@ -183,7 +183,8 @@ pub struct State {
     priorities: OrdSet<(i32, ServiceId)>,
     /// Tasks that lost their slots with their nodes. Usually empty.
     lost_tasks: OrdSet<TaskId>,
-    /// Wanted tasks without a node, by service and template version. The scheduler decides for each group at once.
+    /// Wanted tasks without a node, by service and template version. The scheduler decides for each group at
+    /// once.
     unplaced_tasks: OrdMap<(ServiceId, u64), OrdSet<TaskId>>,
 }
 

@@ -1,10 +1,11 @@
 //! Calculates when jobs with a schedule are due.
 //!
-//! Changes of the local time follow the rules of cron. A job at a fixed time runs right after the gap if its time does
-//! not exist, and once if its time comes twice. A job with `*` or a step in its time follows real time.
+//! Changes of the local time follow the rules of cron. A job at a fixed time runs right after the gap if its
+//! time does not exist, and once if its time comes twice. A job with `*` or a step in its time follows real
+//! time.
 //!
-//! The rules of time zones differ between versions of the program. So only the leader calculates times, and the
-//! state machine gets them in commands.
+//! The rules of time zones differ between versions of the program. So only the leader calculates times, and
+//! the state machine gets them in commands.
 
 use crate::{ids::Timestamp, model::Schedule};
 use croner::{
@@ -40,7 +41,8 @@ pub struct Timetable(Times);
 #[derive(Clone, Debug)]
 enum Times {
     Calendar(Box<Cron>, TimeZone),
-    /// All multiples of this number of milliseconds since the Unix epoch, so that the times do not depend on the leader.
+    /// All multiples of this number of milliseconds since the Unix epoch, so that the times do not depend on
+    /// the leader.
     Interval(u64),
 }
 
@@ -97,7 +99,8 @@ impl Timetable {
     pub fn find_last(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         let find_in_period = |start: Timestamp| self.find_next(start).filter(|next| *next <= until);
         let mut last = find_in_period(after)?;
-        // Millions of times may have been missed, so this is a binary search. No due time lies between `end` and `until`.
+        // Millions of times may have been missed, so this is a binary search. No due time lies between `end`
+        // and `until`.
         let mut end = until;
         while find_in_period(last).is_some() && last < end {
             let middle = last.plus_millis(end.millis_since(last) / 2);
@@ -110,7 +113,8 @@ impl Timetable {
     }
 }
 
-/// Returns the first `count` due times after `now` in the schedule's time zone, for users. An invalid schedule has none.
+/// Returns the first `count` due times after `now` in the schedule's time zone, for users. An invalid
+/// schedule has none.
 #[must_use]
 pub fn format_next_times(schedule: &Schedule, now: Timestamp, count: usize) -> Vec<String> {
     let Ok(timetable) = Timetable::parse(schedule) else { return Vec::new() };

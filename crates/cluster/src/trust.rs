@@ -1,15 +1,16 @@
 //! Decides which nodes may speak for the cluster (docs/adr/0048-only-trusted-nodes-speak-for-the-cluster.md).
 //!
-//! Every node reports on its own tasks. Work whose result leaves a node needs a trusted node: resolving tags, builds, proxies and
-//! Docker's socket. Only the labels that admins set count, because an agent can report any label and any address.
+//! Every node reports on its own tasks. Work whose result leaves a node needs a trusted node: resolving tags,
+//! builds, proxies and Docker's socket. Only the labels that admins set count, because an agent can report
+//! any label and any address.
 
 pub use crate::model::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 
 use crate::{model::Node, state::State};
 use std::cmp::Reverse;
 
-/// Returns the nodes for work whose result leaves the node, with the highest rating first. `rate` returns `None` for a node that
-/// cannot do the work.
+/// Returns the nodes for work whose result leaves the node, with the highest rating first. `rate` returns
+/// `None` for a node that cannot do the work.
 pub fn choose_trusted_nodes<R: Ord>(state: &State, rate: impl Fn(&Node) -> Option<R>) -> Vec<&Node> {
     let trusted = state.nodes().map(|node| &**node).filter(|node| state.is_trusted(node));
     let mut rated: Vec<(Reverse<R>, &Node)> =

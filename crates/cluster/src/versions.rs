@@ -1,6 +1,7 @@
 //! Versions in the tags of images and repositories, and ranges of them.
 //!
-//! Tags are not strict semantic versions: `1.27` and `v1.2.3` are common, and `-alpine` names a variant, not a pre-release.
+//! Tags are not strict semantic versions: `1.27` and `v1.2.3` are common, and `-alpine` names a variant, not
+//! a pre-release.
 
 use crate::error::InvalidValue;
 use std::{cmp::Reverse, str::FromStr};
@@ -9,8 +10,8 @@ use std::{cmp::Reverse, str::FromStr};
 const MAX_PARTS: usize = 4;
 /// Largest length of a range in bytes.
 const MAX_RANGE_BYTES: usize = 256;
-/// Texts before the numbers of builds at the end of a tag, in their order: the revision of a package, as Bitnami and Alpine write it,
-/// and the build of linuxserver.io.
+/// Texts before the numbers of builds at the end of a tag, in their order: the revision of a package, as
+/// Bitnami and Alpine write it, and the build of linuxserver.io.
 const BUILD_MARKERS: [&str; 2] = ["-r", "-ls"];
 /// Words in the tags of versions that are not released yet.
 const PRERELEASE_WORDS: [&str; 9] = ["a", "alpha", "b", "beta", "dev", "nightly", "pre", "rc", "snapshot"];
@@ -56,7 +57,8 @@ impl<'a> Version<'a> {
             if let Some((before, digits)) = suffix.rsplit_once(marker)
                 && let Some(number) = parse_number(digits)
             {
-                (suffix, *build) = (before, Some(number));
+                suffix = before;
+                *build = Some(number);
             }
         }
         let form = Form { parts, has_prefix: rest.len() < tag.len(), is_date: date.is_some(), suffix };
@@ -69,7 +71,8 @@ impl<'a> Version<'a> {
         self.numbers[0]
     }
 
-    /// Returns whether a part of the suffix looks like a commit or a time. No later release has it, so the tag has no successors.
+    /// Returns whether a part of the suffix looks like a commit or a time. No later release has it, so the
+    /// tag has no successors.
     #[must_use]
     pub fn has_unique_suffix(&self) -> bool {
         self.form.suffix.split(['-', '_', '.']).any(|word| {
@@ -79,7 +82,8 @@ impl<'a> Version<'a> {
         })
     }
 
-    /// Returns whether this is a higher version or a later build than `other`, and is written in the same way.
+    /// Returns whether this is a higher version or a later build than `other`, and is written in the same
+    /// way.
     fn succeeds(&self, other: &Version<'_>) -> bool {
         self.form == other.form
             && self.builds.map(|build| build.is_some()) == other.builds.map(|build| build.is_some())
@@ -118,7 +122,8 @@ fn parse_number(text: &str) -> Option<u64> {
 
 /// Parses numbers with a separator between them. Also returns how many there are.
 fn parse_numbers(text: &str, separator: char) -> Option<(Numbers, usize)> {
-    let (mut numbers, mut parts) = (LOWEST, 0);
+    let mut numbers = LOWEST;
+    let mut parts = 0;
     for part in text.split(separator) {
         *numbers.get_mut(parts)? = parse_number(part)?;
         parts += 1;
@@ -135,7 +140,8 @@ impl VersionRange {
         self.0.iter().any(|interval| interval.contains(&version.numbers))
     }
 
-    /// Returns the tag with the highest version in the range. Dates, and tags with a suffix such as `-rc1`, are left out.
+    /// Returns the tag with the highest version in the range. Dates, and tags with a suffix such as `-rc1`,
+    /// are left out.
     pub fn find_highest<'a>(&self, tags: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
         let versions = tags.into_iter().filter_map(|tag| Some((Version::parse(tag)?, tag)));
         let matching = versions.filter(|(version, _)| version.is_release() && self.contains(version));
@@ -145,9 +151,9 @@ impl VersionRange {
         highest.map(|(_, tag)| tag)
     }
 
-    /// Returns whether `tag` is in the range, is higher than `current`, and has the same form: as many numbers, and the same
-    /// text before and after them. So `1.3-alpine` follows `1.2-alpine`, but `1.3`, `1.3.0-alpine` and `1.3-rc1` do not.
-    /// The numbers of builds may differ.
+    /// Returns whether `tag` is in the range, is higher than `current`, and has the same form: as many
+    /// numbers, and the same text before and after them. So `1.3-alpine` follows `1.2-alpine`, but `1.3`,
+    /// `1.3.0-alpine` and `1.3-rc1` do not. The numbers of builds may differ.
     #[must_use]
     pub fn is_successor(&self, current: &str, tag: &str) -> bool {
         let versions = Version::parse(current).zip(Version::parse(tag));
@@ -166,8 +172,9 @@ impl VersionRange {
         found
     }
 
-    /// Returns the highest released version in the range that is higher than `current` and its successors, and so has another form.
-    /// Only as many numbers count as `current` has, because `1.2` also stands for `1.2.3`.
+    /// Returns the highest released version in the range that is higher than `current` and its successors,
+    /// and so has another form. Only as many numbers count as `current` has, because `1.2` also stands for
+    /// `1.2.3`.
     pub fn find_other_form<'a>(
         &self,
         current: &str,

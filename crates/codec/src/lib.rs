@@ -2,8 +2,8 @@
 //! `MessagePack` with named fields. Readers ignore unknown fields, and missing fields get their defaults. So
 //! data for a level may only contain what that level defines.
 //!
-//! This is a crate of its own, because the decoder of the whole state is a large amount of code. A change of a
-//! `.proto` file does not compile it again, and agents do not wait for it.
+//! This is a crate of its own, because the decoder of the whole state is a large amount of code. A change of
+//! a `.proto` file does not compile it again, and agents do not wait for it.
 
 use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;

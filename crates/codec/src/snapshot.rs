@@ -99,8 +99,8 @@ pub(crate) fn decode_limited(from: &mut dyn Read, known: Level, max_size: u64) -
     Ok(state)
 }
 
-/// Reads the format of feature level 1 from memory. Decoding it from the stream would compile the decoder of the whole model a
-/// second time.
+/// Reads the format of feature level 1 from memory. Decoding it from the stream would compile the decoder of
+/// the whole model a second time.
 fn read_lists(from: &mut impl Read) -> Result<State, CodecError> {
     let mut bytes = Vec::new();
     from.read_to_end(&mut bytes).map_err(CodecError::Compression)?;

@@ -47,8 +47,8 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
     let volumes = project
         .volumes
         .values()
-        // With a placeholder in its name, such as `{{.Task.Slot}}`, a volume is a separate one for each task. These
-        // volumes are created when they are first used.
+        // With a placeholder in its name, such as `{{.Task.Slot}}`, a volume is a separate one for each task.
+        // These volumes are created when they are first used.
         .filter(|volume| !has_placeholder(&volume.name))
         .map(|volume| {
             let spec = cluster::VolumeSpec {
@@ -107,7 +107,8 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         }
         None => cluster::RestartPolicy::default(),
     };
-    let (mut container, mut labels) = (convert_container(project, service)?, convert_labels(service));
+    let mut container = convert_container(project, service)?;
+    let mut labels = convert_labels(service);
     encrypted::add_secret(project, &service.name, &mut container)?;
     // Files for Swarm build names from this label. Other services do not get it, so that they stay unchanged.
     if list_used_labels(&container).any(|label| label == NAMESPACE_LABEL) {
@@ -152,7 +153,8 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
     })
 }
 
-/// Returns the labels of a service. The cluster does not store `expose`, so a label has its port for routes that name none.
+/// Returns the labels of a service. The cluster does not store `expose`, so a label has its port for routes
+/// that name none.
 fn convert_labels(service: &compose::Service) -> Labels {
     let mut labels = service.deploy.labels.clone();
     let tcp_ports =

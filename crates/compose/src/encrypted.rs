@@ -1,7 +1,8 @@
 //! Env files that SOPS has encrypted.
 //!
-//! Loading needs no key: each encrypted variable gets a mark such as `<encrypted:PASSWORD>` as its value. So no project,
-//! message or spec contains a plain value. Marks are only accepted where the cluster can keep their values secret.
+//! Loading needs no key: each encrypted variable gets a mark such as `<encrypted:PASSWORD>` as its value. So
+//! no project, message or spec contains a plain value. Marks are only accepted where the cluster can keep
+//! their values secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +16,8 @@ use crate::interpolate::Variables;
 use crate::report::{Pos, Report};
 use crate::tree::{Map, Node, Scalar, Style, Value};
 
-/// Largest size in bytes of the variables that are kept for the encrypted files of a project, and of their values.
+/// Largest size in bytes of the variables that are kept for the encrypted files of a project, and of their
+/// values.
 pub(crate) const MAX_BYTES: usize = 16 << 20;
 
 const CIPHERTEXT: &str = "the value is encrypted by SOPS, and cannot be decrypted here";
@@ -61,7 +63,8 @@ struct MarkedFile {
     marks: Vec<Option<String>>,
 }
 
-/// Ignores the outer variables. They include the whole environment of the program, which is no part of a project.
+/// Ignores the outer variables. They include the whole environment of the program, which is no part of a
+/// project.
 impl PartialEq for MarkedFile {
     fn eq(&self, other: &Self) -> bool {
         (&self.name, &self.file, self.format) == (&other.name, &other.file, other.format)
@@ -81,7 +84,8 @@ pub(crate) fn create_file_error(cause: impl fmt::Display) -> LineError {
     LineError { line: 0, message: format!("cannot use this file of SOPS: {cause}"), hint: None }
 }
 
-/// Fails if a variable of an env file is still encrypted, because a container would take this text for its password.
+/// Fails if a variable of an env file is still encrypted, because a container would take this text for its
+/// password.
 pub(crate) fn reject_ciphertext(file: EnvFile) -> Result<EnvFile, LineError> {
     match file.variables.iter().find(|variable| is_encrypted_value(&variable.value)) {
         Some(Variable { name, line, .. }) => Err(LineError {
@@ -170,9 +174,11 @@ impl EncryptedVariables {
         parsed
     }
 
-    /// Returns the values by the names of their marks, and adds warnings. `keys` belong to [`EncryptedVariables::files`].
+    /// Returns the values by the names of their marks, and adds warnings. `keys` belong to
+    /// [`EncryptedVariables::files`].
     pub(crate) fn decrypt(&self, keys: &[DataKey], warnings: &mut Vec<String>) -> anyhow::Result<Variables> {
-        let (mut values, mut budget) = (Variables::new(), MAX_BYTES);
+        let mut values = Variables::new();
+        let mut budget = MAX_BYTES;
         for (marked, key) in self.files.iter().zip(keys) {
             let decrypted = marked.decrypt(key, &values, &mut budget, warnings);
             values.extend(decrypted.with_context(|| format!("cannot decrypt {}", marked.name))?);
@@ -257,7 +263,8 @@ impl MarkedFile {
         if self.file.format() != wharf_sops::Format::Dotenv {
             return Ok(EnvFile { variables: variables.iter().map(convert).collect(), ..EnvFile::default() });
         }
-        let (mut text, mut last_line) = (String::new(), 1);
+        let mut text = String::new();
+        let mut last_line = 1;
         for Variable { name, value, line } in variables.iter().map(convert) {
             text += &format!("{}{name}={}", "\n".repeat(line - last_line), value.replace('\n', "\\n"));
             last_line = line;

@@ -59,8 +59,8 @@ pub(crate) struct EnvFileWarning {
     pub(crate) hint: &'static str,
 }
 
-/// Parses a file. `outer` contains the variables from outside the file, such as the environment. Values can use them
-/// and the variables of earlier lines; `outer` has precedence.
+/// Parses a file. `outer` contains the variables from outside the file, such as the environment. Values can
+/// use them and the variables of earlier lines; `outer` has precedence.
 pub(crate) fn parse(text: &str, format: Format, outer: &Variables) -> Result<EnvFile, LineError> {
     let mut file = EnvFile::default();
     let mut known = outer.clone();
@@ -183,7 +183,8 @@ impl<'a> Reader<'a> {
         Ok(Some(Name { text, separator }))
     }
 
-    /// Reads a value. It is quoted, possibly over several lines, or ends at the end of the line or at a comment.
+    /// Reads a value. It is quoted, possibly over several lines, or ends at the end of the line or at a
+    /// comment.
     fn read_value(
         &mut self,
         name: &str,

@@ -1,5 +1,5 @@
-//! Resolves `extends`: a service inherits the keys that it does not set from another service, in this or another
-//! file.
+//! Resolves `extends`: a service inherits the keys that it does not set from another service, in this or
+//! another file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -67,8 +67,8 @@ impl<'s, 'a> Extender<'s, 'a> {
         resolved
     }
 
-    /// Returns a service merged with the service that it extends. `chain` contains the services (file and name) that
-    /// are being resolved, for finding cycles.
+    /// Returns a service merged with the service that it extends. `chain` contains the services (file and
+    /// name) that are being resolved, for finding cycles.
     fn resolve_service(
         &mut self,
         file_index: usize,
@@ -101,8 +101,8 @@ impl<'s, 'a> Extender<'s, 'a> {
         resolved
     }
 
-    /// Counts a copied service against the budget for the size of a project, because many services can extend a large
-    /// one. `weight` is the size of the service (see [`Node::weight`]).
+    /// Counts a copied service against the budget for the size of a project, because many services can extend
+    /// a large one. `weight` is the size of the service (see [`Node::weight`]).
     fn charge_budget(&mut self, weight: usize, pos: Pos) -> bool {
         let is_affordable = self.session.budget.spend(weight);
         if !is_affordable {
@@ -173,7 +173,8 @@ impl<'s, 'a> Extender<'s, 'a> {
                 }
             }
         };
-        let (service, file) = (text("service"), text("file"));
+        let service = text("service");
+        let file = text("file");
         if service.is_none() && !map.contains_key("service") {
             report.error(extends.pos, format!("{path}: the key service is missing"));
         }

@@ -36,9 +36,9 @@ pub struct ProjectFiles {
     pub ignored_files: Vec<PathBuf>,
 }
 
-/// Finds the files of a project as Docker does. These are the files in `COMPOSE_FILE` (from the environment or
-/// `.env`), or else the first file with a default name in the current directory or its nearest parent, with its
-/// override file. Returns `None` if there are none.
+/// Finds the files of a project as Docker does. These are the files in `COMPOSE_FILE` (from the environment
+/// or `.env`), or else the first file with a default name in the current directory or its nearest parent,
+/// with its override file. Returns `None` if there are none.
 pub fn find_files(input: &LoadInput, source: &dyn FileSource) -> Option<ProjectFiles> {
     let directory = &input.working_dir;
     let variables = read_variables(input, source);
@@ -71,8 +71,8 @@ pub fn find_files(input: &LoadInput, source: &dyn FileSource) -> Option<ProjectF
     })
 }
 
-/// Returns the environment and the variables of env files; the environment has precedence. Errors in env files are
-/// reported when the project is loaded.
+/// Returns the environment and the variables of env files; the environment has precedence. Errors in env
+/// files are reported when the project is loaded.
 fn read_variables(input: &LoadInput, source: &dyn FileSource) -> Variables {
     let mut session = Session::new(source, input.working_dir.clone());
     let files = input.named_env_files().unwrap_or_else(|| vec![PathBuf::from(".env")]);
@@ -80,8 +80,8 @@ fn read_variables(input: &LoadInput, source: &dyn FileSource) -> Variables {
     session.read_variables(files, MissingFile::Ignore, &input.environment)
 }
 
-/// Chooses the env files of a project in another directory: `.env` there, and `.env` in the current directory, which
-/// has precedence.
+/// Chooses the env files of a project in another directory: `.env` there, and `.env` in the current
+/// directory, which has precedence.
 fn choose_env_files(input: &LoadInput, source: &dyn FileSource, files: &[PathBuf]) -> Option<Vec<PathBuf>> {
     let current_file = input.working_dir.join(".env");
     let first = resolve_path(&input.working_dir, files.first()?);

@@ -1,5 +1,5 @@
-//! Adds the dependencies that other keys imply. A service starts after the services that it links to, takes volumes
-//! from or shares a namespace with.
+//! Adds the dependencies that other keys imply. A service starts after the services that it links to, takes
+//! volumes from or shares a namespace with.
 
 use std::collections::BTreeMap;
 
@@ -80,8 +80,8 @@ pub(crate) fn add_to_services(root: &mut Map) {
     }
 }
 
-/// Returns the services that a service depends on, with the position of the reference and whether a restart of the
-/// dependency restarts the service. Both are as in Docker Compose.
+/// Returns the services that a service depends on, with the position of the reference and whether a restart
+/// of the dependency restarts the service. Both are as in Docker Compose.
 fn find_implied_dependencies(service: &Map) -> Vec<(String, Pos, bool)> {
     let mut found = Vec::new();
     for (key, restart) in [("links", true), ("volumes_from", false)] {

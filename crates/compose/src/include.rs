@@ -45,8 +45,8 @@ struct Include {
     env_files: Option<Vec<(PathBuf, Pos)>>,
 }
 
-/// Loads the project of one entry of `include`. `path` is the key of the entry, for messages. `included_by` contains
-/// the files that include this project, outermost first.
+/// Loads the project of one entry of `include`. `path` is the key of the entry, for messages. `included_by`
+/// contains the files that include this project, outermost first.
 fn load_project(
     session: &mut Session<'_>,
     entry: &Node,
@@ -144,8 +144,8 @@ fn read_variables(session: &mut Session<'_>, include: &Include, outer: &Variable
     session.read_variables(files, missing, outer)
 }
 
-/// Adds the entries of an included project. Two projects can define the same entry only if both definitions are
-/// equal.
+/// Adds the entries of an included project. Two projects can define the same entry only if both definitions
+/// are equal.
 fn merge_project(session: &mut Session<'_>, root: &mut Map, mut tree: Map, pos: Pos) {
     for section in ["services", "volumes", "networks", "secrets", "configs"] {
         let Some(mut entry) = tree.shift_remove(section) else { continue };

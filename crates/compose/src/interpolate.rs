@@ -1,5 +1,5 @@
-//! Replaces variables in the scalars of Compose files: `$A ${A} ${A:-b} ${A-b} ${A:?e} ${A?e} ${A:+b} ${A+b} $$`, also
-//! nested.
+//! Replaces variables in the scalars of Compose files:
+//! `$A ${A} ${A:-b} ${A-b} ${A:?e} ${A?e} ${A:+b} ${A+b} $$`, also nested.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,8 @@ fn interpolate_scalar(
 fn locate_error(text: &str, offset: usize, start: Pos, report: &Report) -> Pos {
     let byte_offset = text.char_indices().nth(offset).map_or(text.len(), |(byte_offset, _)| byte_offset);
     let (before, rest) = text.split_at(byte_offset);
-    // The search uses the whole expression, or the first word of the expression if its closing brace is missing.
+    // The search uses the whole expression, or the first word of the expression if its closing brace is
+    // missing.
     let end =
         rest.find(['}', '\n']).map_or(rest.len(), |end| end + usize::from(rest[end..].starts_with('}')));
     let needle = match &rest[..end] {
@@ -98,8 +99,8 @@ fn find_make_variable(text: &str) -> Option<&str> {
     })
 }
 
-/// Replaces the variables in a string. Calls `unset` for each variable that has no value and is replaced by an empty
-/// string.
+/// Replaces the variables in a string. Calls `unset` for each variable that has no value and is replaced by
+/// an empty string.
 pub(crate) fn substitute(
     text: &str,
     variables: &Variables,
@@ -123,7 +124,8 @@ pub(crate) fn substitute(
     }
 }
 
-/// Returns whether a string contains a password hash in the format of `htpasswd` and `mkpasswd`, such as `$2y$10$...`.
+/// Returns whether a string contains a password hash in the format of `htpasswd` and `mkpasswd`, such as
+/// `$2y$10$...`.
 fn contains_password_hash(text: &str) -> bool {
     // Names of hash algorithms, which are between the first two dollar signs of a hash.
     const SCHEMES: [&str; 16] = [
@@ -140,7 +142,8 @@ fn contains_password_hash(text: &str) -> bool {
 
 /// Finds the `}` of each `{`, by their positions. A `{` that is not closed is missing in the result.
 fn match_braces(chars: &[char]) -> BTreeMap<usize, usize> {
-    let (mut open, mut closing) = (Vec::new(), BTreeMap::new());
+    let mut open = Vec::new();
+    let mut closing = BTreeMap::new();
     for (at, c) in chars.iter().enumerate() {
         match c {
             '{' => open.push(at),
@@ -169,13 +172,14 @@ struct Interpolator<'a> {
     at: usize,
     variables: &'a Variables,
     unset: &'a mut dyn FnMut(&str),
-    /// Position of the first variable without braces that has no value. It can be a part of a password hash, such as
-    /// `$abc` in `$2y$10$abc`.
+    /// Position of the first variable without braces that has no value. It can be a part of a password hash,
+    /// such as `$abc` in `$2y$10$abc`.
     first_unset: Option<usize>,
 }
 
 impl Interpolator<'_> {
-    /// Reads to the end of a text. An unused default is skipped (`is_used` is false), so that its variables cause no errors.
+    /// Reads to the end of a text. An unused default is skipped (`is_used` is false), so that its variables
+    /// cause no errors.
     fn read_text(&mut self, end: TextEnd, is_used: bool, depth: usize) -> Result<String, InterpolationError> {
         if depth > MAX_NESTING {
             return Err(create_error(

@@ -1,8 +1,8 @@
-//! Reads files in the format of the Compose specification. The result is a checked [`Project`], or diagnostics that
-//! name the file, line and column.
+//! Reads files in the format of the Compose specification. The result is a checked [`Project`], or
+//! diagnostics that name the file, line and column.
 //!
-//! The crate has no access to its surroundings: files are read through [`FileSource`], the environment is a map, and
-//! nothing depends on time.
+//! The crate has no access to its surroundings: files are read through [`FileSource`], the environment is a
+//! map, and nothing depends on time.
 
 pub mod convert;
 mod diagnostic;

@@ -41,15 +41,17 @@ pub struct LoadInput {
     pub working_dir: PathBuf,
     /// Environment variables, for interpolation and for `environment` entries without a value.
     pub environment: BTreeMap<String, String>,
-    /// Files with more variables. Later files have precedence, and the environment has precedence over all files. The
-    /// default is the list in `COMPOSE_ENV_FILES`, or else `.env` in the project directory, if it exists.
+    /// Files with more variables. Later files have precedence, and the environment has precedence over all
+    /// files. The default is the list in `COMPOSE_ENV_FILES`, or else `.env` in the project directory, if it
+    /// exists.
     pub env_files: Option<Vec<PathBuf>>,
     /// Active profiles, in addition to those in `COMPOSE_PROFILES`. `*` activates all.
     pub profiles: Vec<String>,
 }
 
 impl LoadInput {
-    /// Returns the absolute form of one of the paths in this struct. `-` stays, because it means standard input.
+    /// Returns the absolute form of one of the paths in this struct. `-` stays, because it means standard
+    /// input.
     #[must_use]
     pub fn resolve_path(&self, path: &Path) -> PathBuf {
         if path == Path::new(STDIN) { path.to_owned() } else { resolve_path(&self.working_dir, path) }
@@ -65,8 +67,8 @@ impl LoadInput {
         first.as_deref().and_then(Path::parent).unwrap_or(&self.working_dir).to_owned()
     }
 
-    /// Returns the env files that the caller or the environment sets explicitly: an empty list if the environment disables
-    /// them, and `None` if the default applies.
+    /// Returns the env files that the caller or the environment sets explicitly: an empty list if the
+    /// environment disables them, and `None` if the default applies.
     #[must_use]
     pub fn named_env_files(&self) -> Option<Vec<PathBuf>> {
         if self.env_files.is_some() {
@@ -88,11 +90,11 @@ impl LoadInput {
 pub struct Loaded {
     /// The project.
     pub project: Project,
-    /// Names of the services that are done when their program ends with code 0, because the files were written for Docker
-    /// Compose and set no restart policy.
+    /// Names of the services that are done when their program ends with code 0, because the files were
+    /// written for Docker Compose and set no restart policy.
     pub completing_services: Vec<String>,
-    /// Absolute sources of the bind mounts that the files name by a relative path, each with whether a mount of it says that it is
-    /// writable (`:rw`).
+    /// Absolute sources of the bind mounts that the files name by a relative path, each with whether a mount
+    /// of it says that it is writable (`:rw`).
     pub relative_mounts: BTreeMap<String, bool>,
     /// Diagnostics with [`Severity::Warning`](crate::Severity::Warning).
     pub warnings: Vec<Diagnostic>,
@@ -142,8 +144,8 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     // Extended files and entries without a value can have added marks.
     session.encrypted.reject_visible_marks(&mut root, &mut session.report);
     crate::encrypted::reject_ciphertext_in_services(&root, &mut session.report);
-    // A reference such as `network_mode: container:NAME` becomes one to the service with this `container_name`, so that it
-    // implies a dependency too.
+    // A reference such as `network_mode: container:NAME` becomes one to the service with this
+    // `container_name`, so that it implies a dependency too.
     implied_dependencies::resolve_container_names(&mut root);
     implied_dependencies::add_to_services(&mut root);
     let profiles = parse::find_active_profiles(&input.profiles, &variables);

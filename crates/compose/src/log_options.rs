@@ -1,5 +1,6 @@
-//! Options of log drivers: which driver has which, and the forms of their values. Compose files and requests of Docker's
-//! clients are checked with the same tables. Nodes check the values of the options of `fluentd`, `gelf` and `loki`.
+//! Options of log drivers: which driver has which, and the forms of their values. Compose files and requests
+//! of Docker's clients are checked with the same tables. Nodes check the values of the options of `fluentd`,
+//! `gelf` and `loki`.
 
 use wharf_cluster::model::LogDriver;
 use wharf_units::parse_bytes;
@@ -50,7 +51,8 @@ const LOKI_OPTIONS: [&str; 10] = [
     "loki-url",
     "no-file",
 ];
-/// Options for the local copy that Docker keeps of logs that it sends elsewhere. Docker accepts them for every driver.
+/// Options for the local copy that Docker keeps of logs that it sends elsewhere. Docker accepts them for
+/// every driver.
 const CACHE_OPTIONS: [&str; 4] = ["cache-compress", "cache-disabled", "cache-max-file", "cache-max-size"];
 /// Placeholders that nodes replace in a tag, besides `index .ContainerLabels "NAME"`.
 const PLACEHOLDERS: [&str; 13] = [
@@ -109,7 +111,8 @@ pub fn is_ignored(driver: Option<LogDriver>, name: &str) -> bool {
     }
 }
 
-/// Checks that a driver accepts an option. Without a driver, the node's default is used, which can be any driver.
+/// Checks that a driver accepts an option. Without a driver, the node's default is used, which can be any
+/// driver.
 ///
 /// # Errors
 /// If the driver has no such option.
@@ -134,9 +137,10 @@ pub fn check_name(driver: Option<LogDriver>, name: &str) -> Result<(), Problem> 
 /// # Errors
 /// If the value is not valid.
 pub fn normalise_value(name: &str, value: &str) -> Result<String, Problem> {
-    let choose = |words: &[&str]| match words.contains(&value) {
-        true => Ok(value.to_owned()),
-        false => {
+    let choose = |words: &[&str]| {
+        if words.contains(&value) {
+            Ok(value.to_owned())
+        } else {
             Err(Problem::new(format!("{value:?} is not a valid value"), format!("use {}", words.join(", "))))
         }
     };

@@ -1,5 +1,5 @@
-//! Merges two trees by the rules of Compose, which each key defines separately. Before the merge, short forms have been
-//! converted to long forms, and lists of `KEY=VALUE` to mappings.
+//! Merges two trees by the rules of Compose, which each key defines separately. Before the merge, short forms
+//! have been converted to long forms, and lists of `KEY=VALUE` to mappings.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +35,9 @@ fn remove_reset_values_below(node: &mut Node) {
 /// Merges the value `over` of a later file with the value `base` of an earlier file. `kind` and `rule`
 /// describe the key in the schema.
 fn merge(base: Node, over: Node, kind: Kind, rule: Merge) -> Node {
-    // A value with the tag `!reset` or `!override` replaces the earlier value. The result keeps the tag, because after
-    // `extends` it is merged over earlier files as well. If the earlier value has the tag `!reset`, only the later one counts.
+    // A value with the tag `!reset` or `!override` replaces the earlier value. The result keeps the tag,
+    // because after `extends` it is merged over earlier files as well. If the earlier value has the tag
+    // `!reset`, only the later one counts.
     if over.tag != MergeTag::None || base.tag == MergeTag::Reset {
         return over;
     }
@@ -46,7 +47,8 @@ fn merge(base: Node, over: Node, kind: Kind, rule: Merge) -> Node {
     if over.is_null() {
         return base;
     }
-    let (tag, pos) = (base.tag, over.pos);
+    let tag = base.tag;
+    let pos = over.pos;
     let value = match (base.value, over.value) {
         (Value::Map(base), Value::Map(over)) => {
             if rule == Merge::Logging && have_different_drivers(&base, &over) {
@@ -61,8 +63,8 @@ fn merge(base: Node, over: Node, kind: Kind, rule: Merge) -> Node {
     Node { pos, tag, value }
 }
 
-/// Merges two mappings. `kind` says which keys they have: known ones (`Object`), names that the user chooses, each for a
-/// mapping with known keys (`Named`), or any others.
+/// Merges two mappings. `kind` says which keys they have: known ones (`Object`), names that the user chooses,
+/// each for a mapping with known keys (`Named`), or any others.
 fn merge_maps(base: Map, over: Map, kind: Kind) -> Map {
     match kind {
         Kind::Object(shape) => merge_objects(base, over, Some(shape)),

@@ -1,7 +1,8 @@
 //! Model of a merged, interpolated and checked project.
 //!
-//! Settings have the types of [`wharf_cluster::model`]. The types here contain what only Compose has: keys that refer to other
-//! entries of the files, builds, and the difference between an absent value and a default, which `wharf config` shows.
+//! Settings have the types of [`wharf_cluster::model`]. The types here contain what only Compose has: keys
+//! that refer to other entries of the files, builds, and the difference between an absent value and a
+//! default, which `wharf config` shows.
 
 mod build;
 mod deploy;

@@ -26,8 +26,8 @@ pub(crate) struct FileSettings<'a> {
     pub(crate) variables: &'a Variables,
 }
 
-/// Expands the short forms of a service. `path` is the key of the service, such as `services.web`, for messages.
-/// `budget` limits the size of the result, because a short range can stand for thousands of ports.
+/// Expands the short forms of a service. `path` is the key of the service, such as `services.web`, for
+/// messages. `budget` limits the size of the result, because a short range can stand for thousands of ports.
 pub(crate) fn expand_service(
     node: &mut Node,
     path: &str,
@@ -198,8 +198,8 @@ fn get_nested_value<'a>(map: &'a mut Map, outer: &str, key: &str) -> Option<&'a 
     map.get_mut(outer)?.value.as_map_mut()?.get_mut(key).map(|entry| &mut entry.value)
 }
 
-/// Sets environment entries without a value to the value in `variables`. Entries that `variables` does not have stay
-/// null.
+/// Sets environment entries without a value to the value in `variables`. Entries that `variables` does not
+/// have stay null.
 fn inherit_variables(environment: &mut Node, variables: &Variables) {
     for (name, entry) in environment.as_map_mut().into_iter().flatten() {
         if entry.value.is_null()
@@ -259,12 +259,14 @@ fn expand_gpus(node: &mut Node) {
     }
 }
 
-/// Converts a scalar to a list with one item. An empty string is not changed, because it means that the key is not set.
+/// Converts a scalar to a list with one item. An empty string is not changed, because it means that the key
+/// is not set.
 fn wrap_in_list(node: &mut Node) {
     if let Value::Scalar(scalar) = &node.value
         && !scalar.text.is_empty()
     {
-        let (tag, pos) = (node.tag, node.pos);
+        let tag = node.tag;
+        let pos = node.pos;
         // A merge tag applies to the whole value, so the list gets it.
         let item = Node { tag: MergeTag::None, ..node.clone() };
         *node = Node { tag, ..Node::new(pos, Value::List(vec![item])) };

@@ -1,5 +1,5 @@
-//! Converts the merged tree of all Compose files to the model: checks types, units and dependencies between keys, and
-//! sets defaults.
+//! Converts the merged tree of all Compose files to the model: checks types, units and dependencies between
+//! keys, and sets defaults.
 
 mod allowed_sources;
 mod backup;
@@ -101,7 +101,8 @@ pub(crate) fn parse_project(
             continue;
         }
         if let Some(mut service) = service::parse_service(session, key, field, variables, &declared) {
-            // The image of a service with only `build` is named after the project and the service, as in Docker.
+            // The image of a service with only `build` is named after the project and the service, as in
+            // Docker.
             if service.container.image.is_empty() {
                 service.container.image = format!("{name}-{key}");
             }

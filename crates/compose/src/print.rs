@@ -81,7 +81,8 @@ impl Mapping {
         self.with(key, &value.map(|value| value.to_string()))
     }
 
-    /// Adds a key whose value is printed as text, such as a keyword or a size, unless the value is the default.
+    /// Adds a key whose value is printed as text, such as a keyword or a size, unless the value is the
+    /// default.
     pub(crate) fn with_set_text<T: Display + Default + PartialEq>(self, key: &str, value: &T) -> Self {
         self.with_text(key, Some(value).filter(|value| **value != T::default()))
     }

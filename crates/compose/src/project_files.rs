@@ -22,8 +22,8 @@ pub(crate) struct ProjectSettings<'a> {
     pub(crate) included_by: &'a [PathBuf],
 }
 
-/// Processes and merges files; later files have precedence. Errors in a file are reported, and its valid parts are
-/// used.
+/// Processes and merges files; later files have precedence. Errors in a file are reported, and its valid
+/// parts are used.
 pub(crate) fn load_files(
     session: &mut Session<'_>,
     files: Vec<ComposeDocument>,
@@ -38,8 +38,8 @@ pub(crate) fn load_files(
     merged
 }
 
-/// Sets the context of builds that do not specify a context to the project directory. For included files, this is the
-/// directory of their own project.
+/// Sets the context of builds that do not specify a context to the project directory. For included files,
+/// this is the directory of their own project.
 fn set_default_build_contexts(root: &mut Map, dir: &Path) {
     let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
     for service in services.into_iter().flatten().filter_map(|(_, entry)| entry.value.as_map_mut()) {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::diagnostic::{Diagnostic, Diagnostics, Severity};
 
-/// Largest number of errors that are reported, and also of warnings. More messages would hide the important ones.
+/// Largest number of errors that are reported, and also of warnings. More messages would hide the important
+/// ones.
 const MAX_FINDINGS: usize = 100;
 
 /// Largest number of subjects that one warning lists in addition to the first one.
@@ -57,7 +58,8 @@ pub(crate) struct Report {
     suppressed: BTreeSet<Pos>,
     /// Set if there were more than [`MAX_FINDINGS`] errors.
     overflowed: bool,
-    /// See [`crate::Loaded::relative_mounts`]. Only the step that makes the paths absolute knows how they were written.
+    /// See [`crate::Loaded::relative_mounts`]. Only the step that makes the paths absolute knows how they
+    /// were written.
     pub(crate) relative_mounts: BTreeMap<String, bool>,
 }
 
@@ -80,8 +82,8 @@ struct Finding {
 }
 
 impl Report {
-    /// Adds a file, so that messages can show its lines. If the same file is read again, the same id is returned, and
-    /// its errors are reported only once.
+    /// Adds a file, so that messages can show its lines. If the same file is read again, the same id is
+    /// returned, and its errors are reported only once.
     pub(crate) fn add_file(&mut self, name: String, text: &str) -> FileId {
         let known = self.sources.iter().position(|source| source.name == name && source.text == text);
         if let Some(known) = known.and_then(|index| u32::try_from(index).ok()) {

@@ -1,6 +1,6 @@
-//! Checks the keys of Compose files against the tables of known keys in `schema/tables.rs`. Unknown keys are errors
-//! that suggest a similar key. Keys that are not supported are errors, or warnings if the service also works without
-//! them.
+//! Checks the keys of Compose files against the tables of known keys in `schema/tables.rs`. Unknown keys are
+//! errors that suggest a similar key. Keys that are not supported are errors, or warnings if the service also
+//! works without them.
 
 mod tables;
 
@@ -13,7 +13,8 @@ pub(crate) use tables::SERVICE;
 /// Prefix of extension keys, which are allowed everywhere.
 const EXTENSION: &str = "x-";
 
-/// Prefix of Wharf's extension keys. Unknown keys with this prefix are errors, because they are probably misspelt.
+/// Prefix of Wharf's extension keys. Unknown keys with this prefix are errors, because they are probably
+/// misspelt.
 pub(crate) const WHARF_EXTENSION: &str = "x-wharf-";
 
 /// Keys of one kind of mapping.
@@ -49,7 +50,8 @@ pub struct Unsupported {
 pub enum Kind {
     /// Value without known keys.
     Value,
-    /// Mapping or list with keys that the user chooses. Handled like `Value`; the name only documents the tables.
+    /// Mapping or list with keys that the user chooses. Handled like `Value`; the name only documents the
+    /// tables.
     Free,
     /// Mapping with known keys.
     Object(&'static Shape),
@@ -94,7 +96,8 @@ const fn merge_keys<'a, const N: usize>(mut left: &'a [Key], mut right: &'a [Key
         let is_left_next = right.is_empty()
             || !left.is_empty() && precedes(left[0].name.as_bytes(), right[0].name.as_bytes());
         let list = if is_left_next { &mut left } else { &mut right };
-        (merged[index], *list) = (list[0], list.split_at(1).1);
+        merged[index] = list[0];
+        *list = list.split_at(1).1;
         index += 1;
     }
     merged
@@ -135,7 +138,8 @@ pub(crate) fn check_keys(node: &mut Node, shape: &'static Shape, path: &str, rep
     for (name, entry) in map.iter_mut() {
         match shape.key(name) {
             Some(key) => check_value(&mut entry.value, key.kind, &join_path(path, name), report),
-            // `docker compose config` also prints some keys that are not set. Swarm's `block_volume` is set by being there.
+            // `docker compose config` also prints some keys that are not set. Swarm's `block_volume` is set
+            // by being there.
             None if shape.is_known(name) && is_empty_value(&entry.value) && name != "block_volume" => {}
             None => report_unknown_key(name, entry.key_pos, shape, path, report),
         }
@@ -210,8 +214,8 @@ fn suggest_key(name: &str, shape: &'static Shape) -> Option<String> {
         .or_else(|| find_nested_key(name, shape).map(|path| format!("it belongs in {path}")))
 }
 
-/// Largest number of words that are compared with an unknown one. A file can declare any number of names, and each
-/// comparison takes time.
+/// Largest number of words that are compared with an unknown one. A file can declare any number of names, and
+/// each comparison takes time.
 const MAX_CANDIDATES: usize = 500;
 
 /// Returns the most similar of several known words, if it is similar enough to be a suggestion.
@@ -232,8 +236,8 @@ pub fn find_similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Opt
         .map(|(_, known)| known)
 }
 
-/// Returns the existing name that a new one was probably meant to be: they differ by one typing error. Names whose numbers
-/// differ, such as `data1` and `data2`, are different on purpose.
+/// Returns the existing name that a new one was probably meant to be: they differ by one typing error. Names
+/// whose numbers differ, such as `data1` and `data2`, are different on purpose.
 #[must_use]
 pub fn find_misspelt<'a>(new: &str, existing: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let fold = |name: &str| name.to_lowercase().replace('-', "_");

@@ -13,8 +13,8 @@ use crate::paths::display_path;
 use crate::report::{Pos, Report};
 use crate::tree::{Budget, MAX_FILE_BYTES, Map, Value, parse_documents};
 
-/// Largest total cost of all YAML trees in one load. It limits the memory that a small input can use. A value costs one
-/// unit, and one more for every 32 bytes of text.
+/// Largest total cost of all YAML trees in one load. It limits the memory that a small input can use. A value
+/// costs one unit, and one more for every 32 bytes of text.
 const TOTAL_BUDGET: usize = 400_000;
 
 /// Cost of reading one file in addition to its content. It limits the number of included files.
@@ -57,7 +57,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Reads a Compose file that is referred to at `pos`. Each YAML document in it is handled like a separate file.
+    /// Reads a Compose file that is referred to at `pos`. Each YAML document in it is handled like a separate
+    /// file.
     pub(crate) fn read_compose_file(&mut self, path: &Path, pos: Pos) -> Option<Vec<ComposeDocument>> {
         let text = self.read_text(path, pos, MissingFile::Error)?;
         let name = display_path(&self.working_dir, path);
@@ -81,8 +82,8 @@ impl<'a> Session<'a> {
         Some(documents)
     }
 
-    /// Reads an env file that is referred to at `pos`. Its values can use the variables in `outer`. Returns `None` after an
-    /// error, or if an optional file does not exist.
+    /// Reads an env file that is referred to at `pos`. Its values can use the variables in `outer`. Returns
+    /// `None` after an error, or if an optional file does not exist.
     pub(crate) fn read_env_file(
         &mut self,
         path: &Path,
@@ -145,7 +146,8 @@ impl<'a> Session<'a> {
         parsed.flat_map(EnvFile::into_pairs).chain(outer.clone()).collect()
     }
 
-    /// Reads a file that is referred to at `pos`. Returns `None` after an error, or if an optional file does not exist.
+    /// Reads a file that is referred to at `pos`. Returns `None` after an error, or if an optional file does
+    /// not exist.
     pub(crate) fn read_text(&mut self, path: &Path, pos: Pos, missing: MissingFile) -> Option<String> {
         let name = display_path(&self.working_dir, path);
         if !self.budget.spend(FILE_COST) {

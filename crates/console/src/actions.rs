@@ -77,7 +77,9 @@ pub(crate) fn execute<'a>(
 
 /// Executes an action that is a single call.
 async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Reply> {
-    let (name, request_id, mut api) = (form.get("name").to_owned(), request_id(), visitor.api());
+    let name = form.get("name").to_owned();
+    let request_id = request_id();
+    let mut api = visitor.api();
     let done = match action {
         "renew" => {
             let request = SiteCertificateRequest { request_id, name: name.clone() };
@@ -144,9 +146,10 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
 /// Returns the name of the object that an action destroys, if the user has typed it.
 fn check_typed_name(form: &Fields) -> Result<&str> {
     let name = form.get("name");
-    match !name.is_empty() && form.get("typed") == name {
-        true => Ok(name),
-        false => Err(Status::invalid_argument("nothing was removed; type the name to confirm")),
+    if !name.is_empty() && form.get("typed") == name {
+        Ok(name)
+    } else {
+        Err(Status::invalid_argument("nothing was removed; type the name to confirm"))
     }
 }
 

@@ -39,7 +39,8 @@ pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str
     Ok(Reply::Show(show_plan(visitor, prepare(visitor, form, registry).await?).await?))
 }
 
-/// Applies the plan that the user has seen. If its result could be another one now, shows the new plan instead.
+/// Applies the plan that the user has seen. If its result could be another one now, shows the new plan
+/// instead.
 pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     let draft = prepare(visitor, form, registry).await?;
     if draft.has_errors() {
@@ -73,7 +74,9 @@ async fn parse(visitor: &Visitor, edit: &Edit) -> Result<Draft> {
 
 /// Returns the stack with the digests of its images, or the errors in it.
 async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Draft> {
-    let (client, stack, path) = (visitor.client(), form.get("stack"), form.get("path"));
+    let client = visitor.client();
+    let stack = form.get("stack");
+    let path = form.get("path");
     let stored = if path.is_empty() { None } else { client.read_project(stack).await? };
     if !path.is_empty() && stored.as_ref().is_none_or(|stored| stored.read_file(path).is_err()) {
         let error =

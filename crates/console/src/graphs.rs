@@ -1,5 +1,5 @@
-//! Graphs of what nodes, services and routes have used. A page is loaded again after each change, and a history comes from many
-//! nodes, so it is read in the background and kept for some seconds.
+//! Graphs of what nodes, services and routes have used. A page is loaded again after each change, and a
+//! history comes from many nodes, so it is read in the background and kept for some seconds.
 
 mod chart;
 
@@ -147,7 +147,8 @@ async fn wait_for_history(visitor: &Visitor, selection: Selection) -> Answer {
     answer.borrow().clone()
 }
 
-/// Returns the latest history, and starts to read it if it is old. Also returns whether this is the first request for it.
+/// Returns the latest history, and starts to read it if it is old. Also returns whether this is the first
+/// request for it.
 fn request_graphs(visitor: &Visitor, selection: Selection) -> (watch::Receiver<Answer>, bool) {
     let mut cache = CACHE.lock();
     cache.retain(|cached| cached.requested.elapsed() < MAX_AGE);

@@ -29,7 +29,8 @@ pub(crate) fn render_age(millis: u64) -> Markup {
     render_time(millis, "age")
 }
 
-/// Renders milliseconds since the Unix epoch. The script shows them in the browser's time zone, in a format that it knows.
+/// Renders milliseconds since the Unix epoch. The script shows them in the browser's time zone, in a format
+/// that it knows.
 pub(crate) fn render_time(millis: u64, format: &'static str) -> Markup {
     let time = i64::try_from(millis)
         .ok()
@@ -62,7 +63,8 @@ pub(crate) fn render_heading(title: &str, summary: &str) -> Markup {
     html! { header #heading { div { h1 { (title) } p .muted { (summary) } } } }
 }
 
-/// Renders the heading of a page with lists. While people type in its field, the script asks for the page with that filter.
+/// Renders the heading of a page with lists. While people type in its field, the script asks for the page
+/// with that filter.
 pub(crate) fn render_list_heading(title: &str, summary: &str, filter: &str) -> Markup {
     html! {
         header #heading {
@@ -72,8 +74,8 @@ pub(crate) fn render_list_heading(title: &str, summary: &str, filter: &str) -> M
     }
 }
 
-/// Renders a form that the script sends by itself, and again when `version` changes. It loads a part of the page that is too
-/// expensive for each update.
+/// Renders a form that the script sends by itself, and again when `version` changes. It loads a part of the
+/// page that is too expensive for each update.
 pub(crate) fn render_loader(action: &str, name: &str, version: &str) -> Markup {
     html! { form id={ "load-" (action) } hidden action=(action) data-load=(version) { input type="hidden" name="name" value=(name); } }
 }

@@ -1,6 +1,8 @@
-//! The web console. It renders HTML from the gRPC API, which it calls in the name of its visitor, so it makes no decisions about access.
+//! The web console. It renders HTML from the gRPC API, which it calls in the name of its visitor, so it makes
+//! no decisions about access.
 //!
-//! * `server`: routes, headers, and the check of the requesting site; `route`: addresses of pages; `assets`: styles and scripts
+//! * `server`: routes, headers, and the check of the requesting site; `route`: addresses of pages; `assets`:
+//!   styles and scripts
 //! * `pages`: one module for each page; `html`: their common parts
 //! * [`login`]: the page for those who are not logged in at the console's host name
 //! * `graphs`: the history of nodes, services and routes

@@ -1,5 +1,5 @@
-//! The page on which people log in at the console's host name, and the button with which they log out. The controller decides who
-//! is logged in.
+//! The page on which people log in at the console's host name, and the button with which they log out. The
+//! controller decides who is logged in.
 
 use http::{HeaderValue, Response, StatusCode, Uri, header};
 use maud::{DOCTYPE, Markup, html};
@@ -15,7 +15,8 @@ use crate::{
 /// Files of the page, which everybody may read.
 const PUBLIC_ASSETS: [&str; 3] = ["console.css", "icon.svg", "login.js"];
 
-/// Returns a file of the page. Without its version, a file needs a login: by that, open pages notice that theirs has ended.
+/// Returns a file of the page. Without its version, a file needs a login: by that, open pages notice that
+/// theirs has ended.
 #[must_use]
 pub fn serve_asset(uri: &Uri) -> Option<Response<Body>> {
     let name =

@@ -75,7 +75,9 @@ impl View {
 }
 
 pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, Result<View>> {
-    let (query, name, filter) = (&route.query, route.query.get("name"), route.query.get("filter"));
+    let query = &route.query;
+    let name = route.query.get("name");
+    let filter = route.query.get("filter");
     match route.page.as_str() {
         "" => Box::pin(start::load(visitor)),
         "stacks" => Box::pin(stack::load_list(visitor, filter)),

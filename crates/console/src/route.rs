@@ -1,4 +1,5 @@
-//! Addresses of pages. All are in one directory, and links are relative, so that `wharf console` can serve them under any path.
+//! Addresses of pages. All are in one directory, and links are relative, so that `wharf console` can serve
+//! them under any path.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 

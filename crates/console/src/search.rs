@@ -85,14 +85,15 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
         visitor.get::<Object>(GetRequest { brief: true, ..list_request(Kind::Service) }),
         join_all(others)
     );
-    // The services show whether the cluster answers. Other requests also fail for an unknown task, or for a kind that the leader
-    // does not have yet.
+    // The services show whether the cluster answers. Other requests also fail for an unknown task, or for a
+    // kind that the leader does not have yet.
     Ok(others.into_iter().flatten().flatten().chain(services?).collect())
 }
 
 fn describe(found: Object) -> Option<Entry> {
     let name = found.name();
-    let (own_page, list) = (|page| link(page, "name", &name), |page| link(page, "filter", &name));
+    let own_page = |page| link(page, "name", &name);
+    let list = |page| link(page, "filter", &name);
     let (kind, detail, address) = match found.object? {
         object::Object::Stack(_) => ("stack".to_owned(), String::new(), own_page("stack")),
         object::Object::Service(service) => {

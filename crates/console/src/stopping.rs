@@ -18,8 +18,8 @@ pub(crate) enum Switch {
 }
 
 impl Switch {
-    /// Returns the next spec of a service, or `None` if it stays as it is. A job without a schedule or parameters is left alone,
-    /// because a change would run it again.
+    /// Returns the next spec of a service, or `None` if it stays as it is. A job without a schedule or
+    /// parameters is left alone, because a change would run it again.
     pub(crate) fn change_spec(self, service: &Service) -> Option<ServiceSpec> {
         let mut spec = service.spec.clone().filter(|_| !service.removing && service.stack != RUN_STACK)?;
         let former = spec.labels.remove(STOPPED_LABEL);
@@ -56,11 +56,13 @@ impl Switch {
         Some(spec)
     }
 
-    /// Returns whether the switch would change a service or a container. `is_declared` is false for a project of Docker Compose.
+    /// Returns whether the switch would change a service or a container. `is_declared` is false for a project
+    /// of Docker Compose.
     pub(crate) fn affects(self, service: &Service, is_declared: bool) -> bool {
-        match is_declared {
-            true => self.change_spec(service).is_some(),
-            false => is_lasting_container(service) && (service.running > 0) == (self == Switch::Stop),
+        if is_declared {
+            self.change_spec(service).is_some()
+        } else {
+            is_lasting_container(service) && (service.running > 0) == (self == Switch::Stop)
         }
     }
 }

@@ -1,14 +1,14 @@
 //! BuildKit's API, with which `buildx` and Compose build images.
 //!
 //! A client opens two connections. On `/grpc`, the engine serves BuildKit's services for builds ([`control`],
-//! [`frontend`]). On `/session`, the client is the server: the engine requests the files, credentials, secrets and SSH
-//! agents that a build needs ([`sessions`]). Wharf's own builder creates the images, so only Dockerfiles are supported:
-//! neither other frontends nor BuildKit's own language (LLB).
+//! [`frontend`]). On `/session`, the client is the server: the engine requests the files, credentials,
+//! secrets and SSH agents that a build needs ([`sessions`]). Wharf's own builder creates the images, so only
+//! Dockerfiles are supported: neither other frontends nor BuildKit's own language (LLB).
 //!
 //! * `options`, `output`, `ignore`: convert the settings of a build
 //! * `build`: runs a build on a node; `archive`: encodes what the node receives; `push`: pushes the image
-//! * `files`, `grants`, `ssh`, `export`: calls to the client, for its files, credentials, secrets and SSH agents, and
-//!   for the result
+//! * `files`, `grants`, `ssh`, `export`: calls to the client, for its files, credentials, secrets and SSH
+//!   agents, and for the result
 //! * `jobs`, `progress`: builds of clients, with their steps; `results`: images that other builds use
 //! * `rendezvous`: lets the connections of a client find each other
 //! * `post_build`: the older form of a build, with a request to `/build`

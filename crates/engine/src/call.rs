@@ -22,7 +22,8 @@ pub(crate) struct Call {
     /// Decoded parameters of the query, in order.
     pub(crate) query: Vec<(String, String)>,
     pub(crate) headers: HeaderMap,
-    /// The wrapper makes the call `Sync`, so that async functions can keep a shared reference to it while they wait.
+    /// The wrapper makes the call `Sync`, so that async functions can keep a shared reference to it while
+    /// they wait.
     body: SyncWrapper<Body>,
     /// Connection, if the client may request to use it for a stream (`docker attach`).
     pub(crate) upgrade: Option<OnUpgrade>,
@@ -48,8 +49,8 @@ impl Call {
         self.query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// Returns a flag of the query. As in Docker, it is true for every value except an empty one, `0`, `no`, `false`
-    /// and `none`.
+    /// Returns a flag of the query. As in Docker, it is true for every value except an empty one, `0`, `no`,
+    /// `false` and `none`.
     pub(crate) fn flag(&self, name: &str) -> bool {
         self.param(name).is_some_and(|value| {
             !matches!(value.trim().to_ascii_lowercase().as_str(), "" | "0" | "no" | "false" | "none")

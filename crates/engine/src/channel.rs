@@ -15,11 +15,12 @@ use tower::Service;
 const BUFFER_BYTES: usize = 64 << 10;
 /// Bytes that can wait in a call until its receiver reads them.
 const STREAM_WINDOW: u32 = 256 << 10;
-/// Bytes that can wait in all calls. With the largest possible value, a client that does not read its output never
-/// blocks the calls of other clients.
+/// Bytes that can wait in all calls. With the largest possible value, a client that does not read its output
+/// never blocks the calls of other clients.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
-/// Returns a channel to gRPC services in this process. They are served until all clones of the channel are dropped.
+/// Returns a channel to gRPC services in this process. They are served until all clones of the channel are
+/// dropped.
 pub fn local_channel<S>(services: S) -> Channel
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>

@@ -4,7 +4,8 @@
 //! * `stored_names`: names in the settings of a node's containers, for the cluster's endpoint
 //! * `container`: a container with its state; `lookup`: finds containers in the cluster
 //! * `links`: changes links and settings in networks after the creation
-//! * `control`: starts, stops, pauses and renames containers; `mounts`, `networking`, `sizes`: parts of lists and of inspect
+//! * `control`: starts, stops, pauses and renames containers; `mounts`, `networking`, `sizes`: parts of lists
+//!   and of inspect
 //! * `node_checks`: checks of settings that need the container's node
 //! * the other modules are named after their routes
 
@@ -62,7 +63,8 @@ pub(crate) use wait::wait_for_connection;
 
 /// Handles all paths below `/containers`, and `/commit`.
 pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
-    let (method, path) = (call.method.clone(), call.path.clone());
+    let method = call.method.clone();
+    let path = call.path.clone();
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     match (method, segments.as_slice()) {
         (Method::POST, ["commit"]) => commit::commit(engine, call).await,

@@ -11,7 +11,8 @@ use wharf_proto::v1::GetRequest;
 
 use crate::{buildkit::BuildKit, error::ApiError, events::Events, exec::Execs, volumes::Mountpoints};
 
-/// Returns a connection whose calls have these headers. They tell the control API for which client the endpoint calls it.
+/// Returns a connection whose calls have these headers. They tell the control API for which client the
+/// endpoint calls it.
 fn add_headers(channel: &Channel, headers: HeaderMap) -> Transport {
     let headers = Arc::new(headers);
     Transport::new(channel.clone().map_request(move |mut request: http::Request<Body>| {
@@ -23,7 +24,8 @@ fn add_headers(channel: &Channel, headers: HeaderMap) -> Transport {
 /// Containers that an endpoint manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Containers of the node with this id, as a local Docker daemon does. Routes for swarms answer as on a worker.
+    /// Containers of the node with this id, as a local Docker daemon does. Routes for swarms answer as on a
+    /// worker.
     Node(String),
     /// Containers and objects of the whole cluster.
     Cluster,
@@ -62,8 +64,8 @@ pub struct SharedState {
 }
 
 impl Engine {
-    /// Creates an endpoint that uses this connection to the control API. `socket` is the path on nodes of a socket that
-    /// serves the same endpoint.
+    /// Creates an endpoint that uses this connection to the control API. `socket` is the path on nodes of a
+    /// socket that serves the same endpoint.
     #[must_use]
     pub fn new(channel: Channel, scope: Scope, socket: &str) -> Arc<Self> {
         Self::for_client(channel, HeaderMap::new(), scope, socket)
@@ -102,8 +104,8 @@ impl Engine {
         Client::over(self.transport.clone())
     }
 
-    /// Returns the id of the node whose containers the endpoint manages, or an empty string for all nodes, as requests
-    /// of the control API expect it.
+    /// Returns the id of the node whose containers the endpoint manages, or an empty string for all nodes, as
+    /// requests of the control API expect it.
     pub(crate) fn node(&self) -> &str {
         match &self.scope {
             Scope::Node(id) => id,

@@ -79,7 +79,8 @@ impl From<Status> for ApiError {
     }
 }
 
-/// Returns the exit code in an error that a node or controller from before feature level 6 has sent without a cause.
+/// Returns the exit code in an error that a node or controller from before feature level 6 has sent without a
+/// cause.
 fn find_exit_code_by_old_text(message: &str) -> Option<i32> {
     message.rsplit_once("failed with exit code ")?.1.trim().parse().ok()
 }

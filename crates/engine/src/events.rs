@@ -1,5 +1,5 @@
-//! Events of the Docker Engine API (`GET /events`): what happens to containers, images, networks and volumes. The latest
-//! ones are kept, so that clients can ask for past events.
+//! Events of the Docker Engine API (`GET /events`): what happens to containers, images, networks and volumes.
+//! The latest ones are kept, so that clients can ask for past events.
 
 mod changes;
 mod stops;
@@ -80,11 +80,13 @@ pub(crate) struct Events {
 struct Log {
     recent: Mutex<VecDeque<Arc<Event>>>,
     subscribers: broadcast::Sender<Arc<Event>>,
-    /// Number of the kinds in `watch::KINDS` whose existing objects have been read. Only changes after that are events.
+    /// Number of the kinds in `watch::KINDS` whose existing objects have been read. Only changes after that
+    /// are events.
     listed_kinds: watch_channel::Sender<usize>,
     /// True while a controller reports the changes of containers.
     follows_containers: AtomicBool,
-    /// Ids of the containers that clients of this endpoint are stopping. The event `stop` follows their next `die`.
+    /// Ids of the containers that clients of this endpoint are stopping. The event `stop` follows their next
+    /// `die`.
     stopping: Mutex<HashSet<String>>,
 }
 
@@ -103,8 +105,8 @@ impl Default for Events {
 }
 
 impl Engine {
-    /// Starts to watch the objects of the cluster, if that has not happened. It starts with the first request, because
-    /// each watch costs the controllers time, and most nodes have no clients of Docker.
+    /// Starts to watch the objects of the cluster, if that has not happened. It starts with the first
+    /// request, because each watch costs the controllers time, and most nodes have no clients of Docker.
     pub(crate) fn start_events(&self) {
         self.events.is_started.call_once(|| watch::spawn(&self.events.log, &self.watch_client, self.node()));
     }
@@ -148,7 +150,8 @@ impl Events {
 impl Log {
     fn publish(&self, kind: Kind, action: &str, id: String, attributes: BTreeMap<String, String>) {
         let mut recent = self.recent.lock();
-        // Each event has a later time than the previous one, because clients ask for all events after a certain time.
+        // Each event has a later time than the previous one, because clients ask for all events after a
+        // certain time.
         let last = recent.back().map_or(0, |event| event.at);
         let at = times::now().max(last + 1);
         let event = Arc::new(Event { kind, action: action.to_owned(), id, attributes, at });
@@ -231,13 +234,14 @@ pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
     filters.check(&[&FILTERS[..], &OTHER_FILTERS].concat())?;
     let now = times::now();
     let time = |name: &str| call.param(name).map(|text| times::parse_time(text, now)).transpose();
-    let (since, until) = (time("since")?, time("until")?);
+    let since = time("since")?;
+    let until = time("until")?;
     engine.events.wait_until_listed().await;
     Ok(reply::json_stream(select_events(&engine.events, filters, since, until, now)?))
 }
 
-/// Returns the past events since `since`, all of them if the request has only `until`, or none if it has neither. New
-/// events follow until `until`. Without `until`, the stream ends when the client disconnects.
+/// Returns the past events since `since`, all of them if the request has only `until`, or none if it has
+/// neither. New events follow until `until`. Without `until`, the stream ends when the client disconnects.
 fn select_events(
     events: &Events,
     filters: Filters,

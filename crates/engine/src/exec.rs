@@ -1,5 +1,5 @@
-//! Commands in containers. A client creates a command first and then starts it, so the engine keeps both the request
-//! and the result.
+//! Commands in containers. A client creates a command first and then starts it, so the engine keeps both the
+//! request and the result.
 
 mod state;
 
@@ -38,8 +38,8 @@ const REFUSED_CODE: i32 = 126;
 #[serde(default, rename_all = "PascalCase")]
 struct StartRequest {
     detach: bool,
-    /// True if the client expects a stream without frames. As in Docker, this is independent of the command's own
-    /// terminal.
+    /// True if the client expects a stream without frames. As in Docker, this is independent of the command's
+    /// own terminal.
     tty: bool,
     /// Rows and columns of the terminal.
     console_size: Vec<u32>,
@@ -47,7 +47,8 @@ struct StartRequest {
 
 /// Handles all paths below `/exec`.
 pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
-    let (method, path) = (call.method.clone(), call.path.clone());
+    let method = call.method.clone();
+    let path = call.path.clone();
     let segments: Vec<&str> = path.split('/').collect();
     let ["exec", id, action] = segments[..] else { return Err(route::not_found()) };
     match (method, action) {
@@ -173,10 +174,11 @@ struct Client {
     multiplexed: bool,
 }
 
-/// Starts a command, and connects the client to it until the command ends. The command continues if the client leaves.
+/// Starts a command, and connects the client to it until the command ends. The command continues if the
+/// client leaves.
 async fn serve(engine: Arc<Engine>, command: Arc<Command>, exec: Exec, client: Client) {
-    // As in Docker, the command starts after the response was sent: docker-py loses output that arrives together with
-    // the headers.
+    // As in Docker, the command starts after the response was sent: docker-py loses output that arrives
+    // together with the headers.
     let Ok((input, output)) = client.connection.open().await else {
         // The client has disconnected, so the command does not start.
         return command.finish(UNKNOWN_CODE);

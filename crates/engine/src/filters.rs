@@ -92,8 +92,8 @@ impl Filters {
         self.values.get(name).is_none_or(|values| values.contains(value))
     }
 
-    /// Returns whether one of the values of the filter `id` or `name` is equal to `text`, or is a regular expression
-    /// that matches a part of it.
+    /// Returns whether one of the values of the filter `id` or `name` is equal to `text`, or is a regular
+    /// expression that matches a part of it.
     pub(crate) fn matches_pattern(&self, name: &str, text: &str) -> bool {
         self.matches_any_pattern(name, &[text])
     }
@@ -106,7 +106,8 @@ impl Filters {
             || patterns.any(|pattern| texts.iter().any(|text| pattern.is_match(text)))
     }
 
-    /// Returns whether the labels match all values of the filters `label` (`KEY` or `KEY=VALUE`) and none of `label!`.
+    /// Returns whether the labels match all values of the filters `label` (`KEY` or `KEY=VALUE`) and none of
+    /// `label!`.
     pub(crate) fn matches_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         let has = |wanted: &str| has_label(labels, wanted);
         self.values("label").all(has) && !self.values("label!").any(has)

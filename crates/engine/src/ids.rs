@@ -1,4 +1,5 @@
-//! Ids as clients of Docker write them. [`wharf_proto::docker_names`] derives them from Wharf's ids and names.
+//! Ids as clients of Docker write them. [`wharf_proto::docker_names`] derives them from Wharf's ids and
+//! names.
 
 use uuid::Uuid;
 pub(crate) use wharf_client::request_id;

@@ -1,5 +1,5 @@
-//! Docker's API for images. The endpoint of a node has the images that are stored on this node. The endpoint of the
-//! cluster has the images in one of the cluster's registries, from which all nodes can pull.
+//! Docker's API for images. The endpoint of a node has the images that are stored on this node. The endpoint
+//! of the cluster has the images in one of the cluster's registries, from which all nodes can pull.
 
 mod archives;
 mod build;
@@ -41,7 +41,8 @@ const OFFICIAL: &str = "library";
 
 /// Handles all paths below `/images`, `/build` and `/distribution`.
 pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
-    let (method, path) = (call.method.clone(), call.path.clone());
+    let method = call.method.clone();
+    let path = call.path.clone();
     let (area, rest) = path.split_once('/').unwrap_or((&path, ""));
     match (method, area, rest) {
         (Method::POST, "build", "") if call.param("version") == Some("2") => {
@@ -89,8 +90,8 @@ async fn route_image(engine: &Arc<Engine>, call: Call, method: &Method, path: &s
     }
 }
 
-/// Returns the host of the registry that stores the images of the cluster's endpoint. Returns `None` for the endpoint
-/// of a node, which stores its images itself.
+/// Returns the host of the registry that stores the images of the cluster's endpoint. Returns `None` for the
+/// endpoint of a node, which stores its images itself.
 ///
 /// # Errors
 /// If the cluster has no registry for them.
@@ -173,14 +174,16 @@ pub(crate) async fn find_if_stored(engine: &Engine, name: &str) -> Result<Option
     }
 }
 
-/// Returns the cluster's image with a name that would also refer to Docker Hub, unless it was pulled from there.
+/// Returns the cluster's image with a name that would also refer to Docker Hub, unless it was pulled from
+/// there.
 async fn find_own_image(engine: &Engine, name: &str) -> Result<Option<ImageDetails>, ApiError> {
     if engine.scope != Scope::Cluster || explicit_registry(name).is_some() || name.contains('@') {
         return Ok(None);
     }
     let Some(image) = find_if_stored(engine, name).await? else { return Ok(None) };
     // A pull also stores the name with a digest.
-    let (digests, short) = (find(engine, &image.id).await?.digests, short_name(&full_name(name)));
+    let digests = find(engine, &image.id).await?.digests;
+    let short = short_name(&full_name(name));
     Ok(digests.iter().all(|pulled| split_tag(pulled).0 != split_tag(&short).0).then_some(image))
 }
 
@@ -215,8 +218,8 @@ async fn tag(engine: &Arc<Engine>, call: &Call, source: &str) -> Reply {
     Ok(reply::empty(StatusCode::CREATED))
 }
 
-/// Adds the registry to an image name. If a client sends a name without a registry, it always means Docker Hub,
-/// whatever the cluster's default registry is.
+/// Adds the registry to an image name. If a client sends a name without a registry, it always means Docker
+/// Hub, whatever the cluster's default registry is.
 pub(crate) fn full_name(name: &str) -> String {
     match explicit_registry(name) {
         Some(_) => name.to_owned(),
@@ -260,8 +263,8 @@ fn has_tag(name: &str) -> bool {
 }
 
 async fn prune_builds(engine: &Arc<Engine>, call: &Call) -> Reply {
-    // The whole cache is deleted, whatever its age. `docker system prune` also sends its filters for labels, which Docker
-    // ignores here.
+    // The whole cache is deleted, whatever its age. `docker system prune` also sends its filters for labels,
+    // which Docker ignores here.
     Filters::of(call)?.check(&["until", "unused-for", "label", "label!"])?;
     let reclaimed = delete_build_cache(engine).await.map_err(|error| match error.status {
         StatusCode::FORBIDDEN => {
@@ -288,8 +291,8 @@ async fn inspect_remote(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply 
     let ImageReply::Found(found) = ask_node(engine, image_action::What::Find(request)).await? else {
         return Err(ApiError::internal("the node did not describe the image"));
     };
-    // `docker service create` adds this digest to the name, and the service would run a stranger's image. After an error, it
-    // sends the name alone.
+    // `docker service create` adds this digest to the name, and the service would run a stranger's image.
+    // After an error, it sends the name alone.
     if own.is_some_and(|own| own.manifest != found.digest) {
         return Err(ApiError::not_found(format!(
             "{name} is an image of this cluster, and Docker Hub has another one with this name: for that one, write {}",
@@ -322,8 +325,8 @@ pub(crate) fn find_containers_using<'a>(
     image: &'a ImageDetails,
     users: &'a [ImageUser<'a>],
 ) -> impl Iterator<Item = &'a containers::Container> {
-    // The spec of a container names the manifest. Only standalone containers also store the image's id, which is the digest
-    // of the configuration.
+    // The spec of a container names the manifest. Only standalone containers also store the image's id, which
+    // is the digest of the configuration.
     let uses_image = |(container, id): &&ImageUser<'_>| {
         container.spec().image.ends_with(&image.manifest) || *id == image.id
     };

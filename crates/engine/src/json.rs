@@ -1,5 +1,5 @@
-//! Reads JSON as Go does, because clients rely on it: names of fields are case-insensitive, unknown fields are ignored,
-//! and `null` stands for an absent field, or for the default value in lists and maps.
+//! Reads JSON as Go does, because clients rely on it: names of fields are case-insensitive, unknown fields
+//! are ignored, and `null` stands for an absent field, or for the default value in lists and maps.
 
 use std::{borrow::Cow, vec::IntoIter};
 

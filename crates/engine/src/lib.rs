@@ -1,15 +1,18 @@
-//! The Docker Engine API for Wharf: `docker`, Compose and the SDKs manage containers of a node or of the whole cluster.
+//! The Docker Engine API for Wharf: `docker`, Compose and the SDKs manage containers of a node or of the
+//! whole cluster.
 //!
-//! [`Engine`] answers HTTP requests with calls of the gRPC API that `wharf` uses, too. An agent serves it on a socket
-//! for the containers of its node, and controllers serve it for the cluster.
+//! [`Engine`] answers HTTP requests with calls of the gRPC API that `wharf` uses, too. An agent serves it on
+//! a socket for the containers of its node, and controllers serve it for the cluster.
 //!
-//! * `server`, `socket`, `channel`, `refusal`: connections; `route`: finds the module for a path; `version`: versions
-//!   of the API
-//! * `call`, `filters`, `json`, `times`: read requests; `reply`, `error`: create responses; `redact`: hides values in stored requests
+//! * `server`, `socket`, `channel`, `refusal`: connections; `route`: finds the module for a path; `version`:
+//!   versions of the API
+//! * `call`, `filters`, `json`, `times`: read requests; `reply`, `error`: create responses; `redact`: hides
+//!   values in stored requests
 //! * `session`: interactions with containers and nodes; `streams`: connects them to clients
 //! * `engine`: state that all requests of an endpoint share; `ids`: ids in the forms that clients expect;
 //!   `local_names`: names and labels of objects that were created at the socket of a node
-//! * `containers`, `exec`, `images`, `networks`, `volumes`, `events`, `system`, `swarm`, `buildkit`: areas of the API
+//! * `containers`, `exec`, `images`, `networks`, `volumes`, `events`, `system`, `swarm`, `buildkit`: areas of
+//!   the API
 
 mod buildkit;
 mod call;

@@ -1,5 +1,6 @@
-//! Names and labels as clients see them. What users of node `a1` call `web` has the name `web@a1` in the cluster (see
-//! [`wharf_cluster::local_name`]). The node's socket shows `web`, and the cluster's endpoint `web@a1`.
+//! Names and labels as clients see them. What users of node `a1` call `web` has the name `web@a1` in the
+//! cluster (see [`wharf_cluster::local_name`]). The node's socket shows `web`, and the cluster's endpoint
+//! `web@a1`.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +12,10 @@ use crate::engine::Scope;
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
 impl Scope {
-    /// Returns the labels that clients see for the object `name`. Compose finds the objects of a project by a label with the
-    /// project's name. It would otherwise take those of the cluster and of all nodes for one project, and for example
-    /// remove the volumes of all of them. So the project of another endpoint also has the place of this endpoint in its name.
+    /// Returns the labels that clients see for the object `name`. Compose finds the objects of a project by a
+    /// label with the project's name. It would otherwise take those of the cluster and of all nodes for one
+    /// project, and for example remove the volumes of all of them. So the project of another endpoint also
+    /// has the place of this endpoint in its name.
     pub(crate) fn shown_labels(
         &self,
         name: &str,

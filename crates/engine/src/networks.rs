@@ -44,7 +44,8 @@ const LIST_FILTERS: [&str; 8] = ["dangling", "driver", "id", "label", "label!", 
 
 /// Handles all paths below `/networks`.
 pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
-    let (method, path) = (call.method.clone(), call.path.clone());
+    let method = call.method.clone();
+    let path = call.path.clone();
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     match (method, segments.as_slice()) {
         (Method::GET, ["networks"]) => list(engine, &call).await,
@@ -63,8 +64,8 @@ pub(crate) fn id_of(network: &v1::Network) -> String {
     ids::network_id(&network.name, network.vni, network.created)
 }
 
-/// Returns the name that clients of an endpoint see for a network of the cluster. A node's socket shows only networks of
-/// its own users with a node in their names.
+/// Returns the name that clients of an endpoint see for a network of the cluster. A node's socket shows only
+/// networks of its own users with a node in their names.
 pub(crate) fn shown_name<'a>(network: &'a v1::Network, scope: &Scope) -> &'a str {
     match scope {
         Scope::Node(_) => local_name(&network.name),
@@ -96,8 +97,9 @@ pub(crate) fn find_predefined(text: &str) -> Option<&'static str> {
     PREDEFINED.into_iter().find(|name| *name == text || is_id(name))
 }
 
-/// Reads the networks that users of the endpoint can name. At a node, one of its users has precedence over one of the
-/// cluster with the same name. Networks of the cluster's Compose projects are only for their own containers.
+/// Reads the networks that users of the endpoint can name. At a node, one of its users has precedence over
+/// one of the cluster with the same name. Networks of the cluster's Compose projects are only for their own
+/// containers.
 async fn read_usable(engine: &Engine) -> Result<Vec<v1::Network>, ApiError> {
     let mut networks = read(engine).await?;
     if engine.scope != Scope::Cluster {
@@ -150,7 +152,8 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     reply::json(StatusCode::OK, &described)
 }
 
-/// Returns the services of containers whose program does not run. As in Docker, they do not use their networks.
+/// Returns the services of containers whose program does not run. As in Docker, they do not use their
+/// networks.
 async fn list_stopped(engine: &Engine) -> Result<BTreeSet<String>, ApiError> {
     let containers = containers::list(engine).await?.into_iter();
     let stopped = containers.filter(|container| container.is_standalone() && !container.is_running());
@@ -201,9 +204,10 @@ async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
         let error = ApiError::from(status);
         // The subnet of another network can also be the cause of a conflict.
         let exists = error.status == StatusCode::CONFLICT && find_named(engine, &name).await?.is_some();
-        return Err(match exists {
-            true => ApiError::conflict(format!("network with name {name} already exists")),
-            false => error,
+        return Err(if exists {
+            ApiError::conflict(format!("network with name {name} already exists"))
+        } else {
+            error
         });
     }
     let id = id_of(&wait_for_network(engine, &name).await?);
@@ -214,8 +218,8 @@ async fn find_named(engine: &Engine, name: &str) -> Result<Option<v1::Network>, 
     Ok(read_usable(engine).await?.into_iter().find(|network| shown_name(network, &engine.scope) == name))
 }
 
-/// Returns a network that was just created. While no controller responds, a node reads its own data, in which the
-/// network is missing.
+/// Returns a network that was just created. While no controller responds, a node reads its own data, in which
+/// the network is missing.
 async fn wait_for_network(engine: &Engine, name: &str) -> Result<v1::Network, ApiError> {
     let deadline = Instant::now() + READ_TIMEOUT;
     loop {
@@ -283,7 +287,8 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
             is_unused(&network, &stopped) && network.stack.is_empty() && network.name != describe::INGRESS;
         // `created` is in milliseconds, `until` in nanoseconds.
         let is_old = until.is_none_or(|until| network.created.saturating_mul(1_000_000) < until);
-        // A network whose removal fails is kept, for example because a container has joined it in the meantime.
+        // A network whose removal fails is kept, for example because a container has joined it in the
+        // meantime.
         if is_unused
             && is_old
             && filters.matches_labels(&describe::labels(&network, &engine.scope))
@@ -312,7 +317,8 @@ async fn connect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
     let network = find(engine, text).await?;
     container.require_standalone("connect")?;
     if container.task.networks.contains_key(&network.name) {
-        let (name, network) = (container.name(), shown_name(&network, &engine.scope));
+        let name = container.name();
+        let network = shown_name(&network, &engine.scope);
         let message = format!("endpoint with name {name} already exists in network {network}");
         return Err(ApiError::new(StatusCode::FORBIDDEN, message));
     }
@@ -369,18 +375,17 @@ async fn disconnect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
     Ok(reply::empty(StatusCode::OK))
 }
 
-/// Answers a request to connect a container to a predefined network. A container is in such a network only while it has
-/// no other networks, and its creation determines in which one.
+/// Answers a request to connect a container to a predefined network. A container is in such a network only
+/// while it has no other networks, and its creation determines in which one.
 fn connect_predefined(container: &Container, name: &str) -> Result<(), ApiError> {
     let forbidden = |message: String| Err(ApiError::new(StatusCode::FORBIDDEN, message));
     let mode = find_predefined_network(container);
     if mode == Some(name) && container.task.networks.is_empty() {
         // Tools reconnect a stopped container to the network that they disconnected it from.
-        return match container.is_running() {
-            true => {
-                forbidden(format!("endpoint with name {} already exists in network {name}", container.name()))
-            }
-            false => Ok(()),
+        return if container.is_running() {
+            forbidden(format!("endpoint with name {} already exists in network {name}", container.name()))
+        } else {
+            Ok(())
         };
     }
     if name == "host" || mode == Some("host") {
@@ -397,8 +402,8 @@ fn connect_predefined(container: &Container, name: &str) -> Result<(), ApiError>
     forbidden(format!("container {} cannot join network {name} after its creation", container.name()))
 }
 
-/// Answers a request to disconnect a container from a predefined network. A container leaves this network by itself
-/// when it joins one of the cluster's networks.
+/// Answers a request to disconnect a container from a predefined network. A container leaves this network by
+/// itself when it joins one of the cluster's networks.
 fn disconnect_predefined(container: &Container, name: &str) -> Result<(), ApiError> {
     if find_predefined_network(container) != Some(name) {
         return Err(not_connected(container, name));
@@ -446,7 +451,8 @@ mod tests {
         let container = |phase: &str, networks: &[&str]| {
             let uses = networks.iter().map(|name| ((*name).to_owned(), v1::NetworkUse::default()));
             let state = v1::ContainerState { phase: phase.to_owned(), ..v1::ContainerState::default() };
-            let (state, networks) = (Some(state), uses.collect());
+            let state = Some(state);
+            let networks = uses.collect();
             let state_name = "running".to_owned();
             Container {
                 task: v1::Task { container: state, networks, state: state_name, ..v1::Task::default() },

@@ -8,8 +8,8 @@ const ENVIRONMENT: &str = "Env";
 /// Fields with options of drivers, which may contain passwords.
 const DRIVER_FIELDS: [&str; 3] = ["DriverConfig", "LogConfig", "LogDriver"];
 
-/// Returns the stored settings of a container without the values of its environment and the options of its drivers. Hashes
-/// of passwords in labels stay only with `shows_hashes`.
+/// Returns the stored settings of a container without the values of its environment and the options of its
+/// drivers. Hashes of passwords in labels stay only with `shows_hashes`.
 #[must_use]
 pub fn redact_request(stored: &[u8], shows_hashes: bool) -> Vec<u8> {
     let Ok(mut settings) = serde_json::from_slice::<Value>(stored) else { return Vec::new() };

@@ -1,5 +1,6 @@
 //! Answers clients that cannot use Docker's API at an endpoint, for example because they have no permission.
-//! Controllers and agents then call this module instead of the API. Clients such as `docker` print the message.
+//! Controllers and agents then call this module instead of the API. Clients such as `docker` print the
+//! message.
 
 use std::{convert::Infallible, time::Duration};
 

@@ -24,8 +24,8 @@ pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Reply {
     Ok(with_json(status, body))
 }
 
-/// Returns a response whose body is a JSON list with a value for each object. A value is freed before the next one is created,
-/// which saves time in long lists.
+/// Returns a response whose body is a JSON list with a value for each object. A value is freed before the
+/// next one is created, which saves time in long lists.
 pub(crate) fn json_list<T, V: Serialize>(objects: &[T], convert: impl Fn(&T) -> V) -> Reply {
     let mut body = vec![b'['];
     for object in objects {
@@ -49,8 +49,8 @@ fn with_json(status: StatusCode, body: Vec<u8>) -> Response {
     response
 }
 
-/// Returns a response whose body is a sequence of JSON objects, which are sent as they arrive. The headers are sent at
-/// once. Clients require a chunked body, so its length must stay unknown.
+/// Returns a response whose body is a sequence of JSON objects, which are sent as they arrive. The headers
+/// are sent at once. Clients require a chunked body, so its length must stay unknown.
 pub(crate) fn json_stream(objects: impl Stream<Item = serde_json::Value> + Send + 'static) -> Response {
     let lines = objects.map(|object| Ok::<_, std::convert::Infallible>(Bytes::from(format!("{object}\r\n"))));
     let mut response = Response::new(Body::from_stream(lines));

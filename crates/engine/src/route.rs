@@ -1,4 +1,5 @@
-//! Finds the function for a path of the Docker Engine API. Names of images contain slashes, so paths are split by hand.
+//! Finds the function for a path of the Docker Engine API. Names of images contain slashes, so paths are
+//! split by hand.
 
 use std::{future::ready, sync::Arc};
 
@@ -29,7 +30,8 @@ const API_VERSION_HEADER: HeaderName = HeaderName::from_static("api-version");
 pub(crate) async fn handle(engine: Arc<Engine>, request: Request<Body>) -> Response {
     // Recording events costs the controllers time, so it starts only with the first request.
     engine.start_events();
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let (parts, body) = request.into_parts();
     let answer = match split_version(uri.path()) {
         Ok((version, path)) => {

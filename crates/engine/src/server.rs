@@ -10,12 +10,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{engine::Engine, route};
 
-/// Longest time until a client has sent the headers of its next request. It is long, because clients keep idle
-/// connections for later requests.
+/// Longest time until a client has sent the headers of its next request. It is long, because clients keep
+/// idle connections for later requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Answers the requests of a connection until it ends. If the client disconnects during a request, the request is
-/// cancelled.
+/// Answers the requests of a connection until it ends. If the client disconnects during a request, the
+/// request is cancelled.
 pub async fn serve_connection<S>(engine: Arc<Engine>, stream: S)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -25,8 +25,8 @@ pub(crate) struct Session {
 pub(crate) struct FrameReceiver(Frames);
 
 impl Engine {
-    /// Starts an interaction. `target` is the id of a task, or of a node for actions on a node. If it is empty, the
-    /// controller chooses a node.
+    /// Starts an interaction. `target` is the id of a task, or of a node for actions on a node. If it is
+    /// empty, the controller chooses a node.
     pub(crate) async fn interact(&self, target: &str, what: What) -> Result<Session, ApiError> {
         let wharf_client::Session { sender, frames } = self.client().interact(target, what).await?;
         Ok(Session { sender, frames: FrameReceiver(frames) })
@@ -44,8 +44,8 @@ impl Session {
         self.sender.send(frame.into()).await.is_ok()
     }
 
-    /// Sends the body of a request as input. As in Docker, the whole body is read even if the node has refused it,
-    /// because some clients read the response only then.
+    /// Sends the body of a request as input. As in Docker, the whole body is read even if the node has
+    /// refused it, because some clients read the response only then.
     pub(crate) async fn send_body(&self, body: Body) -> Result<(), ApiError> {
         let mut data = body.into_data_stream();
         let mut is_accepted = true;

@@ -1,4 +1,5 @@
-//! UNIX sockets on which the endpoints of the Docker Engine API are served: one for each node, and one for the cluster.
+//! UNIX sockets on which the endpoints of the Docker Engine API are served: one for each node, and one for
+//! the cluster.
 
 use std::{
     fs::{self, Permissions},
@@ -17,8 +18,8 @@ use wharf_files::if_exists;
 /// Delay after an accept error, which usually means that descriptors ran out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Creates a socket that only its owner can use, and the members of `group` if there is one. A socket that no process
-/// uses any more is replaced.
+/// Creates a socket that only its owner can use, and the members of `group` if there is one. A socket that no
+/// process uses any more is replaced.
 ///
 /// # Errors
 /// If another process uses the socket, the path has another file, or the socket cannot be created.
@@ -26,8 +27,8 @@ pub fn bind_socket(path: &Path, group: Option<u32>) -> io::Result<UnixListener> 
     check_unused(path)?;
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(".new");
-    // The socket is renamed when it has its permissions. So clients find either the previous socket or the complete new
-    // one.
+    // The socket is renamed when it has its permissions. So clients find either the previous socket or the
+    // complete new one.
     let new: PathBuf = path.with_file_name(name);
     if_exists(fs::remove_file(&new))?;
     let listener = UnixListener::bind(&new)?;

@@ -42,11 +42,13 @@ pub(crate) struct Input<R = ClientInput> {
     pub(crate) stream: R,
     /// Keys with which the user detaches from a terminal.
     pub(crate) detach_keys: Option<DetachKeys>,
-    /// True if the client detaches at the end of its input, because the input of the process stays open for others.
+    /// True if the client detaches at the end of its input, because the input of the process stays open for
+    /// others.
     pub(crate) detaches_at_end: bool,
 }
 
-/// Forwards input and output until the process ends or the client leaves. `input` is `None` if the client sends none.
+/// Forwards input and output until the process ends or the client leaves. `input` is `None` if the client
+/// sends none.
 pub(crate) async fn forward<W: AsyncWrite + Unpin>(
     input: Option<Input>,
     output: &mut Output<W>,
@@ -90,7 +92,8 @@ async fn send_input<R: AsyncRead + Unpin>(
         let mut is_detached = false;
         if let Some(keys) = &mut detach_keys {
             let typed = keys.filter(&bytes);
-            (bytes, is_detached) = (Bytes::from(typed.input), typed.is_detached);
+            bytes = Bytes::from(typed.input);
+            is_detached = typed.is_detached;
         }
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes.len().min(FRAME_DATA_SIZE));
@@ -113,7 +116,8 @@ async fn send_input<R: AsyncRead + Unpin>(
     std::future::pending().await
 }
 
-/// Sends the output of the process to the client. Publishes the number of input bytes that the process has consumed.
+/// Sends the output of the process to the client. Publishes the number of input bytes that the process has
+/// consumed.
 async fn forward_output<W: AsyncWrite + Unpin>(
     output: &mut Output<W>,
     frames: &mut FrameReceiver,

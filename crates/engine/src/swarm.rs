@@ -1,10 +1,13 @@
-//! Services, tasks, nodes, secrets and configs: the cluster in the form of a swarm. A node's endpoint answers as a
-//! worker, which has no access to them.
+//! Services, tasks, nodes, secrets and configs: the cluster in the form of a swarm. A node's endpoint answers
+//! as a worker, which has no access to them.
 //!
-//! * `services`, `tasks`, `nodes`, `files` (secrets and configs), `logs`, `cluster` (the swarm itself): routes
-//! * `schema`: services in the format of the API; `describe`: converts Wharf's specs to it; `change`: applies requests
-//!   to Wharf's specs; `posted`: keeps what clients wrote; `old_clients`: keeps what they do not know
-//! * `references`, `names`, `images`: objects that services name; `removals`: waits until removed services release them
+//! * `services`, `tasks`, `nodes`, `files` (secrets and configs), `logs`, `cluster` (the swarm itself):
+//!   routes
+//! * `schema`: services in the format of the API; `describe`: converts Wharf's specs to it; `change`: applies
+//!   requests to Wharf's specs; `posted`: keeps what clients wrote; `old_clients`: keeps what they do not
+//!   know
+//! * `references`, `names`, `images`: objects that services name; `removals`: waits until removed services
+//!   release them
 
 mod change;
 mod cluster;
@@ -105,8 +108,8 @@ fn to_json(value: &impl Serialize) -> Result<Value, ApiError> {
         .map_err(|error| ApiError::internal(format!("cannot encode the response: {error}")))
 }
 
-/// Returns a version for an object that has no number of its own: a hash of the settings that clients can change.
-/// Clients send it back with a change. It has 53 bits, because JavaScript has no longer integers.
+/// Returns a version for an object that has no number of its own: a hash of the settings that clients can
+/// change. Clients send it back with a change. It has 53 bits, because JavaScript has no longer integers.
 fn settings_version(settings: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     settings.hash(&mut hasher);

@@ -1,4 +1,5 @@
-//! Answers requests about the endpoint itself: ping, versions, information, credentials of registries, and disk usage.
+//! Answers requests about the endpoint itself: ping, versions, information, credentials of registries, and
+//! disk usage.
 
 mod info;
 mod usage;
@@ -67,8 +68,10 @@ fn ping(engine: &Engine) -> Response {
 }
 
 fn version() -> Reply {
-    let (api, min_api) = (ApiVersion::MAX.to_string(), ApiVersion::MIN.to_string());
-    let (arch, kernel) = (architecture(), kernel_version());
+    let api = ApiVersion::MAX.to_string();
+    let min_api = ApiVersion::MIN.to_string();
+    let arch = architecture();
+    let kernel = kernel_version();
     let details = json!({
         "ApiVersion": api,
         "MinAPIVersion": min_api,
@@ -124,8 +127,8 @@ pub(crate) async fn describe_node(engine: &Engine, node: &str) -> Result<NodeDet
 /// Number of nodes that measure their disks at the same time.
 const MAX_MEASURING_NODES: usize = 32;
 
-/// Returns the sizes of volumes, containers and the build cache on the endpoint's node, which can take a while. For the
-/// endpoint of the cluster, these are the sums of all nodes that respond.
+/// Returns the sizes of volumes, containers and the build cache on the endpoint's node, which can take a
+/// while. For the endpoint of the cluster, these are the sums of all nodes that respond.
 pub(crate) async fn measure_disk_usage(engine: &Engine) -> Result<NodeDetails, ApiError> {
     let measure = |node: String| async move {
         request_details(engine, &node, DescribeNode { sizes: true, ..DescribeNode::default() }).await
@@ -165,7 +168,8 @@ async fn request_details(
     }
 }
 
-/// Checks credentials with their registry, as `docker login` requests it. They are not stored: the client keeps them.
+/// Checks credentials with their registry, as `docker login` requests it. They are not stored: the client
+/// keeps them.
 async fn log_in(engine: &Arc<Engine>, call: &mut Call) -> Reply {
     let credentials: Credentials = call.json().await?;
     let login = credentials.into_login().ok_or_else(|| ApiError::invalid("the user name is missing"))?;

@@ -29,9 +29,9 @@ pub(crate) fn rfc3339_nanos(nanos: u64) -> String {
         .map_or_else(|_| UNSET.to_owned(), |time| format!("{time:.9}"))
 }
 
-/// Parses a time of a request, such as `since`. It is a number of seconds since the Unix epoch with an optional
-/// fraction, a time in RFC 3339, or a duration before `now`, such as `1h30m`. A time without a time zone is in UTC, and its
-/// time of day may be missing. Returns nanoseconds since the Unix epoch.
+/// Parses a time of a request, such as `since`. It is a number of seconds since the Unix epoch with an
+/// optional fraction, a time in RFC 3339, or a duration before `now`, such as `1h30m`. A time without a time
+/// zone is in UTC, and its time of day may be missing. Returns nanoseconds since the Unix epoch.
 ///
 /// # Errors
 /// If the text has none of these forms.

@@ -1,4 +1,5 @@
-//! Volumes in Docker's API: all routes below `/volumes`, and the volumes that requests for containers and services define.
+//! Volumes in Docker's API: all routes below `/volumes`, and the volumes that requests for containers and
+//! services define.
 
 mod mountpoints;
 
@@ -29,7 +30,8 @@ const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Handles all paths below `/volumes`.
 pub(crate) async fn route(engine: &Arc<Engine>, call: Call) -> Reply {
-    let (method, path) = (call.method.clone(), call.path.clone());
+    let method = call.method.clone();
+    let path = call.path.clone();
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     match (method, segments.as_slice()) {
         (Method::GET, ["volumes"]) => list(engine, &call).await,
@@ -75,8 +77,8 @@ pub(crate) fn put_into_stack(volume: &mut v1::VolumeSpec, stack: &str) {
     }
 }
 
-/// Creates the volumes that do not exist yet. Existing volumes keep their settings, as in Docker. Returns a warning for each
-/// new volume whose name looks misspelled.
+/// Creates the volumes that do not exist yet. Existing volumes keep their settings, as in Docker. Returns a
+/// warning for each new volume whose name looks misspelled.
 pub(crate) async fn create_missing(
     engine: &Engine,
     volumes: &BTreeMap<String, v1::VolumeSpec>,
@@ -97,8 +99,8 @@ pub(crate) async fn create_missing(
         match created {
             Ok(_) if !spec.labels.contains_key(ANONYMOUS) => new.push(name.as_str()),
             Ok(_) => {}
-            // A conflict can also be an earlier volume that is still being removed. The container must not get a directory
-            // instead of the plugin's volume then.
+            // A conflict can also be an earlier volume that is still being removed. The container must not
+            // get a directory instead of the plugin's volume then.
             Err(error) if error.status == StatusCode::CONFLICT && !spec.driver.is_empty() => {
                 if find_driver(&find(engine, name).await.map_err(|_| error)?) != spec.driver {
                     return Err(ApiError::conflict(format!(
@@ -146,7 +148,8 @@ pub(crate) async fn read(engine: &Engine) -> Result<Vec<v1::Volume>, ApiError> {
 }
 
 async fn find(engine: &Engine, name: &str) -> Result<v1::Volume, ApiError> {
-    // They are sorted by name, so `data@NODE`, which a user of this node has created, has precedence over `data`.
+    // They are sorted by name, so `data@NODE`, which a user of this node has created, has precedence over
+    // `data`.
     let found = read(engine).await?.into_iter().rfind(|volume| shown_name(volume, &engine.scope) == name);
     found.ok_or_else(|| ApiError::not_found(format!("get {name}: no such volume")))
 }
@@ -253,8 +256,8 @@ async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
         Err(error) => {
             return Err(ApiError { message: format!("create {name}: {}", error.message), ..error });
         }
-        // While no controller responds, a node answers from its own data, which may lack the new volume. The response is then
-        // created from the request.
+        // While no controller responds, a node answers from its own data, which may lack the new volume. The
+        // response is then created from the request.
         Ok(_) => find(engine, &name).await.unwrap_or_else(|_| {
             let created = times::now() / 1_000_000;
             v1::Volume { name, created, spec: Some(spec), ..v1::Volume::default() }
@@ -304,8 +307,8 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     filters.check(&["all", "label", "label!"])?;
     // As in Docker, clients before version 1.42 also remove volumes with names.
     let all = filters.flag("all")?.unwrap_or(false) || call.version < ApiVersion(42);
-    // At a node's socket, only names of its own volumes are shown in another form. The others belong to the cluster, or
-    // were moved from another node.
+    // At a node's socket, only names of its own volumes are shown in another form. The others belong to the
+    // cluster, or were moved from another node.
     let is_own = |volume: &v1::Volume| {
         engine.scope == Scope::Cluster || shown_name(volume, &engine.scope) != volume.name
     };
@@ -314,7 +317,8 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     let selected: BTreeMap<String, String> = unused
         .filter(|volume| {
             let spec = volume.spec.clone().unwrap_or_default();
-            // As in Docker, volumes with options or plugins are kept: their data can be elsewhere, such as on an NFS server.
+            // As in Docker, volumes with options or plugins are kept: their data can be elsewhere, such as on
+            // an NFS server.
             spec.options.is_empty()
                 && spec.driver.is_empty()
                 && (all || spec.labels.contains_key(ANONYMOUS))
@@ -323,14 +327,16 @@ async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
         .map(|volume| (volume.name.clone(), shown_name(&volume, &engine.scope).to_owned()))
         .collect();
     // The sizes are only for the user, so they may be unknown.
-    let sizes = match selected.is_empty() {
-        true => BTreeMap::new(),
-        false => system::measure_disk_usage(engine).await.unwrap_or_default().volumes,
+    let sizes = if selected.is_empty() {
+        BTreeMap::new()
+    } else {
+        system::measure_disk_usage(engine).await.unwrap_or_default().volumes
     };
-    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
+    let mut deleted = Vec::new();
+    let mut reclaimed = 0;
     for (name, shown_name) in selected {
-        // The removal fails if a container uses the volume by now, or if users of a node's Docker socket may not remove it,
-        // such as a volume of a stack.
+        // The removal fails if a container uses the volume by now, or if users of a node's Docker socket may
+        // not remove it, such as a volume of a stack.
         if remove_named(engine, name.clone()).await.is_ok() {
             reclaimed += sizes.get(&name).copied().unwrap_or(0);
             deleted.push(shown_name);

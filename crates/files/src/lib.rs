@@ -1,6 +1,6 @@
-//! Atomic writes of small files: a reader sees either the previous content or the new content, never a part of it.
-//! [`descriptors`] sends open files to other processes, [`set_mount_attributes`] changes mounts, and [`if_exists`]
-//! accepts a missing file.
+//! Atomic writes of small files: a reader sees either the previous content or the new content, never a part
+//! of it. [`descriptors`] sends open files to other processes, [`set_mount_attributes`] changes mounts, and
+//! [`if_exists`] accepts a missing file.
 
 #[cfg(target_os = "linux")]
 pub mod descriptors;
@@ -27,23 +27,23 @@ const TEMPORARY_EXTENSION: &str = "tmp";
 pub enum Durability {
     /// No sync. After a power failure the file may be missing, empty or have its previous content.
     None,
-    /// The content is synced before the file gets its name. After a power failure the file has its previous or its new
-    /// content.
+    /// The content is synced before the file gets its name. After a power failure the file has its previous
+    /// or its new content.
     Content,
     /// The content and the directory are synced. After a power failure the file has its new content.
     Full,
 }
 
-/// Writes `content` to a temporary file in the same directory and renames it to `path`, replacing an existing file.
-/// `mode` holds the file's permissions, regardless of the umask.
+/// Writes `content` to a temporary file in the same directory and renames it to `path`, replacing an existing
+/// file. `mode` holds the file's permissions, regardless of the umask.
 ///
-/// Threads and processes may write to the same directory, and to the same path, at the same time. The temporary file is
-/// called `.NAME.PID-NUMBER.tmp`. It is removed if the write fails; a process that is killed may leave it behind, see
-/// [`remove_temporary_files`].
+/// Threads and processes may write to the same directory, and to the same path, at the same time. The
+/// temporary file is called `.NAME.PID-NUMBER.tmp`. It is removed if the write fails; a process that is
+/// killed may leave it behind, see [`remove_temporary_files`].
 ///
 /// # Errors
-/// If the file cannot be written or renamed; an existing file is unchanged. If only the directory cannot be synced, the
-/// file already has its new content.
+/// If the file cannot be written or renamed; an existing file is unchanged. If only the directory cannot be
+/// synced, the file already has its new content.
 pub fn write_atomically(path: &Path, content: &[u8], mode: u32, durability: Durability) -> io::Result<()> {
     let (mut file, temporary) = create_temporary_file(path, mode)?;
     let written =
@@ -83,8 +83,8 @@ fn create_temporary_file(path: &Path, mode: u32) -> io::Result<(File, PathBuf)> 
 
 /// Removes the temporary files that killed processes left when they wrote to `path`.
 ///
-/// Call it only where no other thread or process writes to `path`: the file of a running write would be removed too,
-/// and that write would fail.
+/// Call it only where no other thread or process writes to `path`: the file of a running write would be
+/// removed too, and that write would fail.
 ///
 /// # Errors
 /// If the directory cannot be read or a file cannot be removed.
@@ -116,8 +116,8 @@ fn temporary_prefix(path: &Path) -> io::Result<OsString> {
     Ok(prefix)
 }
 
-/// Syncs the directory that contains `path`. Creating, renaming and removing a file changes its directory, so syncing
-/// the file alone does not make such a change durable.
+/// Syncs the directory that contains `path`. Creating, renaming and removing a file changes its directory, so
+/// syncing the file alone does not make such a change durable.
 ///
 /// # Errors
 /// If the directory cannot be opened or synced.

@@ -1,7 +1,9 @@
-//! Texts for which the holder of an account gets a certificate: tokens of programs, and one-time codes of users.
+//! Texts for which the holder of an account gets a certificate: tokens of programs, and one-time codes of
+//! users.
 //!
-//! A prefix is followed by Base64 for URLs of: the account's id, the secret, the hash of the authority, the addresses of the
-//! controllers and of the registry, and a checksum. The checksum detects a text that was not copied completely.
+//! A prefix is followed by Base64 for URLs of: the account's id, the secret, the hash of the authority, the
+//! addresses of the controllers and of the registry, and a checksum. The checksum detects a text that was not
+//! copied completely.
 
 use std::fmt;
 use std::str::FromStr;

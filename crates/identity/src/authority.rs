@@ -1,5 +1,5 @@
-//! Certificate authority of a cluster. It signs the certificates of all members: controllers, agents, registries and
-//! admins. The controllers hold its private key as part of their replicated state.
+//! Certificate authority of a cluster. It signs the certificates of all members: controllers, agents,
+//! registries and admins. The controllers hold its private key as part of their replicated state.
 //!
 //! During a rotation, the authority has a successor, and both sign each certificate (see `trust.rs`).
 
@@ -21,10 +21,11 @@ use crate::names::{SubjectName, SubjectNameError};
 use crate::role::{Identity, IdentityError, Role, check_id};
 use crate::token::CaHash;
 
-/// Shortest allowance for differing clocks. Certificates are valid from at least this long before they are issued.
+/// Shortest allowance for differing clocks. Certificates are valid from at least this long before they are
+/// issued.
 const MIN_CLOCK_ALLOWANCE: Duration = Duration::from_secs(5 * 60);
-/// Longest allowance for differing clocks, used for certificates with a long lifetime. Such certificates are valid on
-/// every machine even if the signing machine's clock is ahead.
+/// Longest allowance for differing clocks, used for certificates with a long lifetime. Such certificates are
+/// valid on every machine even if the signing machine's clock is ahead.
 const MAX_CLOCK_ALLOWANCE: Duration = Duration::from_secs(24 * 3600);
 /// Lifetime of the authority's own certificate.
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -100,10 +101,10 @@ impl Authority {
 
     /// Signs a certificate for the key in a signing request.
     ///
-    /// Only two parts of the request are used: the key, and the signature, which proves that the requester has the
-    /// private key. The caller decides on the content of the certificate. The fixed name of a server's role
-    /// ([`Role::server_name`]) is added to `names`. Other roles get no names. The certificate is valid from shortly before `now` (see
-    /// [`choose_clock_allowance`]) until `lifetime` after `now`.
+    /// Only two parts of the request are used: the key, and the signature, which proves that the requester
+    /// has the private key. The caller decides on the content of the certificate. The fixed name of a
+    /// server's role ([`Role::server_name`]) is added to `names`. Other roles get no names. The certificate
+    /// is valid from shortly before `now` (see [`choose_clock_allowance`]) until `lifetime` after `now`.
     pub fn issue(
         &self,
         csr_pem: &str,
@@ -160,7 +161,8 @@ impl Authority {
         &self.certificate_pem
     }
 
-    /// Returns the authority's private key. It is part of the controllers' state and must not be logged or sent.
+    /// Returns the authority's private key. It is part of the controllers' state and must not be logged or
+    /// sent.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
@@ -187,8 +189,8 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// Returns a hash that identifies the key of a signing request. The request's signature is checked, so its sender
-/// possesses the key.
+/// Returns a hash that identifies the key of a signing request. The request's signature is checked, so its
+/// sender possesses the key.
 ///
 /// # Errors
 /// If the request cannot be parsed or its signature is invalid.
@@ -205,8 +207,8 @@ fn read_request(csr_pem: &str) -> Result<CertificateSigningRequestParams, Author
     }
     let request = CertificateSigningRequestParams::from_pem(csr_pem)
         .map_err(|error| AuthorityError::Request { reason: error.to_string() })?;
-    // Uncompressed P-256 points have 65 bytes and begin with 4. rcgen checks only the signature algorithm, not the
-    // curve of the key.
+    // Uncompressed P-256 points have 65 bytes and begin with 4. rcgen checks only the signature algorithm,
+    // not the curve of the key.
     let point = request.public_key.der_bytes();
     if *request.public_key.algorithm() != PKCS_ECDSA_P256_SHA256 || point.len() != 65 || point[0] != 4 {
         return Err(AuthorityError::Request { reason: "its key is not an ECDSA P-256 key".to_owned() });
@@ -256,8 +258,8 @@ fn choose_validity_period(
     Ok((to_date_time(now.saturating_sub(choose_clock_allowance(lifetime)))?, to_date_time(end)?))
 }
 
-/// Returns how long before its issue a certificate becomes valid: one day, or the certificate's lifetime if that is
-/// shorter, but at least five minutes.
+/// Returns how long before its issue a certificate becomes valid: one day, or the certificate's lifetime if
+/// that is shorter, but at least five minutes.
 fn choose_clock_allowance(lifetime: Duration) -> Duration {
     lifetime.clamp(MIN_CLOCK_ALLOWANCE, MAX_CLOCK_ALLOWANCE)
 }
@@ -266,8 +268,9 @@ fn choose_clock_allowance(lifetime: Duration) -> Duration {
 pub(crate) fn remove_clock_allowance(period: Duration) -> Duration {
     let lifetime_if_long = period.saturating_sub(MAX_CLOCK_ALLOWANCE);
     let lifetime_if_short = period.saturating_sub(MIN_CLOCK_ALLOWANCE);
-    // The allowance of `choose_clock_allowance` has its largest value for long lifetimes and its smallest value for
-    // short ones. Between these, it equals the lifetime, so half of the period lies before the issue.
+    // The allowance of `choose_clock_allowance` has its largest value for long lifetimes and its smallest
+    // value for short ones. Between these, it equals the lifetime, so half of the period lies before the
+    // issue.
     if lifetime_if_long >= MAX_CLOCK_ALLOWANCE { lifetime_if_long } else { lifetime_if_short.min(period / 2) }
 }
 

@@ -22,7 +22,8 @@ const LAST_SECOND: u64 = 253_402_300_799;
 pub struct Leaf {
     /// Identity of the holder.
     pub identity: Identity,
-    /// Names and addresses of a server, without the fixed name of its role, such as `controller.wharf.internal`.
+    /// Names and addresses of a server, without the fixed name of its role, such as
+    /// `controller.wharf.internal`.
     pub names: Vec<SubjectName>,
     /// Start of the validity period.
     pub not_before: SystemTime,

@@ -1,5 +1,5 @@
-//! TLS connection of a client to a controller. If the server rejects the client's certificate, the connection keeps the
-//! reason, which users would otherwise never see.
+//! TLS connection of a client to a controller. If the server rejects the client's certificate, the connection
+//! keeps the reason, which users would otherwise never see.
 
 use std::io;
 use std::pin::Pin;
@@ -13,16 +13,16 @@ use tokio_rustls::client::TlsStream;
 use crate::dial::DialError;
 use crate::explain::{describe_tls_error, find_cause};
 
-/// Connection that converts TLS errors to text while reading. With TLS 1.3, a server rejects a client certificate after
-/// the client considers the connection established. The details would be lost later, because HTTP/2 keeps only the kind
-/// and the text of an I/O error.
+/// Connection that converts TLS errors to text while reading. With TLS 1.3, a server rejects a client
+/// certificate after the client considers the connection established. The details would be lost later,
+/// because HTTP/2 keeps only the kind and the text of an I/O error.
 pub(crate) struct ClientStream {
     inner: TlsStream<TcpStream>,
     address: Arc<str>,
 }
 
-/// Marks I/O errors whose text comes from a [`DialError`]. HTTP/2 preserves only the kind and the text of an I/O error,
-/// and no other code below HTTP/2 creates errors of this kind.
+/// Marks I/O errors whose text comes from a [`DialError`]. HTTP/2 preserves only the kind and the text of an
+/// I/O error, and no other code below HTTP/2 creates errors of this kind.
 const REJECTED: io::ErrorKind = io::ErrorKind::InvalidData;
 
 impl ClientStream {
@@ -50,7 +50,8 @@ impl AsyncRead for ClientStream {
         Pin::new(&mut self.inner).poll_read(cx, buf).map_err(|error| {
             match find_cause::<rustls::Error>(&error) {
                 Some(tls) => {
-                    let (address, reason) = (self.address.to_string(), describe_tls_error(tls));
+                    let address = self.address.to_string();
+                    let reason = describe_tls_error(tls);
                     io::Error::new(REJECTED, DialError::Tls { address, reason })
                 }
                 // rustls would explain to developers how to end a connection.
@@ -98,8 +99,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let _incoming = tls_incoming(listener, server_config(&server, Protocols::Http2).unwrap());
 
-        // Simulates a client with a wrong clock: its certificate has expired for the server, but the client does not
-        // notice that before it connects, because `DialTarget::anonymous` skips this check.
+        // Simulates a client with a wrong clock: its certificate has expired for the server, but the client
+        // does not notice that before it connects, because `DialTarget::anonymous` skips this check.
         let late = CredentialsCell::new(issue(&authority, Role::Agent, now - Duration::from_secs(7200)));
         let target = DialTarget::anonymous(&address, client_config(&late).unwrap());
         let channel = connect_with(&address, target).await.unwrap();

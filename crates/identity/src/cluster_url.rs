@@ -1,4 +1,5 @@
-//! Public text with which a client finds a cluster and recognises it: `wharf://HOST:PORT,HOST:PORT/HASH?registry=HOST:PORT`.
+//! Public text with which a client finds a cluster and recognises it:
+//! `wharf://HOST:PORT,HOST:PORT/HASH?registry=HOST:PORT`.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,6 +1,6 @@
-//! Credentials of a cluster member: its certificate, its private key and the certificate of the cluster's authority.
-//! [`CredentialsCell`] shares them between all connections of a process, so that a renewed certificate takes effect at
-//! once.
+//! Credentials of a cluster member: its certificate, its private key and the certificate of the cluster's
+//! authority. [`CredentialsCell`] shares them between all connections of a process, so that a renewed
+//! certificate takes effect at once.
 
 use std::fmt;
 use std::sync::Arc;
@@ -35,9 +35,9 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Parses credentials and checks that they match: the authority signed the certificate, and the certificate is for
-    /// this key and for a member of the authority's cluster. An expired certificate is accepted, see
-    /// [`Credentials::is_expired`].
+    /// Parses credentials and checks that they match: the authority signed the certificate, and the
+    /// certificate is for this key and for a member of the authority's cluster. An expired certificate is
+    /// accepted, see [`Credentials::is_expired`].
     pub fn from_pem(ca_pem: &str, cert_pem: &str, key_pem: &str) -> Result<Self, CredentialsError> {
         let authorities = parse_all_pem(ca_pem).map_err(CredentialsError::Authority)?;
         let certificates = parse_all_pem(cert_pem)?;
@@ -63,7 +63,8 @@ impl Credentials {
         }
         let is_consistent = signers.len() == authorities.len() && signers.len() == certificates.len();
         let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| CredentialsError::Key)?;
-        // The chain includes the authority, so that a joining member can compare it with the hash in its token.
+        // The chain includes the authority, so that a joining member can compare it with the hash in its
+        // token.
         let chain = [certificates, authorities.clone()].concat();
         let certified_key = CertifiedKey::from_der(chain, key, &wharf_tls::crypto_provider()).map_err(
             |error| match error {
@@ -103,8 +104,8 @@ impl Credentials {
         now > self.leaf.not_after
     }
 
-    /// Returns `true` if more than half of the lifetime has passed. Programs that run only occasionally should then
-    /// renew the certificate.
+    /// Returns `true` if more than half of the lifetime has passed. Programs that run only occasionally
+    /// should then renew the certificate.
     pub fn is_past_half_life(&self, now: SystemTime) -> bool {
         now > self.leaf.not_after - self.lifetime() / 2
     }
@@ -140,7 +141,8 @@ impl Credentials {
         self.is_consistent && self.ca_hashes.len() > 1
     }
 
-    /// Returns the public key in a certificate, if a trusted authority has signed it. An expired certificate is accepted.
+    /// Returns the public key in a certificate, if a trusted authority has signed it. An expired certificate
+    /// is accepted.
     pub fn find_member_key(&self, certificate: &[u8]) -> Option<Vec<u8>> {
         let certificate = parse_certificate(certificate).ok()?;
         let mut authorities = self.authorities.iter().filter_map(|der| parse_certificate(der).ok());
@@ -185,7 +187,8 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Shared credentials that can be replaced while servers and channels use them. New connections use the current ones.
+/// Shared credentials that can be replaced while servers and channels use them. New connections use the
+/// current ones.
 #[derive(Clone)]
 pub struct CredentialsCell {
     current: watch::Sender<Arc<Credentials>>,
@@ -215,8 +218,8 @@ impl CredentialsCell {
         self.current.subscribe()
     }
 
-    /// Returns `true` if a connection has shown that a rotation of the authority has begun or ended. The credentials
-    /// should then be renewed.
+    /// Returns `true` if a connection has shown that a rotation of the authority has begun or ended. The
+    /// credentials should then be renewed.
     pub fn is_outdated(&self) -> bool {
         *self.is_outdated.borrow()
     }

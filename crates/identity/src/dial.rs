@@ -1,5 +1,5 @@
-//! Opens a gRPC connection to one controller, with mutual TLS. [`crate::Dialer`] uses this module to reach any of
-//! several controllers.
+//! Opens a gRPC connection to one controller, with mutual TLS. [`crate::Dialer`] uses this module to reach
+//! any of several controllers.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -20,44 +20,48 @@ use crate::role::Role;
 use crate::tcp::reduce_delays;
 use crate::tls::{Protocols, build_client_config};
 
-/// Interval between keepalive messages on idle connections. Without them, a client does not notice a network partition.
+/// Interval between keepalive messages on idle connections. Without them, a client does not notice a network
+/// partition.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait for the response to a keepalive message.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Flow-control window of a stream in bytes. It includes data that the receiver has not read, so a slow receiver blocks
-/// the sender instead of using up memory.
+/// Flow-control window of a stream in bytes. It includes data that the receiver has not read, so a slow
+/// receiver blocks the sender instead of using up memory.
 pub(crate) const STREAM_WINDOW: u32 = 512 << 10;
-/// Flow-control window of a connection in bytes. 64 streams with blocked receivers fit into this window, so that they
-/// do not block other streams, such as the one with a node's heartbeats.
+/// Flow-control window of a connection in bytes. 64 streams with blocked receivers fit into this window, so
+/// that they do not block other streams, such as the one with a node's heartbeats.
 pub(crate) const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects to the controller at `address` (host:port). The channel uses the current credentials of the cell, also when
-/// it reconnects.
+/// Connects to the controller at `address` (host:port). The channel uses the current credentials of the cell,
+/// also when it reconnects.
 pub async fn connect(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
     connect_with(address, DialTarget::new(address, cell, Protocols::Http2)?).await
 }
 
-/// Returns a channel to the controller at `address` that connects on first use. Use it for controllers that may not be
-/// running yet.
+/// Returns a channel to the controller at `address` that connects on first use. Use it for controllers that
+/// may not be running yet.
 pub fn channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
     let target = DialTarget::new(address, cell, Protocols::Http2)?;
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
-/// Returns a [`channel`] for Raft messages, whose connection the other controller serves apart from all others.
+/// Returns a [`channel`] for Raft messages, whose connection the other controller serves apart from all
+/// others.
 pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
     let target = DialTarget::new(address, cell, Protocols::Http2AndRaft)?;
     Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
 }
 
-/// Makes a handshake with the member of the cluster that has this role at `address`, and returns its certificate.
+/// Makes a handshake with the member of the cluster that has this role at `address`, and returns its
+/// certificate.
 pub async fn fetch_certificate(address: &str, role: Role, own: &Credentials) -> Result<Leaf, DialError> {
     shake_hands(address, role, own, Protocols::Http2AndHttp1).await
 }
 
-/// Returns the certificate of the controller at `address`, if it accepts HTTP/1.1 there, as Docker's clients need.
+/// Returns the certificate of the controller at `address`, if it accepts HTTP/1.1 there, as Docker's clients
+/// need.
 pub async fn fetch_docker_certificate(address: &str, own: &Credentials) -> Result<Leaf, DialError> {
     shake_hands(address, Role::Controller, own, Protocols::Http1).await
 }
@@ -78,7 +82,8 @@ async fn shake_hands(
 /// Connects with custom TLS settings.
 pub(crate) async fn connect_with(address: &str, target: DialTarget) -> Result<Channel, DialError> {
     create_endpoint(address)?.connect_with_connector(create_connector(target)).await.map_err(|error| {
-        // Errors of the connector are `DialError`s. Other errors mean that HTTP/2 failed on the established connection.
+        // Errors of the connector are `DialError`s. Other errors mean that HTTP/2 failed on the established
+        // connection.
         find_cause::<DialError>(&error).cloned().unwrap_or_else(|| DialError::Tls {
             address: address.to_owned(),
             reason: find_cause::<rustls::Error>(&error).map_or_else(|| error.to_string(), describe_tls_error),
@@ -149,7 +154,8 @@ fn to_dial_error(address: String, error: &std::io::Error) -> DialError {
     }
 }
 
-/// Returns the name that the certificate of every server with this role contains. It replaces the check of their addresses.
+/// Returns the name that the certificate of every server with this role contains. It replaces the check of
+/// their addresses.
 fn build_server_name(role: Role) -> Result<ServerName<'static>, DialError> {
     let name = role.server_name().and_then(|name| ServerName::try_from(name).ok());
     name.ok_or_else(|| DialError::Setup { reason: format!("the role {role} has no servers") })

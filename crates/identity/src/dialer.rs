@@ -1,5 +1,5 @@
-//! Connects to any of several controllers. Agents, registries and `wharf` use it, because each of them works with
-//! whichever controller responds first.
+//! Connects to any of several controllers. Agents, registries and `wharf` use it, because each of them works
+//! with whichever controller responds first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ pub struct Connected {
     pub channel: Channel,
 }
 
-/// Connects to any of several controllers, starting with the last one that was reached. Clones share the list of
-/// controllers and its order.
+/// Connects to any of several controllers, starting with the last one that was reached. Clones share the list
+/// of controllers and its order.
 #[derive(Debug, Clone)]
 pub struct Dialer {
     cell: CredentialsCell,
@@ -54,20 +54,21 @@ impl Dialer {
         self.known.lock().replace(addresses);
     }
 
-    /// Makes the next call of [`Self::connect`] start with another controller. Used if this controller is reachable but
-    /// cannot handle requests now. Does nothing if the next call would start with another controller anyway.
+    /// Makes the next call of [`Self::connect`] start with another controller. Used if this controller is
+    /// reachable but cannot handle requests now. Does nothing if the next call would start with another
+    /// controller anyway.
     pub fn demote(&self, address: &str) {
         self.known.lock().demote(address);
     }
 
-    /// Makes the next call of [`Self::connect`] start with this controller. Adds the controller if it is not in the
-    /// list.
+    /// Makes the next call of [`Self::connect`] start with this controller. Adds the controller if it is not
+    /// in the list.
     pub fn prefer(&self, address: &str) {
         self.known.lock().prefer(address);
     }
 
-    /// Connects to the first controller that responds. Attempts start one after the other with a short delay, and run
-    /// concurrently.
+    /// Connects to the first controller that responds. Attempts start one after the other with a short delay,
+    /// and run concurrently.
     pub async fn connect(&self) -> Result<Connected, DialError> {
         let mut addresses = self.addresses().into_iter();
         let mut running = JoinSet::new();
@@ -82,8 +83,8 @@ impl Dialer {
                     Ok(Connected { address, channel })
                 });
             }
-            // The next attempt is due after the delay, or as soon as all previous ones have failed. After the last attempt
-            // was started, this only waits for the results.
+            // The next attempt is due after the delay, or as soon as all previous ones have failed. After the
+            // last attempt was started, this only waits for the results.
             let delay = tokio::time::sleep(NEXT_ATTEMPT_DELAY);
             tokio::pin!(delay);
             loop {

@@ -1,4 +1,5 @@
-//! Converts TLS errors to messages that tell users what is wrong and what to do, such as "join again with a token".
+//! Converts TLS errors to messages that tell users what is wrong and what to do, such as "join again with a
+//! token".
 
 use std::error::Error as StdError;
 use std::io;
@@ -17,7 +18,8 @@ pub(crate) fn find_cause<'a, E: StdError + 'static>(error: &'a (dyn StdError + '
         if let Some(found) = error.downcast_ref::<E>() {
             return Some(found);
         }
-        // The source of an I/O error is the source of its inner error, which would skip the inner error itself.
+        // The source of an I/O error is the source of its inner error, which would skip the inner error
+        // itself.
         next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => error.source(),
@@ -26,11 +28,11 @@ pub(crate) fn find_cause<'a, E: StdError + 'static>(error: &'a (dyn StdError + '
     None
 }
 
-/// Returns the reason for the user if no connection could be established, or if the server has rejected this machine's
-/// certificate. Returns `None` for all other errors.
+/// Returns the reason for the user if no connection could be established, or if the server has rejected this
+/// machine's certificate. Returns `None` for all other errors.
 ///
-/// With TLS 1.3, a server rejects a client certificate after the client considers the connection established. The
-/// rejection is then found in the error of a later call.
+/// With TLS 1.3, a server rejects a client certificate after the client considers the connection established.
+/// The rejection is then found in the error of a later call.
 pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
     find_cause::<DialError>(error).map(ToString::to_string).or_else(|| find_certificate_rejection(error))
 }

@@ -1,5 +1,5 @@
-//! Checks the join token in a member's request. Controllers use this module; [`crate::JoinToken`] is the token as its
-//! user sees it.
+//! Checks the join token in a member's request. Controllers use this module; [`crate::JoinToken`] is the
+//! token as its user sees it.
 
 use std::time::SystemTime;
 
@@ -16,8 +16,8 @@ pub struct IssuedToken {
     pub role: Role,
     /// Secret.
     pub secret: TokenSecret,
-    /// Time of expiry; `None` until the token is rotated. Keeping rotated tokens allows a more precise error than
-    /// forgetting them.
+    /// Time of expiry; `None` until the token is rotated. Keeping rotated tokens allows a more precise error
+    /// than forgetting them.
     pub expires: Option<SystemTime>,
 }
 

@@ -1,5 +1,5 @@
-//! Joins a cluster with a join token: sends a certificate signing request to a controller, and saves the certificate
-//! that the controller returns.
+//! Joins a cluster with a join token: sends a certificate signing request to a controller, and saves the
+//! certificate that the controller returns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,10 +49,11 @@ pub struct JoinResult {
     pub controllers: Vec<String>,
 }
 
-/// Joins the token's cluster through the first controller that responds, and saves the new identity in the directory.
+/// Joins the token's cluster through the first controller that responds, and saves the new identity in the
+/// directory.
 ///
-/// All controllers get the same key and request, which are stored in the directory until a join succeeds. Controllers
-/// can therefore recognise a member that repeats its request, even after a crash.
+/// All controllers get the same key and request, which are stored in the directory until a join succeeds.
+/// Controllers can therefore recognise a member that repeats its request, even after a crash.
 pub async fn join(
     addresses: &[String],
     token: &JoinToken,
@@ -144,7 +145,8 @@ async fn send_join_request(
     let response =
         tokio::time::timeout(RESPONSE_TIMEOUT, client.join(request)).await.map_err(|_| timed_out())?;
     response.map(tonic::Response::into_inner).map_err(|status| {
-        let (address, message) = (address.to_owned(), status.message().to_owned());
+        let address = address.to_owned();
+        let message = status.message().to_owned();
         match status.code() {
             Code::Unauthenticated
             | Code::PermissionDenied
@@ -232,7 +234,8 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// Returns `true` if the same call may succeed later with the same token and addresses. Callers then repeat it.
+    /// Returns `true` if the same call may succeed later with the same token and addresses. Callers then
+    /// repeat it.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Dial(DialError::Unreachable { .. }) | Self::Unavailable { .. } => true,

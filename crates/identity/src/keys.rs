@@ -14,8 +14,8 @@ pub struct KeyAndRequest {
 }
 
 impl KeyAndRequest {
-    /// Generates an ECDSA P-256 key and a request. The request contains only a fixed name, because the authority decides
-    /// on the identity in the certificate.
+    /// Generates an ECDSA P-256 key and a request. The request contains only a fixed name, because the
+    /// authority decides on the identity in the certificate.
     pub fn generate() -> Result<Self, KeyError> {
         let key = generate_key()?;
         let mut params = CertificateParams::default();

@@ -1,8 +1,9 @@
-//! Identities in a cluster: the cluster's certificate authority, certificates, join tokens, and mutually authenticated
-//! TLS for all parts of Wharf.
+//! Identities in a cluster: the cluster's certificate authority, certificates, join tokens, and mutually
+//! authenticated TLS for all parts of Wharf.
 //!
-//! A certificate contains an [`Identity`]: the cluster, a [`Role`] and an id. Only these identify a peer. Addresses and
-//! host names are not checked, because every role has a fixed server name (see [`Role::server_name`]).
+//! A certificate contains an [`Identity`]: the cluster, a [`Role`] and an id. Only these identify a peer.
+//! Addresses and host names are not checked, because every role has a fixed server name (see
+//! [`Role::server_name`]).
 
 mod access_token;
 mod authority;

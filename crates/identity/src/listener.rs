@@ -1,7 +1,9 @@
-//! Accepts TCP connections, and limits the number and the lifetime of those whose clients have not authenticated yet.
+//! Accepts TCP connections, and limits the number and the lifetime of those whose clients have not
+//! authenticated yet.
 //!
-//! A listener whose limit is reached closes the oldest anonymous connection of the address that has most. A fixed limit for each
-//! address would instead lock out everybody behind the load balancer or the NAT of a stranger.
+//! A listener whose limit is reached closes the oldest anonymous connection of the address that has most. A
+//! fixed limit for each address would instead lock out everybody behind the load balancer or the NAT of a
+//! stranger.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -24,15 +26,16 @@ use crate::tcp::{TcpMonitor, reduce_delays};
 
 /// Time after which a connection is closed unless its client has authenticated. A join may take half of it.
 const ANONYMOUS_LIFETIME: Duration = Duration::from_secs(60);
-/// Time for which a full listener lets new connections wait after a client has connected or authenticated. Thousands of agents
-/// connect at once after an election, and must not replace each other.
+/// Time for which a full listener lets new connections wait after a client has connected or authenticated.
+/// Thousands of agents connect at once after an election, and must not replace each other.
 const PATIENCE: Duration = Duration::from_millis(250);
 /// Interval at which a full listener looks for room.
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 /// Delay after an accept error, which usually means that descriptors or memory ran out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Returns the address for which a client's work is counted. One machine usually has 64 bits of IPv6 addresses.
+/// Returns the address for which a client's work is counted. One machine usually has 64 bits of IPv6
+/// addresses.
 pub(crate) fn find_origin(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

@@ -1,4 +1,5 @@
-//! Client without a certificate: reads a cluster's providers of logins, and exchanges a proof of an identity for a certificate.
+//! Client without a certificate: reads a cluster's providers of logins, and exchanges a proof of an identity
+//! for a certificate.
 
 use std::time::Duration;
 
@@ -54,8 +55,8 @@ impl LoginClient {
         Ok(self.call(call).await?.providers)
     }
 
-    /// Creates a key, and gets a certificate for it. All attempts have the same key, so that a repeated one does not count as
-    /// the second use of a code.
+    /// Creates a key, and gets a certificate for it. All attempts have the same key, so that a repeated one
+    /// does not count as the second use of a code.
     pub async fn authenticate(&self, proof: Proof) -> Result<LoggedIn, LoginError> {
         let key = KeyAndRequest::generate()?;
         let request = &AuthenticateRequest { csr_pem: key.csr_pem, proof: Some(proof) };

@@ -4,7 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Domain of the names that tell the role of a member, such as `controller.wharf.internal`. Members cannot request them.
+/// Domain of the names that tell the role of a member, such as `controller.wharf.internal`. Members cannot
+/// request them.
 const RESERVED_DOMAIN: &str = "wharf.internal";
 
 /// Subject alternative name.
@@ -17,7 +18,8 @@ pub enum SubjectName {
 }
 
 impl SubjectName {
-    /// Returns the host name or IP address in a string of the form `host`, `host:port`, `address` or `[address]:port`.
+    /// Returns the host name or IP address in a string of the form `host`, `host:port`, `address` or
+    /// `[address]:port`.
     pub fn from_address(address: &str) -> Result<Self, SubjectNameError> {
         if let Ok(socket) = address.parse::<std::net::SocketAddr>() {
             return Ok(Self::Ip(socket.ip()));

@@ -1,5 +1,5 @@
-//! Identity of the client that sent a request, and the check whether its role may make the request. Servers get both
-//! from the client's certificate.
+//! Identity of the client that sent a request, and the check whether its role may make the request. Servers
+//! get both from the client's certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,7 +85,8 @@ pub fn require_role<T>(request: &Request<T>, allowed: &[Role]) -> Result<Identit
     authorize(leaf, allowed, SystemTime::now()).cloned()
 }
 
-/// Returns the identity in a client certificate if its role is allowed and the certificate has not expired at `now`.
+/// Returns the identity in a client certificate if its role is allowed and the certificate has not expired at
+/// `now`.
 fn authorize<'a>(leaf: Option<&'a Leaf>, allowed: &[Role], now: SystemTime) -> Result<&'a Identity, Status> {
     let Some(Leaf { identity, not_after, .. }) = leaf else {
         return Err(Status::unauthenticated(

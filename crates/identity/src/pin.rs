@@ -1,5 +1,5 @@
-//! Verification of controllers by a joining member. It has no certificates yet, and only knows the hash of the
-//! cluster's CA certificate, which its join token contains.
+//! Verification of controllers by a joining member. It has no certificates yet, and only knows the hash of
+//! the cluster's CA certificate, which its join token contains.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Renews the certificate of a member before it expires, and when a rotation of the authority begins or ends. A background
-//! task of each agent, controller and registry does this.
+//! Renews the certificate of a member before it expires, and when a rotation of the authority begins or ends.
+//! A background task of each agent, controller and registry does this.
 
 use std::time::{Duration, SystemTime};
 
@@ -25,14 +25,15 @@ use crate::store::{IdentityDirectory, StoreError};
 
 /// Timeout for the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval at which a registry looks for a rotation of the authority, and at which failed steps of one are repeated.
+/// Interval at which a registry looks for a rotation of the authority, and at which failed steps of one are
+/// repeated.
 const ROTATION_INTERVAL: Duration = Duration::from_secs(3);
-/// Longest sleep between checks of the clock. A single long sleep could end too late if the clock is set or the machine
-/// is suspended.
+/// Longest sleep between checks of the clock. A single long sleep could end too late if the clock is set or
+/// the machine is suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(10 * 60);
 
-/// Returns the time at which credentials should be renewed: between 3/5 and 2/3 of their lifetime. The exact time
-/// depends on the certificate, so that nodes that joined together do not renew at the same time.
+/// Returns the time at which credentials should be renewed: between 3/5 and 2/3 of their lifetime. The exact
+/// time depends on the certificate, so that nodes that joined together do not renew at the same time.
 pub(crate) fn choose_renewal_time(credentials: &Credentials) -> SystemTime {
     let lifetime = credentials.lifetime();
     let hash = digest(&SHA256, credentials.cert_der());
@@ -41,8 +42,9 @@ pub(crate) fn choose_renewal_time(credentials: &Credentials) -> SystemTime {
     credentials.not_after() - lifetime / 3 - advance
 }
 
-/// Returns the delay before the next attempt after a number of consecutive failures. The delay starts at a thousandth
-/// of the certificate's lifetime (1 s to 1 min) and doubles up to a twentieth of the lifetime (1 s to 1 h).
+/// Returns the delay before the next attempt after a number of consecutive failures. The delay starts at a
+/// thousandth of the certificate's lifetime (1 s to 1 min) and doubles up to a twentieth of the lifetime (1 s
+/// to 1 h).
 fn calculate_retry_delay(lifetime: Duration, failures: u32) -> Duration {
     let shortest = Duration::from_secs(1);
     let first = (lifetime / 1000).clamp(shortest, Duration::from_secs(60));
@@ -73,7 +75,8 @@ async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, di
             Ok(renewed) => {
                 failures = 0;
                 info!(identity = %renewed.identity(), until = format_time(renewed.not_after()), "renewed the certificate");
-                // The new certificate is used even if it cannot be saved, because the old one will expire anyway.
+                // The new certificate is used even if it cannot be saved, because the old one will expire
+                // anyway.
                 cell.set(renewed.clone());
                 if let Err(error) = directory.save(&renewed) {
                     warn!(%error, "the renewed certificate is in use, but cannot be saved");
@@ -142,7 +145,8 @@ async fn save_and_confirm(
     confirm_authority(current, dialer.connect().await?.channel).await
 }
 
-/// Tells the cluster that these credentials are stored, so that a rotation need not wait for their holder any longer.
+/// Tells the cluster that these credentials are stored, so that a rotation need not wait for their holder any
+/// longer.
 pub async fn confirm_authority(stored: &Credentials, channel: Channel) -> Result<(), RenewError> {
     let mut client = CertificateApiClient::new(channel);
     let request = ConfirmAuthorityRequest { authority: stored.ca_hash().to_string() };
@@ -169,7 +173,8 @@ async fn renew_through(dialer: &Dialer, current: &Credentials) -> Result<Credent
     renewed
 }
 
-/// Requests a new certificate for a new key with the same identity. The channel must use the current certificate.
+/// Requests a new certificate for a new key with the same identity. The channel must use the current
+/// certificate.
 pub async fn renew(current: &Credentials, channel: Channel) -> Result<Credentials, RenewError> {
     let key = KeyAndRequest::generate()?;
     let mut client = IdentityApiClient::new(channel);

@@ -1,7 +1,7 @@
 //! Key of the cluster's repository for backups. Only controllers and the clients of admins have it.
 //!
-//! A node runs restic, so it gets the password of one restic repository. That password reveals neither this key nor the other
-//! passwords, and does not decrypt the state.
+//! A node runs restic, so it gets the password of one restic repository. That password reveals neither this
+//! key nor the other passwords, and does not decrypt the state.
 
 use crate::vault::{VaultError, VaultKey};
 

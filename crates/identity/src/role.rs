@@ -40,8 +40,8 @@ impl Role {
         }
     }
 
-    /// Returns the fixed name in the certificates of all servers with this role. Other roles run no servers, and get
-    /// certificates only for clients.
+    /// Returns the fixed name in the certificates of all servers with this role. Other roles run no servers,
+    /// and get certificates only for clients.
     pub fn server_name(self) -> Option<&'static str> {
         match self {
             Self::Controller => Some("controller.wharf.internal"),

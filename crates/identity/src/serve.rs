@@ -1,5 +1,5 @@
-//! Accepts TLS connections for servers. The result is a stream of connections, which tonic (gRPC) and hyper (HTTP) can
-//! serve.
+//! Accepts TLS connections for servers. The result is a stream of connections, which tonic (gRPC) and hyper
+//! (HTTP) can serve.
 
 use std::io;
 use std::pin::Pin;
@@ -29,7 +29,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_CAPACITY: usize = 64;
 /// Largest number of simultaneous calls on a connection without a client certificate.
 const MAX_ANONYMOUS_STREAMS: u32 = 2;
-/// Number of bytes that such a connection can send before the server reads them. HTTP/2 starts with this window.
+/// Number of bytes that such a connection can send before the server reads them. HTTP/2 starts with this
+/// window.
 const ANONYMOUS_WINDOW: u32 = 65_535;
 
 /// Accepted connections of a listener, after their handshakes.
@@ -38,7 +39,8 @@ pub struct TlsIncoming {
 }
 
 impl TlsIncoming {
-    /// Returns the connections that `is_selected` accepts, and the others. Accepting ends when either is dropped.
+    /// Returns the connections that `is_selected` accepts, and the others. Accepting ends when either is
+    /// dropped.
     pub fn split(mut self, is_selected: fn(&ServerStream) -> bool) -> (Self, Self) {
         let [(to_selected, selected), (to_others, others)] = [(); 2].map(|()| mpsc::channel(QUEUE_CAPACITY));
         tokio::spawn(async move {
@@ -67,15 +69,15 @@ impl Stream for TlsIncoming {
     }
 }
 
-/// Accepts connections until the returned stream is dropped. Handshakes run concurrently, so a slow client does not
-/// delay others. Failed handshakes are logged and do not appear in the stream. Connections without a client certificate have the
-/// limits of a [`Listener`].
+/// Accepts connections until the returned stream is dropped. Handshakes run concurrently, so a slow client
+/// does not delay others. Failed handshakes are logged and do not appear in the stream. Connections without a
+/// client certificate have the limits of a [`Listener`].
 pub fn tls_incoming(listener: TcpListener, config: Arc<ServerConfig>) -> TlsIncoming {
     tls_incoming_of_member(listener, config, None)
 }
 
-/// Accepts connections like [`tls_incoming`]. `cell` has the credentials of a server that is a member of a cluster. Its
-/// connections then follow rotations of the authority, see [`ServerStream`].
+/// Accepts connections like [`tls_incoming`]. `cell` has the credentials of a server that is a member of a
+/// cluster. Its connections then follow rotations of the authority, see [`ServerStream`].
 pub fn tls_incoming_of_member(
     listener: TcpListener,
     config: Arc<ServerConfig>,
@@ -119,7 +121,9 @@ async fn accept_all(
             tcp = listener.accept() => tcp,
             () = ready.closed() => return,
         };
-        let (acceptor, ready, warnings) = (acceptor.clone(), ready.clone(), warnings.clone());
+        let acceptor = acceptor.clone();
+        let ready = ready.clone();
+        let warnings = warnings.clone();
         // Read before the handshake, so that no change during it is missed.
         let own = cell.as_ref().map(|cell| (cell.get(), cell.subscribe()));
         handshakes.spawn(async move {

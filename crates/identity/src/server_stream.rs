@@ -1,5 +1,5 @@
-//! Accepted TLS connection of a server. It knows the identity of the client, and ends when the client's certificate
-//! expires.
+//! Accepted TLS connection of a server. It knows the identity of the client, and ends when the client's
+//! certificate expires.
 
 use std::io;
 use std::pin::Pin;
@@ -21,15 +21,16 @@ use crate::peer::Peer;
 use crate::role::Role;
 use crate::tls::RAFT_PROTOCOL;
 
-/// Longest lifetime of a connection with a client certificate, even if the certificate expires later. The limit avoids
-/// an overflow in the timer.
+/// Longest lifetime of a connection with a client certificate, even if the certificate expires later. The
+/// limit avoids an overflow in the timer.
 const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// TLS connection of a server. It ends when the client certificate that it was opened with expires. A client with a
-/// renewed certificate can reconnect.
+/// TLS connection of a server. It ends when the client certificate that it was opened with expires. A client
+/// with a renewed certificate can reconnect.
 ///
-/// It also ends when the server stops trusting an authority, which may have signed that certificate. A controller ends the
-/// connections of agents at each change of the authorities, because an agent learns of them in a handshake.
+/// It also ends when the server stops trusting an authority, which may have signed that certificate. A
+/// controller ends the connections of agents at each change of the authorities, because an agent learns of
+/// them in a handshake.
 #[derive(Debug)]
 pub struct ServerStream {
     inner: TlsStream<AcceptedStream>,

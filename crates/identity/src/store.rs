@@ -1,9 +1,9 @@
 //! Directory with the identity of a cluster member: `ca.pem`, `cert.pem` and `key.pem`, and during a join
 //! `joining.pem`, which contains the key and the request.
 //!
-//! A renewal replaces the certificate and the key, which are separate files. It first writes the new key to another
-//! file, then the certificate, and then renames the key. After a crash at any point, one of the two keys matches the
-//! certificate.
+//! A renewal replaces the certificate and the key, which are separate files. It first writes the new key to
+//! another file, then the certificate, and then renames the key. After a crash at any point, one of the two
+//! keys matches the certificate.
 //!
 //! `former-authorities` has the hashes of the authorities that rotations have replaced, one in each line.
 
@@ -72,8 +72,8 @@ impl IdentityDirectory {
         self.promote_key()
     }
 
-    /// Returns `true` if the cluster of the stored credentials has this authority, or had it before a rotation. A member
-    /// keeps the token with which it has joined in its configuration.
+    /// Returns `true` if the cluster of the stored credentials has this authority, or had it before a
+    /// rotation. A member keeps the token with which it has joined in its configuration.
     pub fn has_known_authority(&self, stored: &Credentials, authority: CaHash) -> Result<bool, StoreError> {
         let former = self.read(FORMER_AUTHORITIES_FILE)?.unwrap_or_default();
         Ok(stored.trusts(authority) || former.contains(&authority.to_string()))
@@ -93,13 +93,14 @@ impl IdentityDirectory {
         self.write(FORMER_AUTHORITIES_FILE, &former)
     }
 
-    /// Returns the key and the request of an unfinished join. Returns `None` if there is none or it is invalid.
+    /// Returns the key and the request of an unfinished join. Returns `None` if there is none or it is
+    /// invalid.
     pub(crate) fn load_join_key(&self) -> Result<Option<KeyAndRequest>, StoreError> {
         Ok(self.read(JOIN_FILE)?.and_then(|text| KeyAndRequest::from_pem(&text)))
     }
 
-    /// Stores the key and the request for the duration of a join. After a crash the same ones are used again, so that
-    /// controllers recognise the member.
+    /// Stores the key and the request for the duration of a join. After a crash the same ones are used again,
+    /// so that controllers recognise the member.
     pub(crate) fn save_join_key(&self, key: &KeyAndRequest) -> Result<(), StoreError> {
         self.write(JOIN_FILE, &key.to_pem())
     }
@@ -127,8 +128,8 @@ impl IdentityDirectory {
     }
 }
 
-/// Reason why an identity or a context cannot be loaded or saved. A context is a client's file with everything that it
-/// needs to connect to a cluster.
+/// Reason why an identity or a context cannot be loaded or saved. A context is a client's file with
+/// everything that it needs to connect to a cluster.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages explain the fields")]
 pub enum StoreError {

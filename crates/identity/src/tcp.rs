@@ -12,9 +12,10 @@ use tokio::net::TcpStream;
 pub(crate) fn reduce_delays(tcp: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
-        // The first retransmissions of a lost heartbeat then follow at equal intervals instead of doubling ones
-        // (Documentation/networking/tcp-thin.rst). The connection also works if the kernel refuses that.
-        let (option, enabled) = (libc::TCP_THIN_LINEAR_TIMEOUTS, 1 as libc::c_int);
+        // The first retransmissions of a lost heartbeat then follow at equal intervals instead of doubling
+        // ones (Documentation/networking/tcp-thin.rst). The connection also works if the kernel refuses that.
+        let option = libc::TCP_THIN_LINEAR_TIMEOUTS;
+        let enabled = 1 as libc::c_int;
         let size = size_of_val(&enabled) as libc::socklen_t;
         // SAFETY: the kernel only reads `size` bytes of `enabled`.
         unsafe {
@@ -24,8 +25,8 @@ pub(crate) fn reduce_delays(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)
 }
 
-/// Signs of life of the machine at the other end of a connection. Its kernel acknowledges packets even while its programs
-/// are stopped or get no processor time.
+/// Signs of life of the machine at the other end of a connection. Its kernel acknowledges packets even while
+/// its programs are stopped or get no processor time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TcpState {
     /// Time since the last packet from the machine.
@@ -58,7 +59,8 @@ impl TcpMonitor {
     /// Ends the connection. This wakes its owner, whether it reads or writes.
     pub(crate) fn shut_down(&self) {
         if let Some(socket) = *self.0.lock() {
-            // SAFETY: the call takes only numbers. The lock keeps the descriptor from being closed and used again meanwhile.
+            // SAFETY: the call takes only numbers. The lock keeps the descriptor from being closed and used
+            // again meanwhile.
             unsafe { libc::shutdown(socket, libc::SHUT_RDWR) };
         }
     }

@@ -1,7 +1,9 @@
-//! Limits the work that each address can cause before it has authenticated, such as checks of passwords and lines in the log.
+//! Limits the work that each address can cause before it has authenticated, such as checks of passwords and
+//! lines in the log.
 //!
-//! An address has a few permits. A successful attempt returns its permit at once, and any other only after a delay. So clients with
-//! valid credentials have no limit on their rate, and wrong credentials slow down only their own address.
+//! An address has a few permits. A successful attempt returns its permit at once, and any other only after a
+//! delay. So clients with valid credentials have no limit on their rate, and wrong credentials slow down only
+//! their own address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -59,7 +61,8 @@ impl Throttle {
     }
 }
 
-/// Permission for one attempt. Dropping it counts as a failure, because a client can cancel its request after causing the work.
+/// Permission for one attempt. Dropping it counts as a failure, because a client can cancel its request after
+/// causing the work.
 #[derive(Debug)]
 #[must_use]
 pub struct AttemptPermit(Option<OwnedSemaphorePermit>);

@@ -1,5 +1,5 @@
-//! TLS settings of servers and clients. They read the credentials from a [`CredentialsCell`] at each handshake, so
-//! renewed credentials need no restart.
+//! TLS settings of servers and clients. They read the credentials from a [`CredentialsCell`] at each
+//! handshake, so renewed credentials need no restart.
 
 use std::sync::Arc;
 
@@ -45,8 +45,8 @@ impl Protocols {
     }
 }
 
-/// Returns the settings of a server that uses the credentials in the cell. Clients need no certificate, as joining
-/// members and `docker` have none. A client certificate must belong to the cell's cluster.
+/// Returns the settings of a server that uses the credentials in the cell. Clients need no certificate, as
+/// joining members and `docker` have none. A client certificate must belong to the cell's cluster.
 pub fn server_config(cell: &CredentialsCell, protocols: Protocols) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = configure_server()?
         .with_client_cert_verifier(client_verifier(cell)?)
@@ -82,8 +82,8 @@ pub(crate) fn build_member_config(
     Ok(config)
 }
 
-/// Returns the settings of a joining member without an identity. It trusts any controller of the cluster whose
-/// authority has this hash.
+/// Returns the settings of a joining member without an identity. It trusts any controller of the cluster
+/// whose authority has this hash.
 pub(crate) fn build_pinned_config(ca_hash: CaHash) -> Result<Arc<ClientConfig>, TlsError> {
     let mut config = configure_client_trusting(PinnedVerifier(ca_hash))?.with_no_client_auth();
     config.alpn_protocols = Protocols::Http2.alpn_names();

@@ -1,8 +1,8 @@
 //! Join tokens. A token allows a machine to join a cluster in one role, and identifies the cluster.
 //!
-//! The format is `wharf-<role>-<SHA-256 of the CA certificate>-<secret>-<checksum>`, with the last three parts in
-//! hexadecimal. `sha256sum` prints the same hash for the certificate in DER form. The checksum detects a token that
-//! was not copied completely.
+//! The format is `wharf-<role>-<SHA-256 of the CA
+//! certificate>-<secret>-<checksum>`, with the last three parts in hexadecimal. `sha256sum` prints the same
+//! hash for the certificate in DER form. The checksum detects a token that was not copied completely.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,10 +1,11 @@
-//! Verifies the certificates of other members with the authorities that are trusted at the moment of the handshake.
+//! Verifies the certificates of other members with the authorities that are trusted at the moment of the
+//! handshake.
 //!
-//! During a rotation of the authority, each member has two certificates with the same key and content: one of the old
-//! authority, and its *twin* of the new one. It sends both, the old one first. Programs that know nothing of twins, such as
-//! `docker`, verify the first. The verifiers here accept either, so members that are at different steps of the rotation can
-//! connect. A certificate of the old authority for the new one would not do: `docker` refuses it, because the old authority
-//! may not sign further authorities.
+//! During a rotation of the authority, each member has two certificates with the same key and content: one of
+//! the old authority, and its *twin* of the new one. It sends both, the old one first. Programs that know
+//! nothing of twins, such as `docker`, verify the first. The verifiers here accept either, so members that
+//! are at different steps of the rotation can connect. A certificate of the old authority for the new one
+//! would not do: `docker` refuses it, because the old authority may not sign further authorities.
 
 use std::sync::Arc;
 
@@ -22,8 +23,9 @@ use crate::certificate::{Leaf, parse_certificate};
 use crate::credentials::CredentialsCell;
 use crate::token::CaHash;
 
-/// Returns the certificate in `others` that has the key and the content of `first`. The handshake proves that the peer has
-/// the key of `first`, and servers read the identity there, so a certificate with any difference must not vouch for it.
+/// Returns the certificate in `others` that has the key and the content of `first`. The handshake proves that
+/// the peer has the key of `first`, and servers read the identity there, so a certificate with any difference
+/// must not vouch for it.
 pub(crate) fn find_twin<'a, 'der>(
     first: &CertificateDer<'_>,
     others: &'a [CertificateDer<'der>],
@@ -60,13 +62,15 @@ pub(crate) fn verify_server(
     let roots = build_root_store(authorities)?;
     verify_either(first, others, |der| {
         let certificate = ParsedCertificate::try_from(der)?;
-        // Authorities sign the certificates of members directly, so the list of intermediate certificates is empty.
+        // Authorities sign the certificates of members directly, so the list of intermediate certificates is
+        // empty.
         verify_chain(&certificate, &roots, &[], now)?;
         verify_server_name(&certificate, name)
     })
 }
 
-/// Verifies servers with the current authorities of a cell, and tells the cell which authorities the server has.
+/// Verifies servers with the current authorities of a cell, and tells the cell which authorities the server
+/// has.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier(pub(crate) CredentialsCell);
 

@@ -11,9 +11,9 @@ use crate::store::{IdentityDirectory, StoreError};
 use crate::tls::build_pinned_config;
 use crate::token::{CaHash, JoinToken};
 
-/// Returns whether a token cannot be used together with a stored identity: it is of another cluster, or the identity has missed
-/// a whole rotation. The controllers at `addresses` decide. Without their answer, the member keeps its identity, because it has to
-/// work without controllers.
+/// Returns whether a token cannot be used together with a stored identity: it is of another cluster, or the
+/// identity has missed a whole rotation. The controllers at `addresses` decide. Without their answer, the
+/// member keeps its identity, because it has to work without controllers.
 pub async fn is_foreign_token(
     token: &JoinToken,
     stored: &Credentials,

@@ -1,14 +1,14 @@
 //! Encryption key for secrets of the cluster: secrets of stacks and credentials for registries.
 //!
-//! Each controller stores the key outside the replicated state, so access to the state alone does not reveal secrets.
-//! To store a secret in the state:
+//! Each controller stores the key outside the replicated state, so access to the state alone does not reveal
+//! secrets. To store a secret in the state:
 //!
-//! - The leader calls [`VaultKey::encrypt`] before it proposes the command, with a context that names the secret
-//!   (`secret/shop_password`). The command, the log and the state contain the encrypted value.
-//! - Where the value is needed, [`VaultKey::decrypt`] decrypts it with the same context. A value for another context is
-//!   rejected, so encrypted values cannot be exchanged.
-//! - [`VaultKey::digest`] detects changes. It is equal for equal values and reveals nothing without the key, not even
-//!   whether a guessed value is correct.
+//! - The leader calls [`VaultKey::encrypt`] before it proposes the command, with a context that names the
+//!   secret (`secret/shop_password`). The command, the log and the state contain the encrypted value.
+//! - Where the value is needed, [`VaultKey::decrypt`] decrypts it with the same context. A value for another
+//!   context is rejected, so encrypted values cannot be exchanged.
+//! - [`VaultKey::digest`] detects changes. It is equal for equal values and reveals nothing without the key,
+//!   not even whether a guessed value is correct.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -160,8 +160,8 @@ impl VaultKey {
         Ok(body)
     }
 
-    /// Returns an identifier of a value. It is equal for equal values in the same context and reveals nothing without
-    /// the key.
+    /// Returns an identifier of a value. It is equal for equal values in the same context and reveals nothing
+    /// without the key.
     pub fn digest(&self, context: &str, plain: &[u8]) -> String {
         let mut content = hmac::Context::with_key(&derive_hmac_key(&self.secret, b"digest"));
         content.update(&(context.len() as u64).to_be_bytes());
@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn values_can_only_be_decrypted_with_the_same_key_and_context() {
-        let (key, other) = (VaultKey::generate().unwrap(), VaultKey::generate().unwrap());
+        let key = VaultKey::generate().unwrap();
+        let other = VaultKey::generate().unwrap();
         for plain in [&b""[..], b"hunter2", &[7; 500 << 10]] {
             let encrypted = key.encrypt("secret/a", plain).unwrap();
             assert_eq!(key.decrypt("secret/a", &encrypted).unwrap(), plain);
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn digests_depend_on_value_context_and_key() {
-        let (key, other) = (VaultKey::generate().unwrap(), VaultKey::generate().unwrap());
+        let key = VaultKey::generate().unwrap();
+        let other = VaultKey::generate().unwrap();
         assert_eq!(key.digest("a", b"x"), key.digest("a", b"x"));
         let all =
             [key.digest("a", b"x"), key.digest("a", b"y"), key.digest("ax", b""), other.digest("a", b"x")];

@@ -1,4 +1,5 @@
-//! Archives of images, as `docker save` and OCI tools write them. Archives that are saved here can be read by both.
+//! Archives of images, as `docker save` and OCI tools write them. Archives that are saved here can be read by
+//! both.
 
 mod load;
 mod save;

@@ -24,8 +24,8 @@ pub(crate) fn create_layer_writer(inner: &Inner) -> Result<LayerWriter, LayerErr
     Ok(Hashing::new(create_gzip_encoder(writer), Hasher::sha256()))
 }
 
-/// Finishes a layer and stores its blob. `below` holds the chain IDs of the layers below it, lowest first. Calls `pin`
-/// with the digests that garbage collection must keep. Returns the layer and its chain ID.
+/// Finishes a layer and stores its blob. `below` holds the chain IDs of the layers below it, lowest first.
+/// Calls `pin` with the digests that garbage collection must keep. Returns the layer and its chain ID.
 pub(crate) fn store_layer(
     layer: LayerWriter,
     below: &[Digest],
@@ -42,8 +42,9 @@ pub(crate) fn store_layer(
     Ok((CreatedLayer { blob, diff_id }, chain_id))
 }
 
-/// Stores the configuration and the manifest of an image with local layers. `config.rootfs` lists the layers. Calls
-/// `pin` with the digests that garbage collection must keep. Returns the image's record, which is not stored yet.
+/// Stores the configuration and the manifest of an image with local layers. `config.rootfs` lists the layers.
+/// Calls `pin` with the digests that garbage collection must keep. Returns the image's record, which is not
+/// stored yet.
 pub(crate) fn store_image_documents(
     inner: &Inner,
     config: ConfigFile,

@@ -1,4 +1,5 @@
-//! Moves images between this machine and registries, and between registries. [`crate::registry`] is their client.
+//! Moves images between this machine and registries, and between registries. [`crate::registry`] is their
+//! client.
 
 pub mod docker_config;
 pub(crate) mod missing_blobs;

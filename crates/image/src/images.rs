@@ -133,8 +133,8 @@ pub(crate) struct Inner {
     pub unpack_limits: UnpackLimits,
     pub download_permits: Semaphore,
     pub pull_permits: Semaphore,
-    /// One permit for each processor, but at most four, and one more for each possible download. Unpacking holds a permit
-    /// while it waits for a download, and other layers can be unpacked meanwhile.
+    /// One permit for each processor, but at most four, and one more for each possible download. Unpacking
+    /// holds a permit while it waits for a download, and other layers can be unpacked meanwhile.
     pub unpack_permits: Arc<Semaphore>,
     /// Locks for downloading a blob, by its digest.
     pub blob_locks: KeyedLocks<Digest>,
@@ -155,7 +155,8 @@ impl Inner {
 }
 
 impl Images {
-    /// Opens a directory of images. Blocks while the records are read and files of a crashed process are removed.
+    /// Opens a directory of images. Blocks while the records are read and files of a crashed process are
+    /// removed.
     pub fn open(options: ImagesOptions) -> Result<Self, ImagesError> {
         let root: &Path = &options.root;
         #[cfg(target_os = "linux")]
@@ -201,7 +202,8 @@ impl Images {
         self.user_clients.as_ref().map_or(&self.inner.registry, |clients| &clients.push)
     }
 
-    /// Returns the same images, for users who may push, and pull private images, only with credentials of their own.
+    /// Returns the same images, for users who may push, and pull private images, only with credentials of
+    /// their own.
     #[must_use]
     pub fn for_machine_users(&self) -> Self {
         let registry = &self.inner.registry;
@@ -245,7 +247,9 @@ impl Images {
         image: &ImageRecord,
         user_namespace: Option<UserNamespace>,
     ) -> Result<Snapshot, ImagesError> {
-        let (key, name, chain_ids) = (key.clone(), image.name.clone(), image.chain_ids.clone());
+        let key = key.clone();
+        let name = image.name.clone();
+        let chain_ids = image.chain_ids.clone();
         self.run_blocking(move |inner| {
             inner.records.mark_used(&name);
             let snapshots = inner.require_snapshots()?;
@@ -271,7 +275,8 @@ impl Images {
         self.run_blocking(|inner| inner.snapshots.as_ref().map_or(Ok(Vec::new()), |s| Ok(s.list()?))).await
     }
 
-    /// Deletes blobs and layers that no record, snapshot, running operation or manifest in `manifests_in_use` needs.
+    /// Deletes blobs and layers that no record, snapshot, running operation or manifest in `manifests_in_use`
+    /// needs.
     pub async fn gc(&self, manifests_in_use: Vec<Digest>) -> Result<GarbageStats, ImagesError> {
         self.run_blocking(move |inner| inner.collect_garbage(&manifests_in_use)).await
     }
@@ -284,13 +289,13 @@ impl Images {
         Ok(self.inner.require_snapshots()?.create_temporary_directory()?)
     }
 
-    /// Syncs written data to disk in the background. After a power failure before the sync is complete, new blobs are
-    /// verified and new layers are unpacked again.
+    /// Syncs written data to disk in the background. After a power failure before the sync is complete, new
+    /// blobs are verified and new layers are unpacked again.
     pub(crate) fn sync_in_background(&self) {
         let layers = self.inner.snapshots.as_ref().map(Snapshots::unsynced);
         let blobs = self.inner.content.unsynced();
-        // The task holds only the lists of unsynced files. With the snapshotter, it would keep the directory locked
-        // until the sync is complete.
+        // The task holds only the lists of unsynced files. With the snapshotter, it would keep the directory
+        // locked until the sync is complete.
         drop(tokio::task::spawn_blocking(move || {
             for files in layers.into_iter().chain([blobs]) {
                 if let Err(error) = files.sync() {

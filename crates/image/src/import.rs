@@ -1,7 +1,7 @@
 //! Creates images with one layer from a root filesystem: a tar archive or a directory.
 //!
-//! The same input gives the same digests: names are sorted, times and owners are normalized, and the compression is
-//! fixed.
+//! The same input gives the same digests: names are sorted, times and owners are normalized, and the
+//! compression is fixed.
 
 pub(crate) mod directory;
 
@@ -75,7 +75,8 @@ impl Images {
         spec: ImportSpec,
         name: &ImageName,
     ) -> Result<Arc<ImageRecord>, LayerError> {
-        let (images, name) = (self.clone(), name.clone());
+        let images = self.clone();
+        let name = name.clone();
         let created = tokio::task::spawn_blocking(move || {
             let mut pinned = images.inner.pins.new_guard();
             let mut record = create_image(&images.inner, &source, spec, name, &mut pinned)?;
@@ -97,8 +98,8 @@ impl Images {
     }
 }
 
-/// Stores the layer and the documents of an image, and protects them with `pinned`. Returns its record, which is not
-/// stored yet.
+/// Stores the layer and the documents of an image, and protects them with `pinned`. Returns its record, which
+/// is not stored yet.
 fn create_image(
     inner: &Inner,
     source: &ImportSource,
@@ -141,7 +142,8 @@ fn copy_archive(path: &Path, layer: &mut LayerWriter) -> Result<(), LayerError> 
     checked.map_err(|cause| LayerError::BadArchive(path.to_owned(), cause))
 }
 
-/// Copies the decompressed archive to `layer` and checks its entries. An error of `layer` is stored in `failed`.
+/// Copies the decompressed archive to `layer` and checks its entries. An error of `layer` is stored in
+/// `failed`.
 fn check_archive(
     file: File,
     layer: &mut LayerWriter,
@@ -152,7 +154,8 @@ fn check_archive(
     while let Some(entry) = archive.next_entry()? {
         check_name(&entry.path).map_err(|reason| UnpackError::entry(&entry.path, reason))?;
     }
-    // An archive without entries is an empty image. A file without any data is more likely the output of a failed program.
+    // An archive without entries is an empty image. A file without any data is more likely the output of a
+    // failed program.
     match archive.finish(MAX_TRAILER)?.size {
         0 => Err(UnpackError::BadArchive("the file is empty".to_owned())),
         _ => Ok(()),

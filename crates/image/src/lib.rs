@@ -1,7 +1,8 @@
-//! Images: pulls them from registries, stores and verifies their content, prepares root filesystems, and creates and
-//! pushes new images.
+//! Images: pulls them from registries, stores and verifies their content, prepares root filesystems, and
+//! creates and pushes new images.
 //!
-//! [`Images`] is the main interface: a directory of images. Async methods run on tokio; blocking work runs on separate threads.
+//! [`Images`] is the main interface: a directory of images. Async methods run on tokio; blocking work runs on
+//! separate threads.
 //!
 //! * [`storage`]: the stores of this directory; [`formats`]: documents, archives and names of images
 //! * [`distribution`]: pulls and pushes; [`registry`]: the client for registries

@@ -20,9 +20,9 @@ use crate::storage::pins::PinGuard;
 use crate::storage::store::ImageRecord;
 
 impl Images {
-    /// Loads the images of an archive, as `docker save` and OCI tools write it. Of an image for several platforms,
-    /// loads the one that suits this machine best. The images are stored without a name, and returned with their names
-    /// in the archive.
+    /// Loads the images of an archive, as `docker save` and OCI tools write it. Of an image for several
+    /// platforms, loads the one that suits this machine best. The images are stored without a name, and
+    /// returned with their names in the archive.
     ///
     /// # Errors
     /// If the archive is invalid, or an image cannot be unpacked.
@@ -33,8 +33,8 @@ impl Images {
         let images = self.clone();
         let extracted = tokio::task::spawn_blocking(move || {
             let directory = images.create_temporary_directory()?;
-            // The archive has a store of its own, because garbage collection would delete blobs that no image needs
-            // yet.
+            // The archive has a store of its own, because garbage collection would delete blobs that no image
+            // needs yet.
             let archive = ContentStore::open(directory.path())?;
             let loaded = bundle::load(&archive, source)?;
             let mut pinned = images.inner.pins.new_guard();
@@ -105,7 +105,8 @@ fn find_manifest(archive: &ContentStore, top: &Descriptor) -> Result<(Descriptor
     Ok(found.next().ok_or_else(missing)?)
 }
 
-/// Returns the image for a platform if the archive has all its layers, or else the platforms in the archive's indexes.
+/// Returns the image for a platform if the archive has all its layers, or else the platforms in the archive's
+/// indexes.
 fn search_manifest(
     archive: &ContentStore,
     top: &Descriptor,

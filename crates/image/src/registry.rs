@@ -51,14 +51,14 @@ use crate::storage::content::{ContentError, Ingest};
 /// Options for connections to registries.
 #[derive(Debug, Clone)]
 pub struct RegistryOptions {
-    /// Trusted CA certificates in addition to the system's, such as the cluster's CA. Each item is PEM with any number
-    /// of certificates.
+    /// Trusted CA certificates in addition to the system's, such as the cluster's CA. Each item is PEM with
+    /// any number of certificates.
     pub extra_roots: Vec<Vec<u8>>,
-    /// Client certificate for registries that request one of its authority, as the cluster's registry does. It is not sent
-    /// to other registries, because they would reject it.
+    /// Client certificate for registries that request one of its authority, as the cluster's registry does.
+    /// It is not sent to other registries, because they would reject it.
     pub identity: Option<ClientIdentity>,
-    /// Registries (`HOST` or `HOST:PORT`) that are accessed over plain HTTP. Loopback registries need not be listed:
-    /// they are accessed over plain HTTP if they do not support TLS.
+    /// Registries (`HOST` or `HOST:PORT`) that are accessed over plain HTTP. Loopback registries need not be
+    /// listed: they are accessed over plain HTTP if they do not support TLS.
     pub plain_http: HashSet<String>,
     /// Tunnels for registries with TLS that this machine does not reach itself.
     pub tunnels: Option<Arc<Tunnels>>,
@@ -81,7 +81,8 @@ impl Default for RegistryOptions {
             tunnels: None,
             connect_timeout: Duration::from_secs(5),
             read_timeout: Duration::from_secs(30),
-            // On slow connections, the kernel accepts new data only after it has sent a large part of its buffer.
+            // On slow connections, the kernel accepts new data only after it has sent a large part of its
+            // buffer.
             write_timeout: Duration::from_secs(120),
             attempts: 4,
         }
@@ -111,14 +112,15 @@ impl RegistryClient {
         RegistryClient { http: Arc::new(Http::new(options, Tokens::default())) }
     }
 
-    /// Returns a client for pushes of this machine's users, who have no rights on the cluster. It uses neither the client
-    /// certificate nor the logins of the cluster.
+    /// Returns a client for pushes of this machine's users, who have no rights on the cluster. It uses
+    /// neither the client certificate nor the logins of the cluster.
     #[must_use]
     pub fn without_cluster_identity(&self) -> Self {
         RegistryClient { http: Arc::new(self.http.without_cluster_identity()) }
     }
 
-    /// Returns a client for pulls of this machine's users. It uses the client certificate, but not the logins of the cluster.
+    /// Returns a client for pulls of this machine's users. It uses the client certificate, but not the logins
+    /// of the cluster.
     #[must_use]
     pub fn without_cluster_logins(&self) -> Self {
         RegistryClient { http: Arc::new(self.http.without_cluster_logins()) }
@@ -129,8 +131,8 @@ impl RegistryClient {
         self.http.certificate.replace(identity).map_err(|error| RegistryError::Setup(format!("{error:#}")))
     }
 
-    /// Requests the digest that a name refers to now. Returns none if the registry only reports it together with the
-    /// manifest.
+    /// Requests the digest that a name refers to now. Returns none if the registry only reports it together
+    /// with the manifest.
     pub async fn resolve(
         &self,
         name: &ImageName,
@@ -173,8 +175,8 @@ impl RegistryClient {
         Ok(FetchedManifest { descriptor, bytes, document })
     }
 
-    /// Downloads any document from a manifest URL and verifies its digest. The media type in the document takes
-    /// precedence over that in the response.
+    /// Downloads any document from a manifest URL and verifies its digest. The media type in the document
+    /// takes precedence over that in the response.
     pub async fn fetch_raw_manifest(
         &self,
         name: &ImageName,
@@ -232,8 +234,8 @@ impl RegistryClient {
         Ok(bytes)
     }
 
-    /// Downloads a blob to `ingest`, verifies it and commits it. Calls `on_progress` with the total number of bytes
-    /// received so far.
+    /// Downloads a blob to `ingest`, verifies it and commits it. Calls `on_progress` with the total number of
+    /// bytes received so far.
     pub async fn download_blob(
         &self,
         name: &ImageName,
@@ -271,8 +273,8 @@ impl RegistryClient {
                 Ok(()) => return Ok(()),
                 Err(DownloadError::Content(e)) => return Err(FetchError::Content(e)),
                 Err(DownloadError::Failure(failure)) => {
-                    // If data was received, the registry is still reachable, so the number of consecutive failures
-                    // starts again.
+                    // If data was received, the registry is still reachable, so the number of consecutive
+                    // failures starts again.
                     failed = if ingest.received() > previous { 1 } else { failed + 1 };
                     if let Some(error) = self.http.wait_before_retry(name, failed, failure).await {
                         return Err(FetchError::Registry(error));
@@ -309,8 +311,8 @@ impl RegistryClient {
             on_progress(ingest.received());
         }
         if ingest.received() < blob.size {
-            // Either the connection was closed early without an error, or the blob is too short. A retry distinguishes
-            // these cases.
+            // Either the connection was closed early without an error, or the blob is too short. A retry
+            // distinguishes these cases.
             return Err(Failure::Transient(format!(
                 "the registry sent {} of {} bytes",
                 ingest.received(),

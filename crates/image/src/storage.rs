@@ -1,6 +1,7 @@
 //! Stores of a directory of images, and the removal of what is not needed.
 //!
-//! [`content`] holds blobs, [`store`] a record for each image name, and [`snapshot`] unpacked layers and root filesystems.
+//! [`content`] holds blobs, [`store`] a record for each image name, and [`snapshot`] unpacked layers and root
+//! filesystems.
 
 pub mod content;
 pub(crate) mod disk_reserve;

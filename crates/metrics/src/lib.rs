@@ -1,4 +1,5 @@
-//! Series of containers and machines in the text format of Prometheus. Controllers write them for the cluster, and agents for their node.
+//! Series of containers and machines in the text format of Prometheus. Controllers write them for the
+//! cluster, and agents for their node.
 
 mod containers;
 mod machine;

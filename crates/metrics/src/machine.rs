@@ -4,7 +4,8 @@ use crate::page::{Labels, Page, to_seconds};
 use wharf_cluster::ids::NodeId;
 use wharf_proto::v1::{NodeDescription, NodeUsage};
 
-/// Adds the series of a machine. `node` are the id and the name of its node. Without `usage`, there is only its size.
+/// Adds the series of a machine. `node` are the id and the name of its node. Without `usage`, there is only
+/// its size.
 pub fn add_machine(
     page: &mut Page,
     labels: &Labels,
@@ -97,7 +98,8 @@ fn add_memory(page: &mut Page, labels: &Labels, usage: &NodeUsage) {
     ] {
         page.add(name, "Value of /proc/meminfo.", labels, bytes);
     }
-    let (root, used) = (labels.with("id", "/"), memory.total.saturating_sub(memory.free));
+    let root = labels.with("id", "/");
+    let used = memory.total.saturating_sub(memory.free);
     page.add("container_memory_usage_bytes", "Memory, with the page cache.", &root, used);
 }
 

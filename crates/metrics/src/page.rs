@@ -1,6 +1,7 @@
 //! Writes the text format 0.0.4 of Prometheus, in which all series of a metric stand together.
 //!
-//! The encoder of the crate `prometheus` needs a copy of all labels for each series. A container has 20 series with the same labels.
+//! The encoder of the crate `prometheus` needs a copy of all labels for each series. A container has 20
+//! series with the same labels.
 
 use std::{collections::BTreeMap, fmt::Display, fmt::Write};
 
@@ -76,7 +77,8 @@ impl Page {
 
     /// Adds the series of another page. Each of its metrics begins with a line `# HELP`.
     pub fn merge(&mut self, text: &str) {
-        let (mut current, mut is_new) = (None, false);
+        let mut current = None;
+        let mut is_new = false;
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("# HELP ").and_then(|rest| rest.split(' ').next()) {
                 is_new = !self.metrics.contains_key(name);
@@ -107,7 +109,8 @@ mod tests {
     #[test]
     fn merged_series_stand_together_and_values_stay_text() {
         let create = |value: &str| {
-            let (mut page, labels) = (Page::default(), Labels::default().with("a", value).with("empty", ""));
+            let mut page = Page::default();
+            let labels = Labels::default().with("a", value).with("empty", "");
             page.add("x_total", "X.", &labels, 1);
             page.add("y", "Y.", &labels.with("b", "c"), 0.5);
             page

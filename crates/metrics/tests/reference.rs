@@ -1,5 +1,6 @@
-//! Generates the tables of `docs/metric-names.md` from the sources that declare metrics. A scrape would not do, because
-//! many metrics exist only while something is wrong. With `UPDATE_EXPECT=1`, the test rewrites the page.
+//! Generates the tables of `docs/metric-names.md` from the sources that declare metrics. A scrape would not
+//! do, because many metrics exist only while something is wrong. With `UPDATE_EXPECT=1`, the test rewrites
+//! the page.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -36,8 +37,8 @@ fn list_files(path: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Returns the metrics of a source file. The help of a metric is the next sentence after its name, or the previous one
-/// if the variable `help` follows the name.
+/// Returns the metrics of a source file. The help of a metric is the next sentence after its name, or the
+/// previous one if the variable `help` follows the name.
 fn find_metrics(source: &str) -> Vec<Metric> {
     let lines = source.lines().map(str::trim).take_while(|line| *line != "#[cfg(test)]");
     let code: String = lines.filter(|line| !line.starts_with("//")).collect();
@@ -47,7 +48,9 @@ fn find_metrics(source: &str) -> Vec<Metric> {
     let is_sentence = |text: &&&str| text.contains(' ') || text.ends_with('.');
     let mut metrics = Vec::new();
     for index in (1..parts.len()).step_by(2) {
-        let (before, text, after) = (parts[index - 1], parts[index], parts[index + 1]);
+        let before = parts[index - 1];
+        let text = parts[index];
+        let after = parts[index + 1];
         let names = match text.strip_prefix(ROUTE_PLACEHOLDER) {
             Some(end) => ROUTE_PREFIXES.map(|prefix| format!("{prefix}{end}")).to_vec(),
             None if before.ends_with(".with(") || text.contains('{') => continue,

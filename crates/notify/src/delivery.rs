@@ -1,4 +1,5 @@
-//! Delivers a message over HTTP, through a client of the caller. A target can have several recipients, which fail independently.
+//! Delivers a message over HTTP, through a client of the caller. A target can have several recipients, which
+//! fail independently.
 
 use std::collections::BTreeSet;
 
@@ -86,7 +87,8 @@ impl AcceptedBy {
     }
 }
 
-/// Adds the position of a recipient to a failure, if there are several. Its name is part of the URL, and so a secret.
+/// Adds the position of a recipient to a failure, if there are several. Its name is part of the URL, and so a
+/// secret.
 pub(crate) fn name_recipient(failure: Failure, noun: &str, index: usize, count: usize) -> Failure {
     match count {
         1 => failure,
@@ -98,7 +100,8 @@ impl Hook {
     /// Sends a message to the recipients that lack it. `cluster` is the id of the cluster.
     ///
     /// # Errors
-    /// When the message has to be sent again. Except in a test, recipients that refuse it do not count if another one has it.
+    /// When the message has to be sent again. Except in a test, recipients that refuse it do not count if
+    /// another one has it.
     pub async fn deliver(
         &self,
         client: &impl HttpClient,
@@ -108,7 +111,8 @@ impl Hook {
         now: Timestamp,
     ) -> Result<Delivered, Failure> {
         let requests = self.create_requests(message, cluster, now);
-        let (count, mut failures) = (requests.len(), Vec::new());
+        let count = requests.len();
+        let mut failures = Vec::new();
         for (index, request) in requests.into_iter().enumerate() {
             let recipient = index.to_string();
             if state.accepted.contains(message, &recipient) {
@@ -132,7 +136,8 @@ impl Hook {
 
     /// Returns another body, if the response says that the service would accept it.
     fn correct_body(&self, sent: &str, response: &Response) -> Option<String> {
-        let (mut body, answer) = (serde_json::from_str::<Value>(sent).ok()?, response.parse_json());
+        let mut body = serde_json::from_str::<Value>(sent).ok()?;
+        let answer = response.parse_json();
         let fields = body.as_object_mut()?;
         let replaced = match self.format {
             // A group gets a new id when it becomes a supergroup.

@@ -1,5 +1,5 @@
-//! Decides when a change of a stack has ended, and describes it. A stack gets one message, however many services have changed.
-//! Also reports the new images of services that do not install them.
+//! Decides when a change of a stack has ended, and describes it. A stack gets one message, however many
+//! services have changed. Also reports the new images of services that do not install them.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ enum Outcome {
     Failed(String),
 }
 
-/// Returns the decision about the first stack that needs one. `selects` tells whether the target gets messages about a stack.
+/// Returns the decision about the first stack that needs one. `selects` tells whether the target gets
+/// messages about a stack.
 pub(crate) fn decide(
     state: &State,
     target: &NotifyTarget,
@@ -102,10 +103,12 @@ fn describe_stack(state: &State, stack: &Stack, reported: Timestamp, now: Timest
             DeploymentState::Deploying => return None,
             // The services' own lines would describe the rollback as a successful update.
             DeploymentState::RolledBack => {
-                (lines, has_failed) = (vec![format!("It was rolled back: {reason}")], true);
+                lines = vec![format!("It was rolled back: {reason}")];
+                has_failed = true;
             }
             DeploymentState::Failed => {
-                (lines, has_failed) = (vec![format!("It does not work: {reason}")], true);
+                lines = vec![format!("It does not work: {reason}")];
+                has_failed = true;
             }
             _ => {}
         }
@@ -140,9 +143,11 @@ fn describe_services(
     reported: Timestamp,
     now: Timestamp,
 ) -> Option<(Vec<String>, bool)> {
-    let (mut lines, mut has_failed) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut has_failed = false;
     for service in state.services_of(&stack.name) {
-        let (name, image) = (&service.name.service, strip_digest(&service.spec.template.container.image));
+        let name = &service.name.service;
+        let image = strip_digest(&service.spec.template.container.image);
         match find_outcome(state, service, reported, now) {
             Outcome::Unchanged => {}
             Outcome::InProgress => return None,

@@ -1,4 +1,5 @@
-//! Reads the URL of a target. The forms are those of shoutrrr. No error quotes the URL, because it is a secret.
+//! Reads the URL of a target. The forms are those of shoutrrr. No error quotes the URL, because it is a
+//! secret.
 
 use std::ops::RangeInclusive;
 
@@ -115,7 +116,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns the feature level from which every leader can read the URL. Under an older leader, its messages would wait.
+    /// Returns the feature level from which every leader can read the URL. Under an older leader, its
+    /// messages would wait.
     #[must_use]
     pub fn find_level(&self) -> Level {
         match &self.transport {
@@ -168,7 +170,8 @@ fn is_word(text: &str) -> bool {
 
 fn parse_slack(url: &Url, mut options: Options) -> Result<Hook> {
     const FORMS: &str = "write slack://hook:A-B-C@webhook, slack://A/B/C or slack://xoxb:A-B-C@CHANNEL";
-    let ((user, password), host) = (read_login(url), url.host_str().unwrap_or_default());
+    let (user, password) = read_login(url);
+    let host = url.host_str().unwrap_or_default();
     let is_old_form = url.path().len() > 1;
     let token = match (is_old_form, password.as_str()) {
         (true, _) => format!("{host}{}", url.path().trim_end_matches('/')),
@@ -221,9 +224,11 @@ fn parse_mattermost(url: &Url, mut options: Options) -> Result<Hook> {
 }
 
 fn parse_discord(url: &Url, mut options: Options) -> Result<Hook> {
-    let (token, id) = (read_login(url).0, url.host_str().unwrap_or_default());
+    let token = read_login(url).0;
+    let id = url.host_str().unwrap_or_default();
     ensure!(is_word(&token) && is_word(id) && url.path().len() <= 1, "write discord://TOKEN@ID");
-    // Without `wait`, Discord does not tell whether it has stored the message. Without a version, `Retry-After` may be in milliseconds.
+    // Without `wait`, Discord does not tell whether it has stored the message. Without a version,
+    // `Retry-After` may be in milliseconds.
     let mut address = Url::parse(&format!("https://discord.com/api/v10/webhooks/{id}/{token}?wait=true"))?;
     if let Some(thread) = options.take(&["thread_id"]) {
         address.query_pairs_mut().append_pair("thread_id", &thread);
@@ -236,7 +241,8 @@ fn parse_discord(url: &Url, mut options: Options) -> Result<Hook> {
 }
 
 fn parse_telegram(url: &Url, mut options: Options) -> Result<Hook> {
-    let ((bot, secret), chats) = (read_login(url), options.take_list(&["chats", "channels"]));
+    let (bot, secret) = read_login(url);
+    let chats = options.take_list(&["chats", "channels"]);
     ensure!(
         is_word(&bot) && is_word(&secret) && !chats.is_empty(),
         "write telegram://TOKEN@telegram?chats=ID"
@@ -328,7 +334,8 @@ fn parse_gotify(url: &Url, mut options: Options) -> Result<Hook> {
 }
 
 fn parse_pushover(url: &Url, mut options: Options) -> Result<Hook> {
-    let (token, user) = (read_login(url).1, url.host_str().unwrap_or_default());
+    let token = read_login(url).1;
+    let user = url.host_str().unwrap_or_default();
     ensure!(is_word(&token) && is_word(user), "write pushover://:TOKEN@USER_KEY");
     let mut hook = Hook::new(Format::Pushover, Url::parse("https://api.pushover.net/1/messages.json")?);
     hook.add_header("content-type", "application/x-www-form-urlencoded")?;
@@ -369,7 +376,8 @@ fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
         "the only template is json"
     );
     let content_type = options.take(&["contenttype"]).unwrap_or_else(|| "application/json".to_owned());
-    let (title_key, message_key) = (options.take(&["titlekey"]), options.take(&["messagekey"]));
+    let title_key = options.take(&["titlekey"]);
+    let message_key = options.take(&["messagekey"]);
     let repeats_title = template.is_some() && title_key.is_none() && message_key.is_some();
     let body =
         if content_type.contains("json") { WebhookBody::Json { repeats_title } } else { WebhookBody::Text };
@@ -408,7 +416,8 @@ fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
 
 /// Converts `acceptLanguage` to `accept-language`.
 fn normalize_header(name: &str) -> String {
-    let (mut normal, mut follows_small) = (String::new(), false);
+    let mut normal = String::new();
+    let mut follows_small = false;
     for letter in name.chars() {
         normal.extend((follows_small && letter.is_ascii_uppercase()).then_some('-'));
         normal.push(letter.to_ascii_lowercase());

@@ -1,5 +1,5 @@
-//! Requests to services that use HTTP. Each format shows the text of users as it is: it can neither mention anybody nor disguise a
-//! link.
+//! Requests to services that use HTTP. Each format shows the text of users as it is: it can neither mention
+//! anybody nor disguise a link.
 
 use anyhow::{Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -13,7 +13,8 @@ use wharf_cluster::{
     model::{Message, MessageKind},
 };
 
-/// Largest number of characters in a block of code. With the characters around them, they fit into a message of Discord.
+/// Largest number of characters in a block of code. With the characters around them, they fit into a message
+/// of Discord.
 const CODE_BLOCK_CHARS: usize = 4080;
 /// Largest numbers of characters in the text and the title of a message in Pushover.
 const PUSHOVER_CHARS: usize = 1024;

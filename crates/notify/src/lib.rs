@@ -1,9 +1,11 @@
-//! Messages about problems and deployments. Only `smtp` does I/O, and the HTTP client that the caller provides.
+//! Messages about problems and deployments. Only `smtp` does I/O, and the HTTP client that the caller
+//! provides.
 //!
 //! * `reporter`: decides which message a target gets, and when; `deployments`: the same for changes of stacks
 //! * `texts`: the words of messages
 //! * `endpoint`: reads the URL of a target, as shoutrrr writes it; `options`: its query
-//! * `hook`: requests to services that use HTTP; `response`: the meaning of their responses; `delivery`: sends them
+//! * `hook`: requests to services that use HTTP; `response`: the meaning of their responses; `delivery`:
+//!   sends them
 //! * `matrix`: the calls for Matrix, which needs several for one message
 //! * `retries`: the delays after failures
 //! * `mail`: settings and format of mails; `smtp`: sends them

@@ -1,4 +1,5 @@
-//! Settings of a target for mail, and the format of its mails. A mail is plain text in ASCII, which every server passes on.
+//! Settings of a target for mail, and the format of its mails. A mail is plain text in ASCII, which every
+//! server passes on.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,7 +14,8 @@ use wharf_cluster::model::Message;
 const MAX_RECIPIENTS: usize = 50;
 /// Port at which servers expect TLS from the first byte.
 const TLS_PORT: u16 = 465;
-/// Bytes in one encoded word of a header, and characters in a line of the body. Both keep lines below 77 characters.
+/// Bytes in one encoded word of a header, and characters in a line of the body. Both keep lines below 77
+/// characters.
 const WORD_BYTES: usize = 39;
 const LINE_CHARS: usize = 75;
 
@@ -143,7 +145,8 @@ fn encode_words(text: &str) -> String {
 
 /// Encodes a line as quoted-printable.
 fn encode_line(line: &str) -> String {
-    let (mut encoded, mut column) = (String::new(), 0);
+    let mut encoded = String::new();
+    let mut column = 0;
     for byte in line.trim_end().bytes() {
         if column + 3 > LINE_CHARS {
             encoded.push_str("=\r\n");

@@ -58,7 +58,8 @@ impl Matrix {
     /// Sends a message to the rooms that lack it. `cluster` is the id of the cluster.
     ///
     /// # Errors
-    /// When the message has to be sent again. Except in a test, rooms that refuse it do not count if another one has it.
+    /// When the message has to be sent again. Except in a test, rooms that refuse it do not count if another
+    /// one has it.
     pub async fn deliver(
         &self,
         client: &impl HttpClient,

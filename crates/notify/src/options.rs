@@ -51,7 +51,8 @@ impl Options {
     }
 }
 
-/// Returns the address of a path at the server of a URL. It uses TLS unless the option `disabletls` is set. `form` is the error.
+/// Returns the address of a path at the server of a URL. It uses TLS unless the option `disabletls` is set.
+/// `form` is the error.
 pub(crate) fn locate_server(url: &Url, options: &mut Options, path: &str, form: &str) -> Result<Url> {
     let scheme = if options.take_flag(&["disabletls"], false)? { "http" } else { "https" };
     let server = &url[Position::BeforeHost..Position::AfterPort];

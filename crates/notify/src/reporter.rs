@@ -1,5 +1,5 @@
-//! Decides which message a target gets, and when. What the target was told is replicated state. This module only remembers for how
-//! long it has waited, so a new leader sends the same messages a little later.
+//! Decides which message a target gets, and when. What the target was told is replicated state. This module
+//! only remembers for how long it has waited, so a new leader sends the same messages a little later.
 //!
 //! # States of a problem, for one target
 //!
@@ -40,7 +40,8 @@ const FLAP_DELAYS: [Duration; 4] = [
 ];
 /// A problem flaps if it is listed again within this time after it was resolved.
 const FLAP_WINDOW: Duration = Duration::from_secs(3600);
-/// Rate limit: a target can get this many messages at once, and then one message for each [`MESSAGE_INTERVAL`].
+/// Rate limit: a target can get this many messages at once, and then one message for each
+/// [`MESSAGE_INTERVAL`].
 const BURST: u32 = 30;
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval of the searches for new images, each of which reads all services.
@@ -58,7 +59,8 @@ pub struct Situation<'a> {
     pub rights: &'a Rights,
     /// All problems, also those that the owner may not read.
     pub problems: &'a [Problem],
-    /// Returns whether the problem with an id is known to be over. A new leader does not list all problems at once.
+    /// Returns whether the problem with an id is known to be over. A new leader does not list all problems at
+    /// once.
     pub has_ended: &'a dyn Fn(&str) -> bool,
     /// Current time.
     pub now: Timestamp,
@@ -131,7 +133,8 @@ fn selects_problem(target: &NotifyTarget, rights: &Rights, problem: &Problem) ->
 }
 
 impl Reporter {
-    /// Returns the next change of a target, if one is due. Call it again when that is applied, and at least once a second.
+    /// Returns the next change of a target, if one is due. Call it again when that is applied, and at least
+    /// once a second.
     pub fn decide(&mut self, target: &NotifyTarget, situation: Situation<'_>) -> Option<TargetUpdate> {
         let Situation { state, rights, now, .. } = situation;
         if target.spec.is_heartbeat() || rights.check_anywhere(Action::Deploy).is_err() {
@@ -139,8 +142,8 @@ impl Reporter {
         }
         let selects = |stack: &str| selects_stack(target, rights, stack);
         // Both calls update timers, so they must also run while the rate limit holds messages back.
-        let (alerts, ends) =
-            (self.report_alerts(target, situation), self.report_resolutions(target, situation));
+        let alerts = self.report_alerts(target, situation);
+        let ends = self.report_resolutions(target, situation);
         let may_send = self.busy_until.duration_since(now) <= (BURST - 1) * MESSAGE_INTERVAL;
         let report_deployment = || {
             let update = deployments::decide(state, target, &selects, now);
@@ -167,7 +170,8 @@ impl Reporter {
         let since =
             |problem: &&Problem| (problem.id.clone(), self.pending.get(&problem.id).copied().unwrap_or(now));
         self.pending = due.iter().map(since).collect();
-        let (first, last) = (*self.pending.values().min()?, *self.pending.values().max()?);
+        let first = *self.pending.values().min()?;
+        let last = *self.pending.values().max()?;
         if now.duration_since(last) < DEBOUNCE && now.duration_since(first) < MAX_DEBOUNCE {
             return None;
         }

@@ -1,4 +1,5 @@
-//! The meaning of HTTP responses. The reason of a failure quotes nothing of a body but known words, because servers repeat URLs there.
+//! The meaning of HTTP responses. The reason of a failure quotes nothing of a body but known words, because
+//! servers repeat URLs there.
 
 use std::time::{Duration, UNIX_EPOCH};
 

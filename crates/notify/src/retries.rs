@@ -12,7 +12,8 @@ const MAX_TEMPORARY_DELAY: Duration = Duration::from_secs(30);
 /// Longest delay after refusals. Discord restricts clients that repeat them often.
 const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(3600);
 
-/// Growing delays after the failures of a target. Refusals have their own, because a proxy can answer 404 at the end of a long outage.
+/// Growing delays after the failures of a target. Refusals have their own, because a proxy can answer 404 at
+/// the end of a long outage.
 pub struct RetryDelays {
     temporary: ExponentialBackoff,
     refusals: ExponentialBackoff,

@@ -143,7 +143,8 @@ impl Session {
     }
 
     async fn read(&mut self) -> Result<Reply, Failure> {
-        let (mut limited, mut lines) = ((&mut self.0).take(MAX_REPLY_BYTES), Vec::new());
+        let mut limited = (&mut self.0).take(MAX_REPLY_BYTES);
+        let mut lines = Vec::new();
         loop {
             let mut bytes = Vec::new();
             limited.read_until(b'\n', &mut bytes).await.map_err(|error| describe_break(&error))?;

@@ -1,4 +1,5 @@
-//! Writes the texts of notifications. User input never begins a line of its own, so it cannot pass for a remedy or another problem.
+//! Writes the texts of notifications. User input never begins a line of its own, so it cannot pass for a
+//! remedy or another problem.
 
 use std::time::Duration;
 
@@ -83,7 +84,8 @@ impl Part {
     }
 }
 
-/// Joins the parts that fit into a message, and counts the omitted parts in a last line that ends with `advice`.
+/// Joins the parts that fit into a message, and counts the omitted parts in a last line that ends with
+/// `advice`.
 fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, advice: &str) -> String {
     let mut kept = Vec::new();
     let mut bytes = 0;
@@ -109,7 +111,8 @@ fn join_parts(parts: impl Iterator<Item = Part>, separator: &str, advice: &str) 
     kept.join(separator)
 }
 
-/// Writes the message about problems that have begun. The worst is the first. `console` is the console's URL, if it has one.
+/// Writes the message about problems that have begun. The worst is the first. `console` is the console's URL,
+/// if it has one.
 pub(crate) fn write_alerts(alerts: &[Alert<'_>], console: Option<&str>, now: Timestamp) -> Option<Message> {
     let first = &alerts.first()?.record;
     let (kind, word) = if first.is_critical {
@@ -118,7 +121,8 @@ pub(crate) fn write_alerts(alerts: &[Alert<'_>], console: Option<&str>, now: Tim
         (MessageKind::Warning, "Warning")
     };
     let parts = alerts.iter().map(|alert| {
-        let (title, details) = (&alert.record.title, describe_alert(alert));
+        let title = &alert.record.title;
+        let details = describe_alert(alert);
         let long = if alerts.len() == 1 { details } else { format!("{title}\n{details}") };
         Part { text: long, summary: Some(format!("{title} ({})", clean(&alert.problem.id, MAX_NAME_BYTES))) }
     });
@@ -173,7 +177,8 @@ pub(crate) fn write_resolutions(
 ) -> Option<Message> {
     let title = write_title("Resolved", &ends.first()?.1.title, ends.len());
     let parts = ends.iter().map(|(id, record, at)| {
-        let (id, span) = (clean(id, MAX_NAME_BYTES), format_span(at.duration_since(record.since)));
+        let id = clean(id, MAX_NAME_BYTES);
+        let span = format_span(at.duration_since(record.since));
         let details = format!("Problem {id} has ended at {}, after {span}.", format_time(*at));
         let long = if ends.len() == 1 { details } else { format!("{}\n{details}", record.title) };
         Part { text: long, summary: Some(format!("Problem {id} has ended.")) }
@@ -198,9 +203,12 @@ pub(crate) fn write_images(images: &[(String, String)], now: Timestamp) -> Optio
         [(name, _)] => format!("New image for {name}"),
         _ => format!("New images for {} services", images.len()),
     };
-    let parts = images.iter().map(|(name, command)| match command.len() <= MAX_LINE_BYTES {
-        true => Part::without_summary(format!("To install it: {}", clean(command, MAX_LINE_BYTES))),
-        false => Part::without_summary(format!("To see it: wharf describe {name}")),
+    let parts = images.iter().map(|(name, command)| {
+        if command.len() <= MAX_LINE_BYTES {
+            Part::without_summary(format!("To install it: {}", clean(command, MAX_LINE_BYTES)))
+        } else {
+            Part::without_summary(format!("To see it: wharf describe {name}"))
+        }
     });
     Some(create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now))
 }
@@ -217,7 +225,8 @@ pub fn write_test(target: &str, user: &str, now: Timestamp) -> Message {
     }
 }
 
-/// Writes what a target gets instead of a message whose content it refuses. That message would block all later ones.
+/// Writes what a target gets instead of a message whose content it refuses. That message would block all
+/// later ones.
 #[must_use]
 pub fn write_replacement(refused: &Message) -> Message {
     let text = format!(

@@ -13,7 +13,8 @@ use crate::{
 /// Longest time from that in the schedule to the result of a backup.
 const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 
-/// Returns the time from which the next backup of a volume is overdue: when the one after it is due, too, or earlier.
+/// Returns the time from which the next backup of a volume is overdue: when the one after it is due, too, or
+/// earlier.
 #[must_use]
 pub fn find_overdue_time(volume: &model::Volume) -> Option<u64> {
     let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));

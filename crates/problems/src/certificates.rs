@@ -29,7 +29,8 @@ pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> 
         )
     };
     let create = |stack: &String| {
-        let (name, remedies) = (format!("{stack}/{name}"), remedies.clone());
+        let name = format!("{stack}/{name}");
+        let remedies = remedies.clone();
         let problem =
             create_problem(Kind::CertificateFailing, &name, severity, title.clone(), reason, remedies);
         Problem { stack: stack.clone(), ..problem }

@@ -63,7 +63,8 @@ fn describe_cluster_time(clocks: u64, now: u64) -> Problem {
     create_problem(Kind::ClusterTimeWrong, CLUSTER, severity, title.to_owned(), &reason, remedies)
 }
 
-/// Returns a problem if a node's clock is far from those of the controllers. `offset` is positive if it is ahead.
+/// Returns a problem if a node's clock is far from those of the controllers. `offset` is positive if it is
+/// ahead.
 #[must_use]
 pub fn find_clock_problem(node: &str, offset: i64) -> Option<Problem> {
     (offset.unsigned_abs() > to_millis(MAX_NODE_OFFSET)).then(|| {

@@ -11,7 +11,8 @@ use crate::{
     services::SETTLING_TIME,
 };
 
-/// Exit codes of a program that has done its work, or that a user has stopped: by SIGHUP, SIGINT, SIGQUIT, SIGKILL or SIGTERM.
+/// Exit codes of a program that has done its work, or that a user has stopped: by SIGHUP, SIGINT, SIGQUIT,
+/// SIGKILL or SIGTERM.
 const INTENDED_CODES: [i32; 6] = [0, 129, 130, 131, 137, 143];
 
 pub(crate) fn find_container_problem(service: &Service, task: &Task, now: u64) -> Option<Problem> {

@@ -1,4 +1,5 @@
-//! Decides whether the tasks of a slot keep failing, and when a task has run long enough to show that they no longer do.
+//! Decides whether the tasks of a slot keep failing, and when a task has run long enough to show that they no
+//! longer do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,10 +10,12 @@ use wharf_proto::v1::{Service, Task};
 
 use crate::services::SETTLING_TIME;
 
-/// Number of restarts in a row from which a task keeps failing, and the time within which as many tasks have ended.
+/// Number of restarts in a row from which a task keeps failing, and the time within which as many tasks have
+/// ended.
 pub(crate) const REPEATED_RESTARTS: u32 = 2;
 pub(crate) const FAILURE_WINDOW: Duration = Duration::from_secs(10 * 60);
-/// A task has to run this many times as long as its failed predecessor. Otherwise each slow crash would end the problem.
+/// A task has to run this many times as long as its failed predecessor. Otherwise each slow crash would end
+/// the problem.
 const LIFETIME_FACTOR: u64 = 2;
 /// Longest time after the last failure for which a slot keeps failing.
 const MAX_SETTLING_TIME: Duration = Duration::from_secs(LIFETIME_FACTOR * FAILURE_WINDOW.as_secs());
@@ -38,7 +41,8 @@ pub(crate) fn has_failed(service: &Service, task: &Task) -> bool {
     has_ended_by_itself(task) && !(service.is_job() && task.state() == Some(TaskState::Complete))
 }
 
-/// Returns, for each current task whose predecessors have kept failing, the last time at which that is a problem.
+/// Returns, for each current task whose predecessors have kept failing, the last time at which that is a
+/// problem.
 pub(crate) fn list_crash_loop_ends(service: &Service, tasks: &[Task]) -> Vec<u64> {
     // Failures of earlier runs are the results of these runs.
     let run = service.runs.iter().find(|run| run.state() == Some(ExecutionState::Running));

@@ -21,7 +21,8 @@ use crate::{
 /// Time for which a registry may give no answer about new images.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Returns the problems of a source: that of its repository, and that of the wanted commit of each of its stacks.
+/// Returns the problems of a source: that of its repository, and that of the wanted commit of each of its
+/// stacks.
 #[must_use]
 pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     let name = &*source.name;
@@ -108,10 +109,12 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
     Some(Problem { stack, service: name, since: update.since.0, dependencies, ..problem })
 }
 
-/// Returns a problem if a target of an admin accepts no messages. Other users see that in the list of their targets.
+/// Returns a problem if a target of an admin accepts no messages. Other users see that in the list of their
+/// targets.
 #[must_use]
 pub fn find_target_problem(target: &NotifyTarget) -> Option<Problem> {
-    let (name, since) = (&*target.spec.name, target.failing_since.filter(|_| target.spec.owner.is_none())?);
+    let name = &*target.spec.name;
+    let since = target.failing_since.filter(|_| target.spec.owner.is_none())?;
     let remedies = vec![advise("After a repair, test it:", format!("wharf notify test {name}"))];
     let title = format!("Messages do not reach {name}");
     Some(Problem {

@@ -1,4 +1,5 @@
-//! Problems of paths that should have one place: data on several nodes, and changes of a project that have not arrived.
+//! Problems of paths that should have one place: data on several nodes, and changes of a project that have
+//! not arrived.
 
 use wharf_cluster::feasibility::SplitPath;
 use wharf_proto::{
@@ -14,7 +15,8 @@ use crate::{
 /// Returns the problem of a project's path to which containers have written on several nodes.
 #[must_use]
 pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
-    let (name, path) = (&volume.name, &volume.spec.as_ref()?.directory.as_ref()?.path);
+    let name = &volume.name;
+    let path = &volume.spec.as_ref()?.directory.as_ref()?.path;
     let nodes: Vec<&str> = volume.homes.iter().chain(&volume.copies).map(|home| home.node.as_str()).collect();
     let other = nodes.get(1)?;
     let usage = match &volume.homes[..] {
@@ -42,7 +44,8 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
 /// Returns the problem of a project's path with files that both the project and a container have changed.
 #[must_use]
 pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
-    let (name, path) = (&volume.name, &volume.spec.as_ref()?.directory.as_ref()?.path);
+    let name = &volume.name;
+    let path = &volume.spec.as_ref()?.directory.as_ref()?.path;
     volume.conflicts.first()?;
     let name_file = |inner: &String| wharf_proto::project::join_paths(path, inner);
     let files = Vec::from_iter(volume.conflicts.iter().map(name_file)).join(", ");
@@ -69,7 +72,8 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
 #[must_use]
 pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
     let SplitPath { key, other, is_writer, .. } = split;
-    let (service, slot) = (key.service.to_string(), key.slot_name());
+    let service = key.service.to_string();
+    let slot = key.slot_name();
     let title = format!("{service} and {} do not share {}", other.key.service, key.source);
     let reason = format!(
         "{slot} uses this path on {node}, and {} writes to {} on {}. Each sees only the files of its node, and nothing was merged. \
@@ -78,19 +82,20 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
         other.key.source,
         other.node_name
     );
-    let remedy = match is_writer {
-        true => advise(
+    let remedy = if is_writer {
+        advise(
             &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
             format!("wharf volume use {slot} --node {}", other.node_name),
-        ),
-        false => advise("To start it where the data is:", format!("wharf restart {service}")),
+        )
+    } else {
+        advise("To start it where the data is:", format!("wharf restart {service}"))
     };
     let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, vec![remedy]);
     Problem { stack: key.service.stack.to_string(), service, ..problem }
 }
 
-/// Replaces the advice for a service that finds no node, because its volumes are on different nodes. `homes` has their names, each
-/// with that of its node. The first volume stays.
+/// Replaces the advice for a service that finds no node, because its volumes are on different nodes. `homes`
+/// has their names, each with that of its node. The first volume stays.
 pub fn explain_parted_volumes(problem: &mut Problem, homes: &[(&str, &str)]) {
     let Some((_, target)) = homes.first() else { return };
     let moves = homes.iter().filter(|(_, node)| node != target).map(|(name, node)| {

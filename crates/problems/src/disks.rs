@@ -36,7 +36,8 @@ pub struct Disk<'a> {
     pub hourly_growth: u64,
 }
 
-/// Returns a problem if some of a node's disks are full, or will be soon. `volumes` has the bytes of its largest volumes.
+/// Returns a problem if some of a node's disks are full, or will be soon. `volumes` has the bytes of its
+/// largest volumes.
 #[must_use]
 pub fn find_disk_problem<'a>(
     node: &str,

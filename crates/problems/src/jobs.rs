@@ -56,8 +56,8 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     Some(Problem { since: run.since, ..problem })
 }
 
-/// Returns the interrupted runs of a job with parameters that nobody has started again, each with the time until which it is
-/// shown. Later runs with other values do not make up for them.
+/// Returns the interrupted runs of a job with parameters that nobody has started again, each with the time
+/// until which it is shown. Later runs with other values do not make up for them.
 pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&JobRun, u64)> {
     let is_repeated = move |run: &JobRun| {
         job.runs.iter().any(|later| later.number > run.number && later.values == run.values)

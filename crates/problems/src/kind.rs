@@ -1,4 +1,5 @@
-//! Kinds, severities and ids of problems. The API carries them as text, so that older clients can show newer kinds.
+//! Kinds, severities and ids of problems. The API carries them as text, so that older clients can show newer
+//! kinds.
 
 use std::time::Duration;
 
@@ -121,7 +122,8 @@ impl Kind {
         format!("{}:{name}", self.name())
     }
 
-    /// Returns for how long the condition must hold until it is listed. Ordinary work causes it for a shorter time.
+    /// Returns for how long the condition must hold until it is listed. Ordinary work causes it for a shorter
+    /// time.
     pub(crate) fn delay(self) -> Duration {
         match self {
             Kind::NoNode => Duration::from_secs(3),
@@ -134,7 +136,8 @@ impl Kind {
             Kind::StandbyBehind => Duration::from_secs(10),
             // An update needs more room for a while.
             Kind::NodeNeeded => Duration::from_secs(10),
-            // Longer than the leader remembers one attempt: an agent that is stopped right after its removal is not a problem.
+            // Longer than the leader remembers one attempt: an agent that is stopped right after its removal
+            // is not a problem.
             Kind::NodeRemoved => Duration::from_secs(30),
             // A single report can have waited in a queue.
             Kind::NodeClockWrong => Duration::from_secs(20),

@@ -109,7 +109,8 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
 }
 
 fn find_trouble(node: &Node) -> Option<Problem> {
-    let (name, description) = (&node.name, node.description.as_ref()?);
+    let name = &node.name;
+    let description = node.description.as_ref()?;
     if !description.trouble.is_empty() {
         return Some(describe_trouble(name, description));
     }
@@ -179,7 +180,8 @@ pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
     }
 }
 
-/// Returns the problem of a node with this number of tasks that no other node could run. Every user sees it, so it names no service.
+/// Returns the problem of a node with this number of tasks that no other node could run. Every user sees it,
+/// so it names no service.
 #[must_use]
 pub fn describe_loss_risk(node: &str, tasks: usize) -> Problem {
     let title = format!("The cluster would not survive the loss of {node}");

@@ -107,7 +107,8 @@ pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
     }
 }
 
-/// Returns whether a user who sees a problem also gets its `details`. The details of a machine's problem name the volumes of any stack.
+/// Returns whether a user who sees a problem also gets its `details`. The details of a machine's problem name
+/// the volumes of any stack.
 #[must_use]
 pub fn may_read_details(rights: &Rights, problem: &Problem) -> bool {
     match problem.stack.as_str() {

@@ -63,8 +63,8 @@ pub fn examine_registry_standbys(state: &State, host: &str) -> Option<Problem> {
     Some(create_problem(Kind::RegistryUnreplicated, host, Severity::Warning, title, &reason, remedies))
 }
 
-/// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull. Of all messages of tasks,
-/// only those about the image name its registry.
+/// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull. Of all
+/// messages of tasks, only those about the image name its registry.
 pub(crate) fn is_failed_pull(problem: &Problem, outage: &Problem) -> bool {
     let Some(Subject::Registry(host)) = find_subject(outage) else { return false };
     outage.kind() == Some(Kind::RegistryUnreachable)
@@ -72,7 +72,8 @@ pub(crate) fn is_failed_pull(problem: &Problem, outage: &Problem) -> bool {
         && problem.reason.split(' ').any(|word| word.split_once('/').is_some_and(|(first, _)| first == host))
 }
 
-/// Replaces the advice about logs and Compose files by the remedies of `cause`, if that is why a task cannot pull.
+/// Replaces the advice about logs and Compose files by the remedies of `cause`, if that is why a task cannot
+/// pull.
 pub(crate) fn explain_failed_pull(problem: &mut Problem, cause: &Problem) {
     if is_failed_pull(problem, cause) {
         problem.remedies.retain(|remedy| remedy.task.is_empty() && remedy.command != APPLY);

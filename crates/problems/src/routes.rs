@@ -13,11 +13,12 @@ use crate::{
     problem::{advise, create_problem, offer_restart},
 };
 
-/// Smallest number of failed requests that are a problem, and their smallest share of the requests in percent.
+/// Smallest number of failed requests that are a problem, and their smallest share of the requests in
+/// percent.
 const MIN_FAILURES: u64 = 10;
 const MIN_FAILURE_PERCENT: u64 = 10;
-/// Share in percent from which failures are critical, and from which unanswered requests count. Visitors also leave pages
-/// that poll or load slowly.
+/// Share in percent from which failures are critical, and from which unanswered requests count. Visitors also
+/// leave pages that poll or load slowly.
 const MAJORITY_PERCENT: u64 = 50;
 /// Time after its last failure for which a route with occasional errors stays a problem.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
@@ -35,7 +36,8 @@ pub struct Traffic<'a> {
     pub is_listed: bool,
 }
 
-/// Returns a problem if no request passes a route. `needs_tasks` is false if its service is stopped or asleep, or if the route has no service.
+/// Returns a problem if no request passes a route. `needs_tasks` is false if its service is stopped or
+/// asleep, or if the route has no service.
 #[must_use]
 pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
     if route.unusable {
@@ -62,7 +64,8 @@ pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
     })
 }
 
-/// Returns the problem of a route if all nodes with a proxy are down. `node` is the name of the first of them.
+/// Returns the problem of a route if all nodes with a proxy are down. `node` is the name of the first of
+/// them.
 #[must_use]
 pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
     let reason = format!("No proxy serves it: node {node} is down, and no other node that is up runs one.");
@@ -133,9 +136,10 @@ fn judge_counts(counts: &RouteRequests) -> Option<(Severity, String)> {
     windows.into_iter().find_map(|(requests, errors, unanswered)| {
         let find_percent = |part: u64| part.saturating_mul(100).checked_div(requests);
         let failures = errors.saturating_add(unanswered);
-        let (severity, failures) = match find_percent(failures)? >= MAJORITY_PERCENT {
-            true => (Severity::Critical, failures),
-            false => (Severity::Warning, errors),
+        let (severity, failures) = if find_percent(failures)? >= MAJORITY_PERCENT {
+            (Severity::Critical, failures)
+        } else {
+            (Severity::Warning, errors)
         };
         let result =
             if failures > errors { "no answer, or a status from 500 on" } else { "a status from 500 on" };

@@ -23,7 +23,8 @@ use crate::{
     },
 };
 
-/// Shortest time for which a task has to run until its earlier failures no longer count, and which a start may take.
+/// Shortest time for which a task has to run until its earlier failures no longer count, and which a start
+/// may take.
 pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Command that deploys a changed Compose file.
 pub(crate) const APPLY: &str = "wharf apply";
@@ -32,7 +33,8 @@ const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Time after its duration at which a canary needs a person.
 const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// Returns the services whose tasks a client has to read. A task that keeps failing runs now and then, so events count, too.
+/// Returns the services whose tasks a client has to read. A task that keeps failing runs now and then, so
+/// events count, too.
 #[must_use]
 pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) -> Vec<&'a Service> {
     let is_recent_end = |event: &&Event| {
@@ -51,7 +53,8 @@ pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) 
     services.iter().filter(|service| service.stack != RUN_STACK).filter(is_suspect).collect()
 }
 
-/// Returns the most important problem of a service. `tasks` include the ended ones, but may lack slots that are settled.
+/// Returns the most important problem of a service. `tasks` include the ended ones, but may lack slots that
+/// are settled.
 #[must_use]
 pub fn find_service_problem(service: &Service, tasks: &[Task], now: u64) -> Option<Problem> {
     let problem = match service.stack.as_str() {
@@ -62,7 +65,8 @@ pub fn find_service_problem(service: &Service, tasks: &[Task], now: u64) -> Opti
     Some(add_service(service, explain_memory(service, tasks, problem)))
 }
 
-/// Returns a problem if the program of a service with a published port or a route has ended with success, and stays so.
+/// Returns a problem if the program of a service with a published port or a route has ended with success, and
+/// stays so.
 #[must_use]
 pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> Option<Problem> {
     let has_ended = service.finished > 0 && service.running < service.desired;
@@ -73,12 +77,13 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
     let is_complete = |task: &&Task| task.state() == Some(TaskState::Complete);
     let task = tasks.iter().filter(is_complete).max_by_key(|task| task.since)?;
     // Restarts would only turn a program that ends at once into a crash loop.
-    let change = match task
+    let change = if task
         .started
         .is_some_and(|started| started.saturating_add(to_millis(SETTLING_TIME)) < task.since)
     {
-        true => "To restart it by itself, set restart: always in the Compose file, and run:",
-        false => "A server has to stay in the foreground. Correct its command, and run:",
+        "To restart it by itself, set restart: always in the Compose file, and run:"
+    } else {
+        "A server has to stay in the foreground. Correct its command, and run:"
     };
     let remedies =
         vec![offer_log(&task.id), offer_restart("Start it again:", &service.name), advise(change, APPLY)];
@@ -117,7 +122,8 @@ fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Pr
     problem
 }
 
-/// Returns the next time at which [`find_service_problem`] may have another result for the same service and tasks.
+/// Returns the next time at which [`find_service_problem`] may have another result for the same service and
+/// tasks.
 #[must_use]
 pub fn find_next_deadline(service: &Service, tasks: &[Task], now: u64) -> Option<u64> {
     let of_tasks = tasks.iter().flat_map(|task| {
@@ -211,10 +217,11 @@ fn find_canary_deadline(service: &Service) -> Option<u64> {
 }
 
 fn find_waiting_canary(service: &Service, now: u64) -> Option<Problem> {
-    let (since, name) = (find_canary_deadline(service).filter(|deadline| *deadline < now)?, &service.name);
+    let since = find_canary_deadline(service).filter(|deadline| *deadline < now)?;
+    let name = &service.name;
     let remedies = vec![advise("Or let it continue:", format!("wharf rollout promote {name}"))];
-    let (title, reason) =
-        (format!("The update of {name} waits for a decision"), &service.rollout.as_ref()?.message);
+    let title = format!("The update of {name} waits for a decision");
+    let reason = &service.rollout.as_ref()?.message;
     Some(Problem {
         since,
         ..create_problem(Kind::UpdateStopped, name, Severity::Warning, title, reason, remedies)
@@ -233,7 +240,8 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
     Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
 }
 
-/// Returns the time since which a service waits. A run, or a service that wakes, begins to wait long after the last change.
+/// Returns the time since which a service waits. A run, or a service that wakes, begins to wait long after
+/// the last change.
 fn find_wait_start(service: &Service, tasks: &[Task]) -> u64 {
     let last_placed = tasks.iter().filter(|task| !task.node.is_empty()).map(|task| task.created).max();
     let unplaced = tasks.iter().filter(|task| task.node.is_empty() && Some(task.created) >= last_placed);
@@ -255,7 +263,8 @@ fn find_long_wait(service: &Service, tasks: &[Task], now: u64) -> Option<Problem
     })
 }
 
-/// Finds a task without restarts that was stopped or lost. A restart of its service would repeat the completed slots too.
+/// Finds a task without restarts that was stopped or lost. A restart of its service would repeat the
+/// completed slots too.
 fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let task = tasks.iter().find(|task| service.given_up.contains(&task.id) && !has_ended_by_itself(task))?;
     let restart = advise("If it may run a second time:", format!("wharf restart {}", task.name));
@@ -325,8 +334,8 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: u64) -> Option<Proble
     Some(Problem { since: task.since, ..problem })
 }
 
-/// Returns an automatic rollback that no user has answered, and the time until which it is shown. That time is the same for
-/// all services that have returned together.
+/// Returns an automatic rollback that no user has answered, and the time until which it is shown. That time
+/// is the same for all services that have returned together.
 fn find_open_rollback(service: &Service) -> Option<(&Rollout, u64)> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic && !rollout.accepted)?;
     Some((rollout, rollout.started.saturating_add(to_millis(ROLLBACK_RETENTION))))
@@ -390,7 +399,9 @@ mod tests {
 
     fn create_task(state: &str, restarts: u32, age: u64) -> Task {
         let desired = if state == "failed" { "shutdown" } else { "running" }.to_owned();
-        let (name, node, message) = ("shop/web.1".to_owned(), "a1".to_owned(), "exit code 3".to_owned());
+        let name = "shop/web.1".to_owned();
+        let node = "a1".to_owned();
+        let message = "exit code 3".to_owned();
         Task {
             id: restarts.to_string(),
             name,
@@ -504,7 +515,8 @@ mod tests {
 
     #[test]
     fn the_next_deadline_is_the_first_time_with_another_result() {
-        let (service, tasks) = (create_service(0), [create_task("preparing", 0, 1000)]);
+        let service = create_service(0);
+        let tasks = [create_task("preparing", 0, 1000)];
         let deadline = find_next_deadline(&service, &tasks, NOW).unwrap();
         assert!(find_service_problem(&service, &tasks, deadline - 1).is_none());
         assert!(find_service_problem(&service, &tasks, deadline).is_some());

@@ -36,7 +36,8 @@ fn format_loss(millis: u64) -> String {
 }
 
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
-    let (name, Failover { from, to, snapshot, .. }) = (&volume.name, failover);
+    let name = &volume.name;
+    let Failover { from, to, snapshot, .. } = failover;
     let (place, remedy) = if state.node_named(from).is_some() {
         let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {from}");
         (
@@ -84,7 +85,8 @@ pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
 
 fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     let unit = state.find_standby_unit(&volume.standby.as_ref()?.order.unit)?;
-    let (name, writer) = (&volume.name, volume.nodes.values().next()?);
+    let name = &volume.name;
+    let writer = volume.nodes.values().next()?;
     let wait = advise(
         &format!("To lose nothing, bring {writer} back. On its machine, check:"),
         "systemctl status wharf-agent",

@@ -70,7 +70,8 @@ pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static
     }
 }
 
-/// Returns the state of the stack's service that needs most attention. Backups, certificates and sources count, too.
+/// Returns the state of the stack's service that needs most attention. Backups, certificates and sources
+/// count, too.
 pub fn judge_stack<'a>(
     name: &str,
     services: impl Iterator<Item = &'a Service>,

@@ -30,7 +30,8 @@ fn a_node_is_a_problem_unless_it_works_or_was_drained() {
         ("ready", "active", "its disk is full", "Node a1 cannot start tasks"),
         ("down", "drained", "", ""),
     ] {
-        let (state, availability) = (state.to_owned(), availability.to_owned());
+        let state = state.to_owned();
+        let availability = availability.to_owned();
         let mut node = Node { name: "a1".to_owned(), state, availability, since: 1, ..Node::default() };
         trouble.clone_into(&mut node.description.get_or_insert_default().trouble);
         assert_eq!(read_title(find_node_problem(&node)), title, "{node:?}");
@@ -44,7 +45,8 @@ fn a_controller_is_a_problem_if_it_is_unreachable_or_reports_one() {
         (false, "", "Controller c1 is unreachable"),
         (true, "its clock is wrong", "Controller c1 has a problem"),
     ] {
-        let (name, message) = ("c1".to_owned(), message.to_owned());
+        let name = "c1".to_owned();
+        let message = message.to_owned();
         let controller = Controller { name, reachable, message, ..Controller::default() };
         assert_eq!(read_title(find_controller_problems(&[controller]).pop()), title);
     }
@@ -128,7 +130,8 @@ fn a_disk_is_a_problem_if_it_is_nearly_full_or_fills_within_a_day() {
 /// Returns a warning about the object `STACK/NAME` or `NODE`.
 fn create(kind: Kind, name: &str, node: &str) -> Problem {
     let stack = name.split_once('/').unwrap_or_default().0.to_owned();
-    let (service, node) = (if stack.is_empty() { String::new() } else { name.to_owned() }, node.to_owned());
+    let service = if stack.is_empty() { String::new() } else { name.to_owned() };
+    let node = node.to_owned();
     Problem {
         stack,
         service,

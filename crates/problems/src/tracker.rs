@@ -1,4 +1,5 @@
-//! Joins the problems of all objects to one list. Its cost follows the number of problems, not that of the objects.
+//! Joins the problems of all objects to one list. Its cost follows the number of problems, not that of the
+//! objects.
 
 use std::{
     cmp::Reverse,
@@ -15,7 +16,8 @@ use crate::{
     registries::explain_failed_pull,
 };
 
-/// Time for which a consequence keeps a cause that has ended. Tasks need a while after their node has returned.
+/// Time for which a consequence keeps a cause that has ended. Tasks need a while after their node has
+/// returned.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// Longest time for which planned work explains a problem.
 const PLANNED_TIME: Duration = Duration::from_secs(15 * 60);
@@ -34,7 +36,8 @@ pub struct ProblemList {
 }
 
 impl ProblemList {
-    /// Returns whether it is certain that there is no problem with this id. A new leader may not have found it yet.
+    /// Returns whether it is certain that there is no problem with this id. A new leader may not have found
+    /// it yet.
     #[must_use]
     pub fn has_ended(&self, id: &str) -> bool {
         let is_measured = ProblemId::parse(id).is_some_and(|id| id.kind.is_measured());
@@ -113,16 +116,19 @@ impl<Part: Ord> ProblemTracker<Part> {
             }
         }
         self.tracked.retain(|id, _| by_id.contains_key(id.as_str()));
-        let (causes, mut deadlines) = (CauseFinder::new(&by_id), Vec::new());
+        let causes = CauseFinder::new(&by_id);
+        let mut deadlines = Vec::new();
         let mut problems = Vec::new();
         for found in by_id.values().copied() {
-            let (root, mut problem) = (causes.find_root(found), found.clone());
+            let root = causes.find_root(found);
+            let mut problem = found.clone();
             let tracked = self.tracked.entry(found.id.clone()).or_insert_with(|| Tracked::begin(found, now));
             tracked.follow_cause(root, now);
             if let Some(root) = root {
                 explain_failed_pull(&mut problem, root);
             }
-            (problem.since, problem.cause) = (tracked.since.0, tracked.cause.clone().unwrap_or_default());
+            problem.since = tracked.since.0;
+            problem.cause = tracked.cause.clone().unwrap_or_default();
             if tracked.since.plus(PLANNED_TIME) <= now {
                 problem.planned.clear();
             }
@@ -136,7 +142,8 @@ impl<Part: Ord> ProblemTracker<Part> {
         ProblemList { problems: sort_problems(&problems), present, ..ProblemList::default() }
     }
 
-    /// Removes the problems that have not lasted long enough. A consequence is listed as soon as its cause is, and not before.
+    /// Removes the problems that have not lasted long enough. A consequence is listed as soon as its cause
+    /// is, and not before.
     fn keep_listed(&mut self, mut problems: Vec<Problem>, now: Timestamp) -> Vec<Problem> {
         problems.retain(|problem| {
             let cause_listed = self.tracked.get(&problem.cause).map(|cause| cause.listed);
@@ -164,9 +171,11 @@ impl Tracked {
 
     fn follow_cause(&mut self, root: Option<&Problem>, now: Timestamp) {
         if let Some(root) = root {
-            (self.cause, self.cause_ended) = (Some(root.id.clone()), None);
+            self.cause = Some(root.id.clone());
+            self.cause_ended = None;
         } else if self.cause.is_some() && self.cause_ended.get_or_insert(now).plus(RECOVERY_TIME) <= now {
-            (self.cause, self.cause_ended) = (None, None);
+            self.cause = None;
+            self.cause_ended = None;
         }
     }
 }
@@ -183,7 +192,8 @@ pub fn list_at_once(found: &[Problem]) -> Vec<Problem> {
     sort_problems(&Vec::from_iter(by_id.values().copied().map(link)))
 }
 
-/// Sorts by severity, and then by kind. Consequences follow their cause. They inherit `planned` from the cause, and a critical consequence makes the cause critical.
+/// Sorts by severity, and then by kind. Consequences follow their cause. They inherit `planned` from the
+/// cause, and a critical consequence makes the cause critical.
 fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
     let mut groups: Vec<Vec<Problem>> = Vec::new();
     for (root, consequences) in crate::split_consequences(problems) {

@@ -26,7 +26,8 @@ pub(crate) fn create_acceptor(certificates: Arc<Certificates>) -> Result<TlsAcce
 pub(crate) fn complete_config(mut config: ServerConfig) -> Result<Arc<ServerConfig>, rustls::Error> {
     config.alpn_protocols =
         vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec(), ACME_PROTOCOL.to_vec()];
-    (config.ticketer, config.send_tls13_tickets) = (Ticketer::new()?, 1);
+    config.ticketer = Ticketer::new()?;
+    config.send_tls13_tickets = 1;
     Ok(Arc::new(config))
 }
 
@@ -54,7 +55,8 @@ struct Candidate {
 impl Certificates {
     /// Replaces everything. Returns the problems of certificates that are left out.
     pub(crate) fn replace(&self, certificates: Vec<Certificate>, challenges: Vec<Challenge>) -> Vec<String> {
-        let (mut index, mut problems) = (Index::default(), Vec::new());
+        let mut index = Index::default();
+        let mut problems = Vec::new();
         let mut load = |certificate: &Certificate| {
             let known = self.0.read().by_id.get(&certificate.id).cloned();
             let report = |error| {
@@ -102,7 +104,8 @@ fn parse(certificate: &Certificate) -> anyhow::Result<Arc<CertifiedKey>> {
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (index, name) = (self.0.read(), hello.server_name().map(|name| name.trim_end_matches('.')));
+        let index = self.0.read();
+        let name = hello.server_name().map(|name| name.trim_end_matches('.'));
         if hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_PROTOCOL)) {
             return index.tls_answers.get(name?).cloned();
         }

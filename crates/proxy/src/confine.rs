@@ -19,7 +19,8 @@ use nix::{
 /// User and group id that no account has: systemd leaves this range unassigned.
 const UNUSED_ID: u32 = 1_900_000_080;
 
-/// Continues as a user without rights, who sees only `directory`, and tells the agent that the process is ready.
+/// Continues as a user without rights, who sees only `directory`, and tells the agent that the process is
+/// ready.
 ///
 /// # Errors
 /// If the process is not root.
@@ -35,7 +36,8 @@ pub fn confine(directory: &Path) -> anyhow::Result<()> {
             .and_then(|()| std::env::set_current_dir("/"))
     };
     enter().with_context(|| format!("cannot enter {}", directory.display()))?;
-    let (user, group) = (Uid::from_raw(UNUSED_ID), Gid::from_raw(UNUSED_ID));
+    let user = Uid::from_raw(UNUSED_ID);
+    let group = Gid::from_raw(UNUSED_ID);
     let change_user = || {
         setgroups(&[])
             .and_then(|()| setresgid(group, group, group))

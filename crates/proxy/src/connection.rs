@@ -77,7 +77,8 @@ impl ConnectionSlot {
         Some(slot)
     }
 
-    /// Counts the connection for its client, unless `address` is a load balancer. Returns `None` if the client has too many.
+    /// Counts the connection for its client, unless `address` is a load balancer. Returns `None` if the
+    /// client has too many.
     fn assign_client(&mut self, address: IpAddr) -> Option<()> {
         let routes = self.proxy.routes.read().clone();
         let mut balancers = routes.options.trusted_proxies.iter().chain(&routes.options.proxy_protocol);
@@ -91,7 +92,8 @@ impl ConnectionSlot {
         Some(())
     }
 
-    /// Logs why the client at `address` has no request that the proxy can read. `answer` is the status, and the request's beginning.
+    /// Logs why the client at `address` has no request that the proxy can read. `answer` is the status, and
+    /// the request's beginning.
     fn report_unreadable(&self, address: IpAddr, answer: (u16, &[u8]), problem: &str) {
         if self.proxy.routes.read().options.access_log != AccessLog::Off {
             log_refused_connection(self.worker, self.entrance, address, answer, problem);
@@ -170,7 +172,8 @@ impl Client {
     }
 }
 
-/// Serves a connection. The parts that an idle one does not need are in boxes, so that it takes little memory.
+/// Serves a connection. The parts that an idle one does not need are in boxes, so that it takes little
+/// memory.
 async fn serve(socket: std::net::TcpStream, address: IpAddr, slot: ConnectionSlot) {
     let deadline = Instant::now() + HEADER_TIMEOUT;
     let Ok(Some((stream, is_http2))) = Box::pin(timeout_at(deadline, open(socket, address, slot))).await

@@ -70,7 +70,8 @@ impl Control {
     }
 
     fn handle(&mut self, request: Request, sockets: Vec<OwnedFd>) -> Reply {
-        let (proxy, mut reply) = (self.proxy, Reply::default());
+        let proxy = self.proxy;
+        let mut reply = Reply::default();
         match request {
             Request::SetTable(mut table) => {
                 let current = proxy.routes.read().clone();
@@ -91,8 +92,8 @@ impl Control {
                 *proxy.routes.write() = Arc::new(routes);
                 drop(current);
                 proxy.counts_by_route.lock().drop_unused_names();
-                (self.reloads, self.reloaded) =
-                    (self.reloads + 1, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+                self.reloads = self.reloads + 1;
+                self.reloaded = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
                 reply.problem = problems.join("; ");
             }
             Request::SetCertificates(certificates, challenges) => {

@@ -72,9 +72,11 @@ impl CountsByRoute {
         self.counts.entry(names).or_insert_with(|| Arc::new(RouteCounts::new(self.threads))).clone()
     }
 
-    /// Drops the names that no route or running request has any longer. Their requests stay in the sums of the other names.
+    /// Drops the names that no route or running request has any longer. Their requests stay in the sums of
+    /// the other names.
     pub(crate) fn drop_unused_names(&mut self) {
-        let (mut used, mut unused) = (BTreeSet::new(), Vec::new());
+        let mut used = BTreeSet::new();
+        let mut unused = Vec::new();
         for (names @ [stack, route, backend], counts) in &self.counts {
             if Arc::strong_count(counts) > 1 {
                 used.extend([[stack.as_str(), "", ""], [stack, route, ""], [stack, "", backend]]);
@@ -82,7 +84,8 @@ impl CountsByRoute {
                 unused.push(names);
             }
         }
-        let (mut former_stacks, mut changes) = (BTreeSet::new(), Vec::new());
+        let mut former_stacks = BTreeSet::new();
+        let mut changes = Vec::new();
         for names @ [stack, route, backend] in unused {
             let [stack, route, backend] = [stack, route, backend].map(String::as_str);
             if !used.contains(&[stack, "", ""]) && former_stacks.len() < MAX_FORMER_STACKS {

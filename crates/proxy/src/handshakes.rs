@@ -31,7 +31,8 @@ pub(crate) struct Handshakes {
     profiles: BTreeMap<String, Arc<Profile>>,
 }
 
-/// Options, prepared for connections. Each has its own keys for tickets, so no session passes from one to another.
+/// Options, prepared for connections. Each has its own keys for tickets, so no session passes from one to
+/// another.
 pub(crate) struct Profile {
     options: TlsOptions,
     /// `None` if the options are unusable, so that their hosts accept no connections.
@@ -70,7 +71,8 @@ impl Handshakes {
             .filter(|profile| profile.options != TlsOptions::default())
     }
 
-    /// Checks that the connection of a request has the options of its host. A client can name another host in the handshake.
+    /// Checks that the connection of a request has the options of its host. A client can name another host in
+    /// the handshake.
     pub(crate) fn check(&self, client: &Client, origin: &Origin) -> Result<(), Refusal> {
         if self.profiles.is_empty() || !origin.is_https && client.slot.entrance == Entrance::Http {
             return Ok(());

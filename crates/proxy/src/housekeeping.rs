@@ -1,4 +1,5 @@
-//! Work by time: writes the access log, closes unused and dead connections to tasks, and ends a process that was replaced.
+//! Work by time: writes the access log, closes unused and dead connections to tasks, and ends a process that
+//! was replaced.
 
 use std::{
     fs::{self, File},

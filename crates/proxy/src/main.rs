@@ -1,4 +1,5 @@
-//! The program `wharf-proxy`. The agent starts it with the path of a socket for its requests, and a directory for the access log.
+//! The program `wharf-proxy`. The agent starts it with the path of a socket for its requests, and a directory
+//! for the access log.
 
 use std::{num::NonZero, os::unix::net::UnixListener, path::PathBuf};
 

@@ -29,7 +29,8 @@ const MAX_PENDING_BYTES: usize = 16 << 20;
 const MAX_PATH_LENGTH: usize = 1024;
 const METHODS: [&str; 7] = ["GET", "POST", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"];
 
-/// Data of a request for the access log and metrics. It is recorded when this is dropped, so also if the client leaves.
+/// Data of a request for the access log and metrics. It is recorded when this is dropped, so also if the
+/// client leaves.
 pub(crate) struct Record {
     activity: Activity,
     started: Instant,
@@ -100,12 +101,12 @@ impl Record {
         self.version == Version::HTTP_2
     }
 
-    /// Records that the client has taken what there was of the response, and whether there is more. Only HTTP/2 needs this, because
-    /// the kernel does not see its clients stall.
+    /// Records that the client has taken what there was of the response, and whether there is more. Only
+    /// HTTP/2 needs this, because the kernel does not see its clients stall.
     pub(crate) fn set_waiting(&mut self, is_waiting: bool) {
         if self.is_http2() {
-            let (client, was_waiting) =
-                (&self.activity.0, std::mem::replace(&mut self.is_waiting, is_waiting));
+            let client = &self.activity.0;
+            let was_waiting = std::mem::replace(&mut self.is_waiting, is_waiting);
             client.taken_parts.fetch_add(was_waiting.into(), Relaxed);
             client
                 .waiting_responses
@@ -117,7 +118,8 @@ impl Record {
         self.protocol == "grpc"
     }
 
-    /// Writes a line of JSON with the names that Traefik's access log has. The query is left out, because it may have secrets.
+    /// Writes a line of JSON with the names that Traefik's access log has. The query is left out, because it
+    /// may have secrets.
     fn write_line(&self, line: &mut Vec<u8>, duration: Duration, request_bytes: u64) -> io::Result<()> {
         let add_text = |line: &mut Vec<u8>, start: &str, text: &str| {
             line.extend_from_slice(start.as_bytes());
@@ -143,7 +145,9 @@ impl Record {
         let path = self.target.path();
         let end = (0..=path.len().min(MAX_PATH_LENGTH)).rfind(|end| path.is_char_boundary(*end)).unwrap_or(0);
         add_text(line, r#","RequestPath":"#, &path[..end])?;
-        let (status, size, nanos) = (self.status.as_u16(), self.response_bytes, duration.as_nanos());
+        let status = self.status.as_u16();
+        let size = self.response_bytes;
+        let nanos = duration.as_nanos();
         write!(
             line,
             r#","RequestContentSize":{request_bytes},"DownstreamStatus":{status},"DownstreamContentSize":{size},"Duration":{nanos}"#
@@ -178,8 +182,10 @@ pub(crate) fn log_refused_connection(
         let path = serde_json::Value::from(path.rsplit_once(" HTTP/").map_or(path, |(path, _)| path));
         format!(r#","RequestMethod":"{method}","RequestPath":{path}"#)
     });
-    let (time, entrance) = (humantime::format_rfc3339_millis(SystemTime::now()), entrance.name());
-    let (problem, mut log) = (serde_json::Value::from(problem), worker.log.lock());
+    let time = humantime::format_rfc3339_millis(SystemTime::now());
+    let entrance = entrance.name();
+    let problem = serde_json::Value::from(problem);
+    let mut log = worker.log.lock();
     if log.len() < MAX_PENDING_BYTES {
         // Writing to memory cannot fail.
         let _ = writeln!(
@@ -192,9 +198,10 @@ pub(crate) fn log_refused_connection(
 impl Drop for Record {
     fn drop(&mut self) {
         self.set_waiting(false);
-        let (slot, duration) = (&self.activity.0.slot, self.started.elapsed());
-        let (seconds, request_bytes) =
-            (duration.as_secs_f64(), self.upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed)));
+        let slot = &self.activity.0.slot;
+        let duration = self.started.elapsed();
+        let seconds = duration.as_secs_f64();
+        let request_bytes = self.upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed));
         // Clients must not be able to create any number of series.
         let method =
             METHODS.into_iter().find(|known| *known == self.method.as_str()).unwrap_or("EXTENSION_METHOD");

@@ -54,7 +54,8 @@ pub(crate) fn handle(
     let mut record = Box::new(Record::begin(Activity::begin(client), &head, routes.options.access_log));
     let body = RequestBody::new(body, &mut record);
     async move {
-        let (is_http1, is_head) = (head.version < Version::HTTP_2, head.method == Method::HEAD);
+        let is_http1 = head.version < Version::HTTP_2;
+        let is_head = head.method == Method::HEAD;
         let mut response = answer(&routes, head, body, &mut record)
             .await
             .unwrap_or_else(|refusal| refusal.into_response(&mut record));
@@ -91,7 +92,8 @@ async fn answer(
     }
     let upgrade = headers::find_upgrade(&mut head);
     let origin = headers::prepare(&mut head, record.client(), &routes.options)?;
-    (record.host, record.address) = (Some(origin.authority.clone()), origin.address);
+    record.host = Some(origin.authority.clone());
+    record.address = origin.address;
     // Rules may ask for these headers.
     let upgrade = upgrade.map(|(protocol, pending)| {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));

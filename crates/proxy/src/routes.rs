@@ -98,7 +98,8 @@ impl Route {
             .convert_regexes(&|text: &String| compile_regex(text))
             .map_err(report)
             .unwrap_or_else(|()| {
-                // Its requests must not go to a route without its protection, so it keeps all that may be its own.
+                // Its requests must not go to a route without its protection, so it keeps all that may be its
+                // own.
                 let limit_to = |hosts: Vec<&str>| {
                     Rule::Any(hosts.into_iter().map(|host| Rule::Host(host.to_owned())).collect())
                 };
@@ -123,7 +124,8 @@ impl Route {
 }
 
 impl Routes {
-    /// Prepares a table. Routes that have not changed keep their state. Also returns the problems of new routes.
+    /// Prepares a table. Routes that have not changed keep their state. Also returns the problems of new
+    /// routes.
     pub(crate) fn compile(
         table: Table,
         previous: &Routes,
@@ -158,7 +160,8 @@ impl Routes {
         (routes, problems)
     }
 
-    /// Returns why load balancers should send no requests to this node. A table that cannot be read leaves no routes.
+    /// Returns why load balancers should send no requests to this node. A table that cannot be read leaves no
+    /// routes.
     pub(crate) fn find_unhealthy_reason(&self) -> Option<&'static str> {
         if self.is_draining { Some("draining") } else { self.all.is_empty().then_some("no routes") }
     }

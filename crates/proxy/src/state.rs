@@ -36,7 +36,8 @@ pub(crate) struct Proxy {
     pub(crate) is_retiring: AtomicBool,
 }
 
-/// Thread for connections. A request stays on one thread from its client to its task, which saves waking others.
+/// Thread for connections. A request stays on one thread from its client to its task, which saves waking
+/// others.
 pub(crate) struct Worker {
     pub(crate) index: usize,
     pub(crate) runtime: Handle,

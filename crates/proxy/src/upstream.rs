@@ -80,7 +80,9 @@ async fn try_tasks(
     mut sample: Option<&mut Sample>,
 ) -> Result<Response<ResponseBody>, Refusal> {
     let thread = record.client().slot.worker.index;
-    let (mut failures, mut may_reuse, mut waiting_since) = (0, true, None);
+    let mut failures = 0;
+    let mut may_reuse = true;
+    let mut waiting_since = None;
     let mut refusal = None;
     let mut slot = None;
     if !delivery.is_of_monitor {
@@ -122,9 +124,10 @@ async fn try_tasks(
         record.server = Some(server.clone());
         let uses_http2 = (delivery.uses_grpc || server.scheme == Scheme::H2c)
             && !request.headers().contains_key(header::UPGRADE);
-        let result = match uses_http2 {
-            true => Box::pin(http2::send(&server, thread, may_reuse, request)).await,
-            false => http1::send(&server, thread, may_reuse, request).await,
+        let result = if uses_http2 {
+            Box::pin(http2::send(&server, thread, may_reuse, request)).await
+        } else {
+            http1::send(&server, thread, may_reuse, request).await
         };
         request = match (result, copy) {
             (Ok(response), _) => return Ok(response),
@@ -139,7 +142,8 @@ async fn try_tasks(
                     "cannot connect to the task at {}: {error}; check that it listens at this port on all addresses",
                     server.address_text
                 );
-                (refusal, failures) = (Some(Refusal::new(status, cause)), failures + 1);
+                refusal = Some(Refusal::new(status, cause));
+                failures = failures + 1;
                 *request
             }
             (Err(Failure::Unsent(request)), _) => {
@@ -177,8 +181,9 @@ async fn try_tasks(
 
 fn copy_head(request: &Request<RequestBody>) -> Request<RequestBody> {
     let mut copy = Request::new(RequestBody::default());
-    (*copy.method_mut(), *copy.uri_mut(), *copy.headers_mut()) =
-        (request.method().clone(), request.uri().clone(), request.headers().clone());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.headers_mut() = request.headers().clone();
     copy
 }
 

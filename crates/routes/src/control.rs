@@ -1,4 +1,5 @@
-//! Messages between an agent and its proxy. A proxy keeps running while its agent is upgraded, so they must stay compatible.
+//! Messages between an agent and its proxy. A proxy keeps running while its agent is upgraded, so they must
+//! stay compatible.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 
@@ -8,16 +9,18 @@ use crate::table::Table;
 
 /// Upper limits of the buckets for the duration of requests, in seconds. They are the same as in Traefik.
 pub const DURATION_BUCKETS: [f64; 4] = [0.1, 0.3, 1.2, 5.0];
-/// Times in milliseconds by which the answers of canaries are compared. Each is about 1.4 times the one before.
+/// Times in milliseconds by which the answers of canaries are compared. Each is about 1.4 times the one
+/// before.
 pub const ANSWER_TIMES: [u64; 16] =
     [70, 100, 140, 200, 280, 400, 560, 800, 1_100, 1_600, 2_200, 3_200, 4_500, 6_400, 9_000, 13_000];
 
 /// Names of the files with the access log, the newest first.
 pub const LOG_FILES: [&str; 2] = ["access.log", "access.log.1"];
-/// Name of the socket beside these files at which the agent takes connections for the console. Unlike a port, no other program
-/// can take it over while the agent restarts.
+/// Name of the socket beside these files at which the agent takes connections for the console. Unlike a port,
+/// no other program can take it over while the agent restarts.
 pub const CONSOLE_SOCKET: &str = "console.sock";
-/// Name of the socket beside these files to which a proxy sends a datagram when a request waits for a sleeping service.
+/// Name of the socket beside these files to which a proxy sends a datagram when a request waits for a
+/// sleeping service.
 pub const WAKE_SOCKET: &str = "wake.sock";
 /// Size at which a proxy begins a new file.
 pub const MAX_LOG_BYTES: u64 = 16 << 20;
@@ -33,7 +36,8 @@ pub enum Request {
     SetCertificates(Vec<Certificate>, Vec<Challenge>),
     /// Replace the tasks that get requests.
     SetServers(Servers),
-    /// Accept connections at the sockets that come with this request, and at no others. Each has one of these roles.
+    /// Accept connections at the sockets that come with this request, and at no others. Each has one of these
+    /// roles.
     Listen(Vec<Entrance>),
     /// Send the listening sockets with the reply.
     GetSockets,
@@ -106,7 +110,8 @@ pub struct CanaryShare {
 pub struct Certificate {
     /// Text that is different for each certificate.
     pub id: String,
-    /// Names and wildcards that it is valid for. Without any, it serves the names that have no other certificate.
+    /// Names and wildcards that it is valid for. Without any, it serves the names that have no other
+    /// certificate.
     pub names: Vec<String>,
     /// Of several valid certificates for a name, the one with the highest rank is used.
     pub rank: u32,
@@ -199,7 +204,8 @@ impl Answers {
     }
 }
 
-/// Requests for one service. They count when they begin, so that an overloaded service does not seem to get fewer.
+/// Requests for one service. They count when they begin, so that an overloaded service does not seem to get
+/// fewer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Demand {
     /// Number of requests that have begun.

@@ -23,7 +23,8 @@ const INTERNAL_DOMAINS: [&str; 15] = [
     "example.org",
 ];
 
-/// Returns a host name, an IP address or a wildcard (`*.example.org`) in the form in which requests are compared with it.
+/// Returns a host name, an IP address or a wildcard (`*.example.org`) in the form in which requests are
+/// compared with it.
 ///
 /// # Errors
 /// If the text is none of these.

@@ -86,7 +86,8 @@ impl fmt::Display for Unusable {
 pub struct Declarations {
     /// Routers.
     pub routers: Vec<Router>,
-    /// Routers that are left out. No broader route may serve the requests that they may be meant for. Their receivers have the reason.
+    /// Routers that are left out. No broader route may serve the requests that they may be meant for. Their
+    /// receivers have the reason.
     pub barriers: Vec<Router>,
     /// Backends (Traefik's services), by name. Their pools name no tasks yet.
     pub backends: BTreeMap<String, Result<Backend, Unusable>>,
@@ -246,7 +247,8 @@ fn read_traefik_labels(mut labels: Options<'_>, found: &mut Declarations) {
             return found.barriers.extend(barriers);
         }
     }
-    let (docker, swarm) = (labels.take("traefik.docker.network"), labels.take("traefik.swarm.network"));
+    let docker = labels.take("traefik.docker.network");
+    let swarm = labels.take("traefik.swarm.network");
     found.network = swarm.or(docker).map(str::to_owned);
     // Traefik needs these to avoid failed requests during updates.
     labels.ignore(&["traefik.docker.lbswarm", "traefik.swarm.lbswarm"]);
@@ -263,7 +265,8 @@ fn read_traefik_labels(mut labels: Options<'_>, found: &mut Declarations) {
         found.middlewares.insert(name, note_problem(middleware, problems));
     }
     let routers = labels.take_groups("traefik.http.routers.");
-    // Traefik would create a router with its `defaultRule`. For a service that only defines middlewares, nobody wants that.
+    // Traefik would create a router with its `defaultRule`. For a service that only defines middlewares,
+    // nobody wants that.
     let exposing_label = backend_label.or(enabling_label.filter(|_| found.middlewares.is_empty()));
     if let Some(label) = exposing_label.filter(|_| routers.is_empty() && found.routers.is_empty()) {
         problems.push(LabelProblem::new(
@@ -301,7 +304,8 @@ fn note_problem<T>(result: Result<T, LabelProblem>, problems: &mut Vec<LabelProb
     })
 }
 
-/// Returns a reference to a middleware or backend without the name of Traefik's provider: `auth` for `auth@docker`.
+/// Returns a reference to a middleware or backend without the name of Traefik's provider: `auth` for
+/// `auth@docker`.
 fn strip_provider(reference: &str) -> String {
     reference.split('@').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
@@ -312,7 +316,8 @@ fn parse_middleware_reference(text: &str) -> Result<String> {
     Ok(strip_provider(text) + if text.ends_with(FILE_SUFFIX) { FILE_SUFFIX } else { "" })
 }
 
-/// Returns the name in a reference to a middleware, and whether the reference asks for one of Traefik's files.
+/// Returns the name in a reference to a middleware, and whether the reference asks for one of Traefik's
+/// files.
 #[must_use]
 pub fn split_reference(reference: &str) -> (&str, bool) {
     reference.strip_suffix(FILE_SUFFIX).map_or((reference, false), |name| (name, true))

@@ -1,4 +1,5 @@
-//! Routes by host name: what labels declare, and what the proxy of a node needs to serve it. The crate does no I/O.
+//! Routes by host name: what labels declare, and what the proxy of a node needs to serve it. The crate does
+//! no I/O.
 //!
 //! * [`labels`]: reads Traefik's labels and Wharf's short form
 //! * [`rule`]: conditions that select the requests of a route; [`host`]: host names

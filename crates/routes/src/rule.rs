@@ -44,7 +44,8 @@ pub enum Rule<R = String> {
 }
 
 impl<R> Rule<R> {
-    /// Returns names and wildcards that cover every host whose requests can match. Returns `None` if any host can.
+    /// Returns names and wildcards that cover every host whose requests can match. Returns `None` if any host
+    /// can.
     #[must_use]
     pub fn find_host_limit(&self) -> Option<Vec<&str>> {
         match self {

@@ -108,7 +108,8 @@ pub struct BasicAuth {
     pub user_header: Option<String>,
 }
 
-/// Secret or config with users. A table only names it, because the leader derives tables without the key of secrets.
+/// Secret or config with users. A table only names it, because the leader derives tables without the key of
+/// secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsersFile {
     /// Its path in a container. Labels only give this field.

@@ -41,14 +41,15 @@ pub struct Table {
     /// Settings for the handshakes of TLS.
     #[serde(skip_serializing_if = "Handshakes::is_empty")]
     pub handshakes: Handshakes,
-    /// True if the node is drained or shuts down. Its agent sets this, because an older proxy could not read a new request.
+    /// True if the node is drained or shuts down. Its agent sets this, because an older proxy could not read
+    /// a new request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
 }
 
 impl Table {
-    /// Returns the table for the agents of feature level 5, if it differs. They cannot read a table with a newer kind of step, and
-    /// would ask for no certificates of clients.
+    /// Returns the table for the agents of feature level 5, if it differs. They cannot read a table with a
+    /// newer kind of step, and would ask for no certificates of clients.
     #[must_use]
     pub fn lower_for_old_agents(&self) -> Option<Table> {
         let is_new = |step: &Step| match step {

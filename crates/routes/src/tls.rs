@@ -1,5 +1,5 @@
-//! Settings for the handshake of TLS, as Traefik's `tls.options` have them. They belong to hosts, because a proxy has to choose them
-//! before it sees a request.
+//! Settings for the handshake of TLS, as Traefik's `tls.options` have them. They belong to hosts, because a
+//! proxy has to choose them before it sees a request.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Measures the size of a log line and the CPU time for writing and compressing it, for both formats of logs on disk.
+//! Measures the size of a log line and the CPU time for writing and compressing it, for both formats of logs
+//! on disk.
 //!
 //! `cargo run --release -p wharf-runtime --example log_formats`
 
@@ -27,7 +28,9 @@ fn main() -> std::io::Result<()> {
     // A line is written about every millisecond.
     let time_of = |n: usize| 1_800_000_000_000_000_000 + n as u64 * 1_000_003;
 
-    let (mut out, no_attributes, began) = (Vec::new(), BTreeMap::new(), Instant::now());
+    let mut out = Vec::new();
+    let no_attributes = BTreeMap::new();
+    let began = Instant::now();
     for (n, line) in lines.iter().enumerate() {
         json::encode(&mut out, Stream::Stdout, line.as_bytes(), &no_attributes, time_of(n));
     }
@@ -37,7 +40,8 @@ fn main() -> std::io::Result<()> {
         began.elapsed() / lines.len() as u32
     );
 
-    let (mut out, began) = (Vec::new(), Instant::now());
+    let mut out = Vec::new();
+    let began = Instant::now();
     for (n, line) in lines.iter().enumerate() {
         let file_offset = out.len() as u64;
         frame::encode(&mut out, file_offset, Stream::Stdout, line.as_bytes(), time_of(n));
@@ -49,7 +53,8 @@ fn main() -> std::io::Result<()> {
     );
 
     let dir = tempfile::tempdir()?;
-    let (plain, packed) = (dir.path().join("plain"), dir.path().join("packed"));
+    let plain = dir.path().join("plain");
+    let packed = dir.path().join("packed");
     std::fs::write(&plain, &out)?;
     let began = Instant::now();
     archive::compress(&plain, &packed)?;

@@ -1,8 +1,8 @@
 //! Measures how long it takes to start containers, first one at a time and then N at the same time.
 //!
-//! `cargo build --release -p wharf-runtime && cargo run --release -p wharf-runtime --example start_many -- 50`
-//! (run it as root; uses /bin/busybox; an optional second argument is the program of another OCI runtime, such as
-//! /usr/sbin/runc)
+//! `cargo build --release -p wharf-runtime && cargo run --release -p wharf-runtime --example start_many --
+//! 50` (run it as root; uses /bin/busybox; an optional second argument is the program of another OCI runtime,
+//! such as /usr/sbin/runc)
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ use wharf_runtime::host::HostFacts;
 use wharf_runtime::runtimes::Runtimes;
 use wharf_runtime::spec::{ContainerSpec, Resources};
 
-/// Parent cgroup of the started containers. With cgroup v1, this program enters it too, so that its CPU time is
-/// counted.
+/// Parent cgroup of the started containers. With cgroup v1, this program enters it too, so that its CPU time
+/// is counted.
 const PARENT_CGROUP: &str = "/wharf-start-many";
 
 fn main() -> anyhow::Result<()> {
@@ -93,7 +93,8 @@ async fn measure(shims: &Shims, rootfs: &Path, count: usize) -> anyhow::Result<(
     let mut tasks = tokio::task::JoinSet::new();
     for n in 0..count {
         // `create` also starts the container.
-        let (shims, request) = (shims.clone(), new_request(rootfs, n));
+        let shims = shims.clone();
+        let request = new_request(rootfs, n);
         tasks.spawn(async move { shims.create(request).await });
     }
     while let Some(result) = tasks.join_next().await {
@@ -162,7 +163,8 @@ fn print_memory(shims: &Shims) -> anyhow::Result<()> {
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let read = |file: &str| std::fs::read_to_string(entry.path().join(file)).unwrap_or_default();
         // The command line of a shim is `wharf-shim run BUNDLE`, with the bundle in the run directory.
-        let (command, run_dir) = (read("cmdline"), shims.run_dir());
+        let command = read("cmdline");
+        let run_dir = shims.run_dir();
         if command.split('\0').nth(1) == Some("run") && command.contains(&*run_dir.to_string_lossy()) {
             let status = read("status");
             let field = |name: &str| -> u64 {

@@ -1,8 +1,8 @@
-//! First process of a container with `init: true`. It starts the command, forwards signals to it, reaps orphans, and
-//! exits with the command's exit code. Usage: `init -- COMMAND [ARGUMENT...]`.
+//! First process of a container with `init: true`. It starts the command, forwards signals to it, reaps
+//! orphans, and exits with the command's exit code. Usage: `init -- COMMAND [ARGUMENT...]`.
 //!
-//! Descriptor 3 may be a pipe from the program that starts the container. Init writes the reason to it if the command
-//! cannot be started, and otherwise closes it once the command runs.
+//! Descriptor 3 may be a pipe from the program that starts the container. Init writes the reason to it if the
+//! command cannot be started, and otherwise closes it once the command runs.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind, Write};
@@ -39,8 +39,8 @@ unsafe extern "C" {
 }
 
 fn main() {
-    // Must come first: if the caller passed no pipe, the next file that this process opens gets the pipe's descriptor
-    // number.
+    // Must come first: if the caller passed no pipe, the next file that this process opens gets the pipe's
+    // descriptor number.
     let report = take_report_pipe();
     let mut args = std::env::args_os().skip(1).skip_while(|a| a == "--");
     let Some(program) = args.next() else {
@@ -56,13 +56,14 @@ fn main() {
     }
     let mut command = Command::new(&program);
     command.args(args);
-    // SAFETY: runs between fork and exec, and only makes system calls with plain numbers and a set copied into the
-    // closure.
+    // SAFETY: runs between fork and exec, and only makes system calls with plain numbers and a set copied
+    // into the closure.
     unsafe {
         command.pre_exec(move || {
-            // Makes the command the only process in the terminal's foreground group. Otherwise a key such as Ctrl-C
-            // would signal this process too, which forwards the signal a second time. Fails without a terminal. Signals
-            // stay blocked until then, because a background process that calls tcsetpgrp would be stopped.
+            // Makes the command the only process in the terminal's foreground group. Otherwise a key such as
+            // Ctrl-C would signal this process too, which forwards the signal a second time. Fails without a
+            // terminal. Signals stay blocked until then, because a background process that calls tcsetpgrp
+            // would be stopped.
             setpgid(0, 0);
             tcsetpgrp(0, getpid());
             sigprocmask(SIG_SETMASK, &raw const previously_blocked, std::ptr::null_mut());

@@ -1,5 +1,5 @@
-//! Interface between the node agent and container runtimes: `client::Shims` implements it, and the agent's tests use a
-//! fake. A shim is the process that supervises one container. It outlives the agent.
+//! Interface between the node agent and container runtimes: `client::Shims` implements it, and the agent's
+//! tests use a fake. A shim is the process that supervises one container. It outlives the agent.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,58 +17,63 @@ use crate::spec::{ContainerSpec, Resources, User};
 /// Runs, inspects and removes containers. All calls except `create` identify the container by its id.
 #[async_trait]
 pub trait ContainerRuntime: Send + Sync + 'static {
-    /// Announces that a container will be created soon. The implementation may start slow kernel work in advance.
+    /// Announces that a container will be created soon. The implementation may start slow kernel work in
+    /// advance.
     fn prepare_create(&self) {}
 
-    /// Creates and starts a container, and returns once its process runs. A failed call leaves nothing behind.
+    /// Creates and starts a container, and returns once its process runs. A failed call leaves nothing
+    /// behind.
     async fn create(&self, request: CreateRequest) -> Result<Started, CreateError>;
 
-    /// Starts a command in a running container, and returns once it runs. All other calls treat the command like a
-    /// container with the id of the request: it has a log and an exit status, and it outlives the agent.
+    /// Starts a command in a running container, and returns once it runs. All other calls treat the command
+    /// like a container with the id of the request: it has a log and an exit status, and it outlives the
+    /// agent.
     async fn create_command(&self, request: CommandRequest) -> Result<Started, CreateError>;
 
     /// Sends a signal to the container's first process. Succeeds if the process has exited already.
     async fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError>;
 
-    /// Sends `signal`, waits up to `grace` for the container to exit, then kills all its processes, and its shim too if
-    /// that hangs. Returns the same as [`Self::wait`]. Succeeds if the container has exited already.
+    /// Sends `signal`, waits up to `grace` for the container to exit, then kills all its processes, and its
+    /// shim too if that hangs. Returns the same as [`Self::wait`]. Succeeds if the container has exited
+    /// already.
     ///
-    /// If the container was asked to stop before, also by an earlier agent process, it gets no second signal and no second
-    /// grace period: it is killed when the first of the periods ends.
+    /// If the container was asked to stop before, also by an earlier agent process, it gets no second signal
+    /// and no second grace period: it is killed when the first of the periods ends.
     async fn stop(&self, id: &str, signal: StopSignal, grace: Duration) -> Result<Exit, RuntimeError>;
 
     /// Returns how a container was asked to stop, until it is deleted. Returns `None` if it was not.
     fn stop_request(&self, id: &str) -> Option<StopRequest>;
 
-    /// Waits until the container has exited and none of its processes is alive. The result stays available until
-    /// `delete`.
+    /// Waits until the container has exited and none of its processes is alive. The result stays available
+    /// until `delete`.
     async fn wait(&self, id: &str) -> Result<Exit, RuntimeError>;
 
-    /// Removes everything of a container except its logs, and kills the container first if it runs. Succeeds if the
-    /// container does not exist.
+    /// Removes everything of a container except its logs, and kills the container first if it runs. Succeeds
+    /// if the container does not exist.
     async fn delete(&self, id: &str) -> Result<(), RuntimeError>;
 
     /// Removes the logs of a deleted container.
     async fn remove_logs(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Lists all containers, including those that a previous agent process started. A container whose shim was killed
-    /// is killed too and reported as [`Status::Exited`] with [`Exit::lost`]. A container whose shim hangs delays the
-    /// list by a few seconds at most; its status is then read from its files.
+    /// Lists all containers, including those that a previous agent process started. A container whose shim
+    /// was killed is killed too and reported as [`Status::Exited`] with [`Exit::lost`]. A container whose
+    /// shim hangs delays the list by a few seconds at most; its status is then read from its files.
     async fn list(&self) -> Result<Vec<ListedContainer>, RuntimeError>;
 
     /// Returns a container's status, as in [`Self::list`].
     async fn status(&self, id: &str) -> Result<Status, RuntimeError>;
 
-    /// Checks that the shim of a running container responds. [`RuntimeError::Hung`] describes a shim that does not.
+    /// Checks that the shim of a running container responds. [`RuntimeError::Hung`] describes a shim that
+    /// does not.
     async fn probe(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Runs a command in a running container and waits for it to exit. After `timeout` the command and all processes
-    /// that it started are killed. The time counts only while the command runs in the container and the agent itself is
-    /// not delayed.
+    /// Runs a command in a running container and waits for it to exit. After `timeout` the command and all
+    /// processes that it started are killed. The time counts only while the command runs in the container and
+    /// the agent itself is not delayed.
     async fn exec(&self, id: &str, command: ExecSpec, timeout: Duration) -> Result<ExecOutput, RuntimeError>;
 
-    /// Starts a command in a running container and returns its input and output streams. If they are dropped, the
-    /// command continues and its output is discarded. Its input ends, which stops some commands.
+    /// Starts a command in a running container and returns its input and output streams. If they are dropped,
+    /// the command continues and its output is discarded. Its input ends, which stops some commands.
     async fn exec_interactive(
         &self,
         id: &str,
@@ -76,8 +81,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         stdio: Stdio,
     ) -> Result<Streams, RuntimeError>;
 
-    /// Connects to the input and output of a container's first process. Output starts at the current position, or at
-    /// the first byte if the container waits for a client.
+    /// Connects to the input and output of a container's first process. Output starts at the current
+    /// position, or at the first byte if the container waits for a client.
     async fn attach(&self, id: &str, options: AttachOptions) -> Result<Streams, RuntimeError>;
 
     /// Changes the size of a container's terminal. Does nothing if the container has none.
@@ -86,7 +91,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Starts a command in a running container and returns without waiting for it. Its output is discarded.
     async fn exec_detached(&self, id: &str, command: ExecSpec, tty: bool) -> Result<(), RuntimeError>;
 
-    /// Lists the owners of the commands that still have processes in a container, also from before a restart of the agent.
+    /// Lists the owners of the commands that still have processes in a container, also from before a restart
+    /// of the agent.
     async fn list_command_owners(&self, id: &str) -> Result<Vec<String>, RuntimeError>;
 
     /// Kills the commands of an owner in a container, and the processes that they have started.
@@ -95,7 +101,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Lists the processes of a running container, as the node sees them.
     async fn processes(&self, id: &str) -> Result<Vec<ProcessInfo>, RuntimeError>;
 
-    /// Returns whether a process of the node belongs to a running container. This includes the commands in it.
+    /// Returns whether a process of the node belongs to a running container. This includes the commands in
+    /// it.
     async fn has_process(&self, id: &str, pid: i32) -> bool {
         self.processes(id).await.is_ok_and(|processes| processes.iter().any(|process| process.pid == pid))
     }
@@ -106,8 +113,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Returns the process, the cgroup and the pause state of a running container.
     async fn inspect(&self, id: &str) -> Result<RunningContainer, RuntimeError>;
 
-    /// Pauses or resumes all processes of a container. Succeeds if the container is in that state already. `stop`,
-    /// `delete` and SIGKILL work on a paused container; commands in it are refused.
+    /// Pauses or resumes all processes of a container. Succeeds if the container is in that state already.
+    /// `stop`, `delete` and SIGKILL work on a paused container; commands in it are refused.
     async fn set_paused(&self, id: &str, paused: bool) -> Result<(), RuntimeError>;
 
     /// Replaces the limits of a running container's cgroup. Absent limits are removed.
@@ -180,7 +187,8 @@ pub struct Exit {
 pub enum StopSignal {
     /// The container's own stop signal.
     Own(i32),
-    /// Signal that a user has chosen for this request. It is also sent if the container has got a different one before.
+    /// Signal that a user has chosen for this request. It is also sent if the container has got a different
+    /// one before.
     Chosen(i32),
 }
 
@@ -226,8 +234,8 @@ pub struct ExecSpec {
     pub user: Option<User>,
     /// Run with all capabilities that the host can grant.
     pub privileged: bool,
-    /// The command changes nothing, as health checks do. When it times out, its child processes are killed first and it
-    /// gets a moment to reap them, so that the container's first process inherits none.
+    /// The command changes nothing, as health checks do. When it times out, its child processes are killed
+    /// first and it gets a moment to reap them, so that the container's first process inherits none.
     pub is_read_only: bool,
     /// Owner of an interactive or detached command, for [`ContainerRuntime::kill_commands`].
     pub owner: Option<String>,
@@ -246,12 +254,14 @@ impl ExecSpec {
 pub struct AttachOptions {
     /// Connect the client's input, if the container keeps its input open.
     pub input: bool,
-    /// The client owns the container. Output waits until this client has read it. Input ends when this client drops the
-    /// streams without detaching, but a terminal stays open. Other clients miss output that they do not read in time.
+    /// The client owns the container. Output waits until this client has read it. Input ends when this client
+    /// drops the streams without detaching, but a terminal stays open. Other clients miss output that they do
+    /// not read in time.
     pub owner: bool,
     /// The container's input stays open for other clients when the input of this owner ends.
     pub shares_input: bool,
-    /// Another client attaches next. If the container's output waits for a client, it waits for that client too.
+    /// Another client attaches next. If the container's output waits for a client, it waits for that client
+    /// too.
     pub more_follow: bool,
 }
 
@@ -331,7 +341,8 @@ pub struct Stats {
     pub bytes_read: u64,
     /// Bytes written to block devices.
     pub bytes_written: u64,
-    /// Traffic by interface of the container, without loopback. Empty if the container uses the node's network.
+    /// Traffic by interface of the container, without loopback. Empty if the container uses the node's
+    /// network.
     pub interfaces: BTreeMap<String, InterfaceStats>,
     /// CPU time of all processes of the node, including idle time, in nanoseconds since its start.
     pub node_cpu_nanos: u64,
@@ -443,8 +454,8 @@ pub enum RuntimeError {
     /// The container's shim does not respond.
     #[error("{0}")]
     Hung(String),
-    /// The node is overloaded: the agent could not observe the command for the length of its timeout, because the
-    /// command was started late or the agent did not get to run.
+    /// The node is overloaded: the agent could not observe the command for the length of its timeout, because
+    /// the command was started late or the agent did not get to run.
     #[error("the node is too busy to run the command and observe its result")]
     NodeOverloaded,
     /// The command is missing in the container or cannot be executed.

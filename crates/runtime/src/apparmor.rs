@@ -1,5 +1,5 @@
-//! AppArmor profiles of containers. A process without a profile gets the machine's profile for each path that it
-//! executes, although the file at this path is the container's.
+//! AppArmor profiles of containers. A process without a profile gets the machine's profile for each path that
+//! it executes, although the file at this path is the container's.
 
 use std::fs;
 use std::io::{self, Write};
@@ -19,8 +19,9 @@ const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 /// Files that show that this machine is itself a container, such as one of LXC.
 const CONTAINER_MARKS: [&str; 3] = ["/run/systemd/container", "/run/.containerenv", "/.dockerenv"];
 
-/// Returns whether this process can give profiles to containers. Inside a container, or under a profile of its own, the
-/// kernel may refuse the change of the profile. Containers then inherit the confinement of this process.
+/// Returns whether this process can give profiles to containers. Inside a container, or under a profile of
+/// its own, the kernel may refuse the change of the profile. Containers then inherit the confinement of this
+/// process.
 pub(crate) fn is_usable() -> bool {
     let is_enabled = fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|on| on.starts_with(b"Y"));
     is_enabled
@@ -67,8 +68,8 @@ pub(crate) fn load_default() -> io::Result<()> {
     written
 }
 
-/// Makes sure that a process can get a profile. Tools such as `aa-remove-unknown` unload the default profile, because
-/// it has no file.
+/// Makes sure that a process can get a profile. Tools such as `aa-remove-unknown` unload the default profile,
+/// because it has no file.
 pub(crate) fn ensure_loaded(profile: &str) -> Result<(), String> {
     if is_loaded(profile) {
         return Ok(());

@@ -7,18 +7,20 @@ use async_trait::async_trait;
 
 use crate::api::{CreateError, CreateRequest, RuntimeError, Started};
 
-/// Saves and restores the processes of containers. Files are not part of a checkpoint, except those in a tmpfs.
+/// Saves and restores the processes of containers. Files are not part of a checkpoint, except those in a
+/// tmpfs.
 #[async_trait]
 pub trait Checkpoints: Send + Sync {
-    /// Checks that this node can save and restore containers of the runtime with this name. With `other_node`, also checks that
-    /// it can run the programs of the node that is described there.
+    /// Checks that this node can save and restore containers of the runtime with this name. With
+    /// `other_node`, also checks that it can run the programs of the node that is described there.
     async fn check_support(
         &self,
         runtime: Option<&str>,
         other_node: Option<&Path>,
     ) -> Result<(), RuntimeError>;
 
-    /// Writes to a directory what programs of this node may need: the features of its processor, and its kind of cgroups.
+    /// Writes to a directory what programs of this node may need: the features of its processor, and its kind
+    /// of cgroups.
     async fn describe_node(&self, directory: &Path) -> Result<(), RuntimeError>;
 
     /// Saves a paused container in an empty directory. It stays paused, and cannot be resumed meanwhile.
@@ -46,7 +48,7 @@ pub enum Connections {
 pub struct Restore {
     /// Directory of the checkpoint.
     pub directory: PathBuf,
-    /// For a move: the start time on the old node. The connections are kept, and the processes stand still until
-    /// [`Checkpoints::release`].
+    /// For a move: the start time on the old node. The connections are kept, and the processes stand still
+    /// until [`Checkpoints::release`].
     pub moved: Option<SystemTime>,
 }

@@ -1,5 +1,5 @@
-//! Agent side of the shims: starts one shim per container, sends it requests, and finds running containers after a
-//! restart of the agent. All state is in files.
+//! Agent side of the shims: starts one shim per container, sends it requests, and finds running containers
+//! after a restart of the agent. All state is in files.
 
 mod attach;
 mod bundle;
@@ -64,10 +64,11 @@ pub use init_program::unmount_run_dir;
 
 /// Longest wait for a shim to exit after its container has exited.
 const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Longest wait for a shim to report the exit of a killed container. The shim may first wait 30 s for a client that
-/// reads the output.
+/// Longest wait for a shim to report the exit of a killed container. The shim may first wait 30 s for a
+/// client that reads the output.
 const KILL_TIMEOUT: Duration = Duration::from_secs(40);
-/// Longest wait for the status of one container in a list. A starting agent does nothing else until it has the list.
+/// Longest wait for the status of one container in a list. A starting agent does nothing else until it has
+/// the list.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of containers created at the same time, per CPU. More would only wait for each other in the kernel.
 const CREATES_PER_CPU: usize = 2;
@@ -77,7 +78,8 @@ const CREATES_PER_CPU: usize = 2;
 pub struct ShimsConfig {
     /// Path of the program `wharf-shim`.
     pub shim: PathBuf,
-    /// Directory for the files of running containers. It must be emptied by a reboot, like directories in `/run`.
+    /// Directory for the files of running containers. It must be emptied by a reboot, like directories in
+    /// `/run`.
     pub run_dir: PathBuf,
     /// Directory for logs.
     pub log_dir: PathBuf,
@@ -173,8 +175,8 @@ impl Shims {
         Ok(record.map(Exit::from))
     }
 
-    /// Sends a request to the shim. Returns `None` if the shim has exited. The shim replies immediately to every request
-    /// except `Wait`. If it does not, it hangs, and the error is [`RuntimeError::Hung`].
+    /// Sends a request to the shim. Returns `None` if the shim has exited. The shim replies immediately to
+    /// every request except `Wait`. If it does not, it hangs, and the error is [`RuntimeError::Hung`].
     async fn send_request(&self, id: &str, request: Request) -> Result<Option<Reply>, RuntimeError> {
         let dir = self.inner.dir(id)?;
         let reply = shim_socket::send_request(&dir, &request);
@@ -216,7 +218,8 @@ impl Shims {
         Ok(())
     }
 
-    /// Waits until the shim has exited and no longer writes to the container's files. Kills it after a timeout.
+    /// Waits until the shim has exited and no longer writes to the container's files. Kills it after a
+    /// timeout.
     async fn wait_for_shim(&self, id: &str) -> Result<(), RuntimeError> {
         let dir = self.inner.dir(id)?;
         if tokio::time::timeout(SHIM_EXIT_TIMEOUT, shim_socket::wait_until_closed(&dir)).await.is_err() {
@@ -240,8 +243,8 @@ impl Shims {
         }
     }
 
-    /// Kills processes that have outlived the container's first process. They can do so only if the container shares
-    /// its pid namespace with the node or another container.
+    /// Kills processes that have outlived the container's first process. They can do so only if the container
+    /// shares its pid namespace with the node or another container.
     async fn kill_remaining_processes(&self, id: &str) -> Result<(), RuntimeError> {
         let config = match self.inner.shim_config(id) {
             // The container was deleted meanwhile, after all its processes had been killed.
@@ -374,8 +377,8 @@ impl ContainerRuntime for Shims {
                 if !self.has_no_processes(id).await? {
                     return Err(hung);
                 }
-                // The shim may still be writing the rest of the output. If it does not finish, the exit is never
-                // recorded.
+                // The shim may still be writing the rest of the output. If it does not finish, the exit is
+                // never recorded.
                 if tokio::time::timeout(SHIM_EXIT_TIMEOUT, self.wait_for_exit(id)).await.is_err() {
                     self.kill_hung(id).await?;
                 }
@@ -451,7 +454,8 @@ impl ContainerRuntime for Shims {
         let read = move |inner: &Inner| {
             let mut stats = processes::read_stats(&inner.config.host, &config);
             stats.interfaces = first_process.map(traffic::read_interfaces).unwrap_or_default();
-            (stats.node_cpu_nanos, stats.node_cpus) = (node_stats::read_cpu_nanos(), inner.config.host.cpus);
+            stats.node_cpu_nanos = node_stats::read_cpu_nanos();
+            stats.node_cpus = inner.config.host.cpus;
             stats
         };
         Ok(self.run_blocking(read).await)
@@ -479,7 +483,8 @@ impl ContainerRuntime for Shims {
         if self.recorded_exit(id)?.is_some() {
             return Err(RuntimeError::NotRunning(id.to_owned()));
         }
-        let (config, resources) = (self.inner.shim_config(id)?, resources.clone());
+        let config = self.inner.shim_config(id)?;
+        let resources = resources.clone();
         let update =
             move |inner: &Inner| update::update_limits(&inner.config.host, &config.cgroup_path, &resources);
         self.run_blocking(update).await

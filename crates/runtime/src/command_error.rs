@@ -1,9 +1,10 @@
-//! Classifies errors of other programs, such as OCI runtimes, which exist only as text: a container's program is missing or not
-//! executable, which Docker reports with exit codes of their own, or a disk is full.
+//! Classifies errors of other programs, such as OCI runtimes, which exist only as text: a container's program
+//! is missing or not executable, which Docker reports with exit codes of their own, or a disk is full.
 
 use thiserror::Error;
 
-/// Start of the reason in an error of the shim or an OCI runtime: `exec: "COMMAND": REASON`. Other text may precede it.
+/// Start of the reason in an error of the shim or an OCI runtime: `exec: "COMMAND": REASON`. Other text may
+/// precede it.
 const PREFIX: &str = "exec: \"";
 /// Phrases in the reason if the program does not exist.
 const MISSING: [&str; 2] = ["not found", "no such file"];

@@ -1,6 +1,6 @@
-//! Messages between the agent and the process that supervises an interactive command. They are sent over a socket pair.
-//! The supervisor's first message also carries the command's terminal, if there is one. Each side notices the other's
-//! exit by the end of the stream.
+//! Messages between the agent and the process that supervises an interactive command. They are sent over a
+//! socket pair. The supervisor's first message also carries the command's terminal, if there is one. Each
+//! side notices the other's exit by the end of the stream.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Command lines of the program CRIU, and its errors.
 //!
-//! CRIU runs in the container's network namespace. It then leaves links, addresses and routes to the agent. It also tolerates
-//! protocols that the kernel lacks only there, such as UDP-Lite since Linux 7.1.
+//! CRIU runs in the container's network namespace. It then leaves links, addresses and routes to the agent.
+//! It also tolerates protocols that the kernel lacks only there, such as UDP-Lite since Linux 7.1.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -30,7 +30,8 @@ pub(crate) struct Criu {
 
 impl Criu {
     pub(crate) fn new(program: &Path, action: &[&str], directory: &Path) -> Self {
-        let (mut command, log) = (Command::new(program), directory.join(format!("{}.log", action.join("-"))));
+        let mut command = Command::new(program);
+        let log = directory.join(format!("{}.log", action.join("-")));
         command.args(action).arg("--images-dir").arg(directory).arg("--log-file").arg(&log);
         // Programs choose their instructions when they start, so the next processor must have them all.
         command.args(["-v2", "--cpu-cap=ins"]);
@@ -43,7 +44,8 @@ impl Criu {
         Criu { command, log }
     }
 
-    /// Adds the options that saving and restoring a container have in common. `pid` is a process in its network namespace.
+    /// Adds the options that saving and restoring a container have in common. `pid` is a process in its
+    /// network namespace.
     pub(crate) fn set_container(
         &mut self,
         spec: &Spec,
@@ -83,7 +85,8 @@ impl Criu {
         self.command.arg("--external").arg(option);
     }
 
-    /// Runs CRIU. It is never killed, because that could leave the container's processes with CRIU's code in them.
+    /// Runs CRIU. It is never killed, because that could leave the container's processes with CRIU's code in
+    /// them.
     pub(crate) fn run(mut self) -> Result<()> {
         // CRIU would follow a link with this name. Usually, there is no such file.
         let _ = fs::remove_file(&self.log);
@@ -99,8 +102,8 @@ impl Criu {
     }
 }
 
-/// Returns the mounts whose content belongs to the node, each with its destination and its source. `cgroup` is the directory
-/// of the container's cgroup v2.
+/// Returns the mounts whose content belongs to the node, each with its destination and its source. `cgroup`
+/// is the directory of the container's cgroup v2.
 pub(crate) fn list_node_mounts(spec: &Spec, cgroup: Option<&Path>) -> Vec<(PathBuf, PathBuf)> {
     let mounts = spec.mounts().iter().flatten().filter_map(|mount| {
         let source = match mount.typ().as_deref() {
@@ -113,7 +116,8 @@ pub(crate) fn list_node_mounts(spec: &Spec, cgroup: Option<&Path>) -> Vec<(PathB
     mounts.collect()
 }
 
-/// Returns the name of a mount in a checkpoint. It has none of the characters that separate the parts of CRIU's options.
+/// Returns the name of a mount in a checkpoint. It has none of the characters that separate the parts of
+/// CRIU's options.
 fn to_key(destination: &Path) -> String {
     let bytes = destination.as_os_str().as_bytes().iter();
     bytes

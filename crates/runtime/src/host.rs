@@ -62,8 +62,8 @@ pub struct HostFacts {
     pub thermal_directories: Vec<String>,
 }
 
-/// Support for weights by which containers share the time of block devices. It depends on the I/O schedulers in the
-/// kernel: many kernels have none with weights.
+/// Support for weights by which containers share the time of block devices. It depends on the I/O schedulers
+/// in the kernel: many kernels have none with weights.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IoWeights {
     /// A container can have a weight for all devices.
@@ -140,8 +140,8 @@ impl HostFacts {
         self.user_namespace.is_some_and(|namespace| namespace.is_rootless)
     }
 
-    /// Returns `true` if containers run without their memory limits. A rootless agent rejects such containers instead,
-    /// as it rejects all limits that it cannot set.
+    /// Returns `true` if containers run without their memory limits. A rootless agent rejects such containers
+    /// instead, as it rejects all limits that it cannot set.
     #[must_use]
     pub fn ignores_memory_limits(&self) -> bool {
         !self.has_controller("memory") && !self.is_rootless()
@@ -201,8 +201,8 @@ fn detect_cgroup_mode(mounts: &[CgroupMount]) -> CgroupMode {
     }
 }
 
-/// Returns the cgroup hierarchies in a `mountinfo` file: for each hierarchy, the first mount that shows its root. Lines
-/// have the form `ID PARENT DEVICE ROOT PATH OPTIONS... - TYPE SOURCE OPTIONS`.
+/// Returns the cgroup hierarchies in a `mountinfo` file: for each hierarchy, the first mount that shows its
+/// root. Lines have the form `ID PARENT DEVICE ROOT PATH OPTIONS... - TYPE SOURCE OPTIONS`.
 fn parse_cgroup_mounts(mountinfo: &str) -> Vec<CgroupMount> {
     let mut mounts: Vec<CgroupMount> = Vec::new();
     for line in mountinfo.lines() {
@@ -264,8 +264,8 @@ fn has_swap_accounting(mounts: &[CgroupMount], own_cgroup: &str) -> bool {
     })
 }
 
-/// Returns `true` if swap can be limited with cgroup v2. Without a group that shows it, swap accounting is assumed, which
-/// is the kernel's default. `own_cgroup` is the content of `/proc/self/cgroup`.
+/// Returns `true` if swap can be limited with cgroup v2. Without a group that shows it, swap accounting is
+/// assumed, which is the kernel's default. `own_cgroup` is the content of `/proc/self/cgroup`.
 fn has_v2_swap_accounting(root: &Path, own_cgroup: &str) -> bool {
     let group = find_v2_group(root, own_cgroup, "memory.max");
     group.is_none_or(|group| group.join("memory.swap.max").exists())
@@ -281,8 +281,9 @@ fn find_v2_group(root: &Path, own_cgroup: &str, file: &str) -> Option<PathBuf> {
     own_cgroup.into_iter().chain(entries).find(|group| group.join(file).exists())
 }
 
-/// Detects weights for block devices by the files of the I/O schedulers CFQ (`blkio.weight`) and BFQ, and of the
-/// controller `iocost` (`io.weight`). The agent sets the weights of single devices only with the schedulers.
+/// Detects weights for block devices by the files of the I/O schedulers CFQ (`blkio.weight`) and BFQ, and of
+/// the controller `iocost` (`io.weight`). The agent sets the weights of single devices only with the
+/// schedulers.
 fn detect_io_weights(mounts: &[CgroupMount], own_cgroup: &str) -> IoWeights {
     let has_controller = |m: &&CgroupMount| m.controllers.iter().any(|c| c == "blkio" || c == "io");
     let Some(mount) = mounts.iter().find(has_controller) else { return IoWeights::default() };
@@ -308,8 +309,8 @@ fn find_thermal_directories(cpus: &Path) -> Vec<String> {
     directories.map(|directory| directory.display().to_string()).collect()
 }
 
-/// Returns `true` if real-time tasks can get CPU time by cgroup. This needs cgroup v1 and a kernel built with the
-/// feature.
+/// Returns `true` if real-time tasks can get CPU time by cgroup. This needs cgroup v1 and a kernel built with
+/// the feature.
 fn has_rt_scheduling(mounts: &[CgroupMount]) -> bool {
     let cpu = mounts.iter().find(|m| !m.v2 && m.controllers.iter().any(|c| c == "cpu"));
     cpu.is_some_and(|m| m.path.join("cpu.rt_runtime_us").exists())
@@ -392,7 +393,8 @@ mod tests {
             [CgroupMount { controllers: vec![controller.to_owned()], path, v2 }]
         };
         let add = |file: &str| fs::write(root.path().join(file), "").unwrap();
-        let (v1, v2) = (mount("blkio", false), mount("io", true));
+        let v1 = mount("blkio", false);
+        let v2 = mount("io", true);
         let detect = |mounts: &[CgroupMount]| {
             let IoWeights { total, by_device } = detect_io_weights(mounts, "0::/\n");
             (total, by_device)

@@ -1,5 +1,5 @@
-//! Types for processes whose input and output are connected to a client: a command in a container, or the container's
-//! first process.
+//! Types for processes whose input and output are connected to a client: a command in a container, or the
+//! container's first process.
 
 use std::io;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ pub type Input = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 /// Reads the output of a process.
 pub type Output = Box<dyn AsyncRead + Send + Sync + Unpin>;
 
-/// Streams of a process. Buffers are bounded: a command whose output is not read blocks. A container's first process
-/// blocks only if the client owns the container, see `AttachOptions::owner`.
+/// Streams of a process. Buffers are bounded: a command whose output is not read blocks. A container's first
+/// process blocks only if the client owns the container, see `AttachOptions::owner`.
 pub struct Streams {
     /// Input, if requested. Dropping it closes the process's input, except with a terminal.
     pub input: Option<Input>,
@@ -23,8 +23,8 @@ pub struct Streams {
     pub output: Option<Output>,
     /// Standard error; `None` with a terminal.
     pub error: Option<Output>,
-    /// The output ends after the last byte of the container. Otherwise it may stay open after the process has exited,
-    /// because child processes still hold it.
+    /// The output ends after the last byte of the container. Otherwise it may stay open after the process has
+    /// exited, because child processes still hold it.
     pub has_complete_output: bool,
     /// Process that the streams belong to.
     pub process: Arc<dyn Process>,
@@ -33,7 +33,8 @@ pub struct Streams {
 /// Process with attached streams.
 #[async_trait]
 pub trait Process: Send + Sync {
-    /// Returns the id of a command's process on the node. Returns `None` for the first process of a container.
+    /// Returns the id of a command's process on the node. Returns `None` for the first process of a
+    /// container.
     fn command_pid(&self) -> Option<i32> {
         None
     }

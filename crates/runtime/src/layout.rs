@@ -1,5 +1,5 @@
-//! Files in a container's directory, and the requests and replies on the shim's socket. The agent writes some of the
-//! files and the shim the others.
+//! Files in a container's directory, and the requests and replies on the shim's socket. The agent writes some
+//! of the files and the shim the others.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -28,7 +28,8 @@ pub(crate) const STARTED: &str = "started.json";
 pub(crate) const EXIT: &str = "exit.json";
 /// Request to stop the container, see [`StopRecord`].
 pub(crate) const STOP: &str = "stop.json";
-/// Empty file that exists from before the signal to stop. [`STOP`] is written after it, when the program may have ended.
+/// Empty file that exists from before the signal to stop. [`STOP`] is written after it, when the program may
+/// have ended.
 pub(crate) const STOPPING: &str = "stopping";
 /// Reason why the container could not be created, or not removed completely after its exit.
 pub(crate) const ERROR: &str = "error";
@@ -52,8 +53,8 @@ pub(crate) struct ShimConfig {
     pub(crate) oom_file: Option<PathBuf>,
     /// Path of the container's cgroup, in every hierarchy.
     pub(crate) cgroup_path: PathBuf,
-    /// Root filesystem of the container. It identifies the container's processes on a host without cgroups. Stored as
-    /// `known_by`, its name in earlier versions.
+    /// Root filesystem of the container. It identifies the container's processes on a host without cgroups.
+    /// Stored as `known_by`, its name in earlier versions.
     #[serde(default, rename = "known_by")]
     pub(crate) process_root: Option<PathBuf>,
     pub(crate) tty: bool,
@@ -87,7 +88,8 @@ pub(crate) struct ShimConfig {
     pub(crate) propagations: Vec<(PathBuf, String)>,
     /// Files that the embedded runtime writes before it starts the command, with their content.
     pub(crate) limit_files: Vec<(PathBuf, String)>,
-    /// Bundle of another container, if this shim only supervises a command in it. [`CONFIG`] then describes the process.
+    /// Bundle of another container, if this shim only supervises a command in it. [`CONFIG`] then describes
+    /// the process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) command_in: Option<PathBuf>,
     /// Checkpoint whose processes the container gets instead of its command.
@@ -149,8 +151,8 @@ pub(crate) enum DeviceKind {
     Character,
 }
 
-/// Destination of a container's log. Earlier versions wrote `shim.json` without these fields. The agent can still read
-/// such files, because only shims need the fields.
+/// Destination of a container's log. Earlier versions wrote `shim.json` without these fields. The agent can
+/// still read such files, because only shims need the fields.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct LogConfig {
     #[serde(default)]
@@ -205,10 +207,10 @@ pub(crate) enum Request {
     Signal { signal: i32 },
     /// Returns `Exited` once the container has exited.
     Wait,
-    /// Attaches the client. Descriptors for output, error output and optionally input are sent with the request.
-    /// Returns `Running`. The client stays attached while the connection is open; a byte that the client sends over it
-    /// announces that the client will detach, which leaves the container's input open. The fields are those of
-    /// `api::AttachOptions`.
+    /// Attaches the client. Descriptors for output, error output and optionally input are sent with the
+    /// request. Returns `Running`. The client stays attached while the connection is open; a byte that the
+    /// client sends over it announces that the client will detach, which leaves the container's input open.
+    /// The fields are those of `api::AttachOptions`.
     Attach {
         /// The container waits until this client reads its output, and its input ends with this client.
         owner: bool,
@@ -223,7 +225,8 @@ pub(crate) enum Request {
     Resize { rows: u16, columns: u16 },
 }
 
-/// Reply of the shim: one line of JSON. The shim sends a first reply without a request to the agent that started it.
+/// Reply of the shim: one line of JSON. The shim sends a first reply without a request to the agent that
+/// started it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "status", rename_all = "lowercase")]
 pub(crate) enum Reply {

@@ -26,7 +26,8 @@ pub fn read_clock() -> Duration {
     Duration::new(time.tv_sec.try_into().unwrap_or_default(), time.tv_nsec.try_into().unwrap_or_default())
 }
 
-/// Stores a time of [`read_clock`], or `Duration::MAX` for no limit. The file must be in a directory that a reboot empties.
+/// Stores a time of [`read_clock`], or `Duration::MAX` for no limit. The file must be in a directory that a
+/// reboot empties.
 ///
 /// # Errors
 /// If the file cannot be written.

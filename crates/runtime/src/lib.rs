@@ -1,5 +1,6 @@
-//! Runs containers for the node agent. [`spec`] describes a container, [`api`] is the interface that the agent uses,
-//! `client` starts and finds shims, and `shim` supervises one container in a small process that outlives the agent.
+//! Runs containers for the node agent. [`spec`] describes a container, [`api`] is the interface that the
+//! agent uses, `client` starts and finds shims, and `shim` supervises one container in a small process that
+//! outlives the agent.
 //!
 //! Files of a container, in the run directory of `client::Shims`:
 //!

@@ -8,9 +8,9 @@
 //!
 //! The driver `loki` sends lines to its server and also stores them in the `local` format.
 //!
-//! Readers find a time, or the last lines, without reading everything before them. This assumes that entries are
-//! ordered by time. If the host's clock was set back, a search by time may start too early or too late by the same
-//! amount.
+//! Readers find a time, or the last lines, without reading everything before them. This assumes that entries
+//! are ordered by time. If the host's clock was set back, a search by time may start too early or too late by
+//! the same amount.
 
 pub mod archive;
 mod cursor;
@@ -31,7 +31,8 @@ pub use wharf_cluster::model::LogDriver;
 
 /// Largest length of a line in bytes. A longer line is split, and only its last part ends with a line feed.
 pub const MAX_LINE: usize = 1 << 20;
-/// Largest piece of a line in bytes, for formats and servers that do not accept long lines. The same as in Docker.
+/// Largest piece of a line in bytes, for formats and servers that do not accept long lines. The same as in
+/// Docker.
 pub const MAX_PIECE_SIZE: usize = 16 << 10;
 /// File that marks logs that are not stored on the node.
 pub const ELSEWHERE_FILE: &str = "elsewhere";
@@ -76,7 +77,8 @@ pub struct Entry {
     pub line: Vec<u8>,
     /// The line continues in the next entry of its stream, or ended without a line feed.
     pub partial: bool,
-    /// The entry continues the line of the previous entry. Earlier versions did not set this for pieces of long lines.
+    /// The entry continues the line of the previous entry. Earlier versions did not set this for pieces of
+    /// long lines.
     pub continues: bool,
 }
 

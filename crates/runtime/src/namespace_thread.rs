@@ -5,8 +5,8 @@ use std::io;
 /// Size of the stack of these threads. They only run a few system calls.
 const STACK_BYTES: usize = 128 << 10;
 
-/// Runs a function on a new thread. Entering a namespace affects the whole thread, so nothing else may run on it
-/// afterwards.
+/// Runs a function on a new thread. Entering a namespace affects the whole thread, so nothing else may run on
+/// it afterwards.
 ///
 /// # Errors
 /// If the thread cannot be started, or the function fails.

@@ -1,5 +1,5 @@
-//! Reads the process group and the session of a process. They show which processes a command in a container has
-//! started.
+//! Reads the process group and the session of a process. They show which processes a command in a container
+//! has started.
 
 use std::fs;
 
@@ -15,7 +15,8 @@ pub(crate) fn read_group_and_session(pid: i32) -> Option<(i32, i32)> {
     Some((fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?))
 }
 
-/// Returns the start of a process in clock ticks since the machine's start, or `None` if there is no such process.
+/// Returns the start of a process in clock ticks since the machine's start, or `None` if there is no such
+/// process.
 pub(crate) fn read_start_time(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // Field 22 in proc(5), which counts the pid and the name, too.

@@ -1,6 +1,6 @@
-//! Shim: a small, single-threaded process per container. It runs the OCI runtime, writes the container's output to the
-//! log, records the exit status, handles requests on a socket, and exits after the container. It does not depend on the
-//! agent. Only a container with a lease has a second thread, which enforces it.
+//! Shim: a small, single-threaded process per container. It runs the OCI runtime, writes the container's
+//! output to the log, records the exit status, handles requests on a socket, and exits after the container.
+//! It does not depend on the agent. Only a container with a lease has a second thread, which enforces it.
 //!
 //! ```text
 //!             started.json            exit.json
@@ -12,8 +12,9 @@
 //! ```
 //!
 //! The shim writes each file before it reports the new state, because the agent may be restarting, and then
-//! learns the state from the files. The shim deletes the container only after it has recorded the exit, because
-//! the cgroup shows whether memory ran out. `run` takes these steps, and `supervise` is the loop of `running`.
+//! learns the state from the files. The shim deletes the container only after it has recorded the exit,
+//! because the cgroup shows whether memory ran out. `run` takes these steps, and `supervise` is the loop of
+//! `running`.
 
 mod attach;
 mod capabilities;

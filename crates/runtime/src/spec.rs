@@ -1,5 +1,5 @@
-//! Description of a container as plain data. The agent creates it from a task, an image and a network namespace, and
-//! [`build_oci_spec`] converts it to an OCI runtime spec.
+//! Description of a container as plain data. The agent creates it from a task, an image and a network
+//! namespace, and [`build_oci_spec`] converts it to an OCI runtime spec.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,8 +44,8 @@ pub use wharf_cluster::model::{
     BlockIo, CgroupNamespace, DeviceRate, DeviceWeight, IpcMode, Propagation, Seccomp, Submounts,
 };
 
-/// Description of a container. [`ContainerSpec::new`] sets Docker's defaults, except that processes cannot gain
-/// privileges. `default()` is only the empty description that it starts from.
+/// Description of a container. [`ContainerSpec::new`] sets Docker's defaults, except that processes cannot
+/// gain privileges. `default()` is only the empty description that it starts from.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ContainerSpec {
     /// Container id: letters, digits and `_.-`, at most 64 bytes. Unique on the node.
@@ -56,7 +56,8 @@ pub struct ContainerSpec {
     pub read_only: bool,
     /// Command and arguments; `args[0]` is looked up in the container's `PATH`.
     pub args: Vec<String>,
-    /// Environment as `KEY=value`. `PATH`, `HOSTNAME`, `HOME` and, with a terminal, `TERM` are added if missing.
+    /// Environment as `KEY=value`. `PATH`, `HOSTNAME`, `HOME` and, with a terminal, `TERM` are added if
+    /// missing.
     pub env: Vec<String>,
     /// Working directory; created if it does not exist.
     pub cwd: PathBuf,
@@ -72,7 +73,8 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     /// Capabilities added to Docker's default set, with or without `CAP_`; `ALL` adds all.
     pub cap_add: Vec<String>,
-    /// Capabilities removed from the set, with or without `CAP_`; `ALL` removes all except those in `cap_add`.
+    /// Capabilities removed from the set, with or without `CAP_`; `ALL` removes all except those in
+    /// `cap_add`.
     pub cap_drop: Vec<String>,
     /// Resource limits of the process.
     pub ulimits: Vec<Ulimit>,
@@ -84,7 +86,8 @@ pub struct ContainerSpec {
     pub block_io: BlockIo,
     /// Network namespace.
     pub network: Network,
-    /// Namespace for shared memory, semaphores and message queues. [`SharedNamespaces::ipc`] replaces a private one.
+    /// Namespace for shared memory, semaphores and message queues. [`SharedNamespaces::ipc`] replaces a
+    /// private one.
     #[serde(with = "crate::stored_keyword")]
     pub ipc: IpcMode,
     /// Use the host's pid namespace.
@@ -98,8 +101,8 @@ pub struct ContainerSpec {
     pub devices: Vec<Device>,
     /// Rules of the devices cgroup, such as `c 189:* rmw`.
     pub device_rules: Vec<String>,
-    /// Grant all capabilities and devices of the host, without a system call filter, masked paths or read-only kernel
-    /// files.
+    /// Grant all capabilities and devices of the host, without a system call filter, masked paths or
+    /// read-only kernel files.
     pub privileged: bool,
     /// Absolute path of the parent cgroup, such as `/wharf/node-1`.
     pub cgroup_parent: String,
@@ -107,8 +110,8 @@ pub struct ContainerSpec {
     pub no_new_privileges: bool,
     /// System call filter.
     pub seccomp: Seccomp,
-    /// Name of the AppArmor profile, or `unconfined`. If absent, a container that is not privileged has the default
-    /// profile. Hosts without AppArmor ignore it, as in Docker.
+    /// Name of the AppArmor profile, or `unconfined`. If absent, a container that is not privileged has the
+    /// default profile. Hosts without AppArmor ignore it, as in Docker.
     #[serde(default)]
     pub apparmor: Option<String>,
     /// Neither mask parts of `/proc` and `/sys` nor make them read-only.

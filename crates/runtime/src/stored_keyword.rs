@@ -1,5 +1,5 @@
-//! Stores an enum of the cluster's model as its keyword, for `#[serde(with = …)]`. The replicated state has the names of
-//! the variants instead, but files on nodes have keywords since version 0.1.
+//! Stores an enum of the cluster's model as its keyword, for `#[serde(with = …)]`. The replicated state has
+//! the names of the variants instead, but files on nodes have keywords since version 0.1.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};

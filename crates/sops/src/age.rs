@@ -1,4 +1,5 @@
-//! The part of age (<https://age-encryption.org/v1>) that SOPS needs: X25519 keys, and armoured files of one chunk.
+//! The part of age (<https://age-encryption.org/v1>) that SOPS needs: X25519 keys, and armoured files of one
+//! chunk.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -17,7 +18,8 @@ use x25519_dalek::{PublicKey, StaticSecret};
 use crate::{DataKey, Error};
 
 const IDENTITY_PREFIX: &str = "age-secret-key-";
-/// Largest size of an encrypted data key in bytes. SOPS writes about 400. Each further stanza would cost a key exchange.
+/// Largest size of an encrypted data key in bytes. SOPS writes about 400. Each further stanza would cost a
+/// key exchange.
 const MAX_ARMOURED_BYTES: usize = 4096;
 
 /// Private key of age.
@@ -122,7 +124,8 @@ fn encode_key(prefix: &str, key: [u8; 32]) -> String {
 }
 
 fn derive_key(secret: &[u8], salt: &[u8], purpose: &[u8]) -> Option<[u8; 32]> {
-    let (mut key, info) = ([0; 32], [purpose]);
+    let mut key = [0; 32];
+    let info = [purpose];
     let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
     extracted.expand(&info, hkdf::HKDF_SHA256).ok()?.fill(&mut key).ok()?;
     Some(key)

@@ -65,8 +65,9 @@ impl fmt::Debug for EncryptedFile {
 }
 
 impl EncryptedFile {
-    /// Parses a file. Returns `None` if SOPS has not encrypted it. The content decides on the format. Only JSON with the
-    /// single key `data` needs the `name`: it is a binary file unless the name ends with `.json`.
+    /// Parses a file. Returns `None` if SOPS has not encrypted it. The content decides on the format. Only
+    /// JSON with the single key `data` needs the `name`: it is a binary file unless the name ends with
+    /// `.json`.
     ///
     /// # Errors
     /// If the file is encrypted, but damaged or not for keys of age.
@@ -145,7 +146,8 @@ impl EncryptedFile {
     /// If the file was changed, or has nested values.
     pub fn decrypt_variables(&self, key: &DataKey) -> Result<Vec<Variable>, Error> {
         let mut variables = list_variables(&self.decrypt_documents(key)?)?;
-        // SOPS stores 1.0 as 1, and adds the decimal again in variables. In JSON, it takes integers for floats, too.
+        // SOPS stores 1.0 as 1, and adds the decimal again in variables. In JSON, it takes integers for
+        // floats, too.
         for (variable, (_, stored)) in variables.iter_mut().zip(self.documents.iter().flatten()) {
             if self.format == Format::Yaml
                 && matches!(stored, Value::Encrypted(text) if text.ends_with(",type:float]"))
@@ -197,7 +199,8 @@ impl EncryptedFile {
     }
 }
 
-/// Returns whether a text is a value that SOPS has encrypted. It cannot be decrypted without the rest of its file.
+/// Returns whether a text is a value that SOPS has encrypted. It cannot be decrypted without the rest of its
+/// file.
 #[must_use]
 pub fn is_encrypted_value(text: &str) -> bool {
     text.starts_with(ENCRYPTED)
@@ -273,7 +276,8 @@ impl Decryptor {
     }
 }
 
-/// Returns the form in which the MAC has an unencrypted scalar: booleans as in Python, and numbers without an exponent.
+/// Returns the form in which the MAC has an unencrypted scalar: booleans as in Python, and numbers without an
+/// exponent.
 fn normalise(text: &str) -> String {
     match (text, text.parse::<f64>()) {
         ("true", _) => "True".to_owned(),

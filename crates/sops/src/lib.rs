@@ -1,5 +1,5 @@
-//! Decrypts files that SOPS has encrypted with age. Each file has a data key, which is encrypted for each recipient. Its
-//! names are plain, and its values are encrypted with the data key.
+//! Decrypts files that SOPS has encrypted with age. Each file has a data key, which is encrypted for each
+//! recipient. Its names are plain, and its values are encrypted with the data key.
 //!
 //! The crate reads no files. Its errors contain no decrypted text.
 

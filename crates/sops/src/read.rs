@@ -23,7 +23,8 @@ pub(crate) struct Parsed {
 pub(crate) fn parse_dotenv(text: &str) -> Result<Parsed, Error> {
     // Git may have changed all line breaks. Otherwise, a carriage return belongs to its value.
     let is_converted = text.split('\n').any(|line| line.starts_with("sops_mac=") && line.ends_with('\r'));
-    let (mut values, mut metadata) = (Map::new(), Map::new());
+    let mut values = Map::new();
+    let mut metadata = Map::new();
     for (index, line) in text.split('\n').enumerate() {
         let line = line.strip_suffix('\r').filter(|_| is_converted).unwrap_or(line);
         if line.is_empty() || line.starts_with('#') {
@@ -57,7 +58,8 @@ pub(crate) fn parse_yaml(text: &str) -> Result<Option<Parsed>, Error> {
         block_nesting_limit: MAX_DEPTH,
     };
     let mut reader = Reader(Parser::new_from_str_with_options(text, options));
-    let (mut documents, mut metadata) = (Vec::new(), None);
+    let mut documents = Vec::new();
+    let mut metadata = None;
     loop {
         match reader.read_event()? {
             (Event::StreamEnd, _) => break,

@@ -1,4 +1,5 @@
-//! HTTP clients, and requests to servers outside of the cluster that receive its data, such as the audit log and traces.
+//! HTTP clients, and requests to servers outside of the cluster that receive its data, such as the audit log
+//! and traces.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -10,7 +11,8 @@ use rustls::ClientConfig;
 
 use crate::{NoCertificate, add_system_roots, configure_anonymous_client, parse_authorities};
 
-/// Reason why a client cannot be created, or a request fails. The text does not name the URL, which can contain a key.
+/// Reason why a client cannot be created, or a request fails. The text does not name the URL, which can
+/// contain a key.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The CA certificates cannot be used.
@@ -33,18 +35,20 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
-/// Begins every HTTP client. It offers HTTP/2 only if `tls` lists that protocol, and ignores the builder's own settings for TLS.
+/// Begins every HTTP client. It offers HTTP/2 only if `tls` lists that protocol, and ignores the builder's
+/// own settings for TLS.
 pub fn prepare_client(tls: ClientConfig) -> ClientBuilder {
     Client::builder().tls_backend_preconfigured(tls)
 }
 
-/// Creates a client that trusts the machine's authorities and those in `ca_pem`, and uses no proxy. This reads files.
+/// Creates a client that trusts the machine's authorities and those in `ca_pem`, and uses no proxy. This
+/// reads files.
 pub fn create_delivery_client(ca_pem: &str, timeout: Duration) -> Result<Client, HttpError> {
     Ok(prepare_delivery_client(ca_pem, timeout)?.no_proxy().build()?)
 }
 
-/// Creates such a client for the server at `url`. It follows `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, unless the server is on
-/// this machine.
+/// Creates such a client for the server at `url`. It follows `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`,
+/// unless the server is on this machine.
 pub fn create_internet_client(url: &str, ca_pem: &str, timeout: Duration) -> Result<Client, HttpError> {
     if Url::parse(url).is_ok_and(|url| is_loopback(&url)) {
         return create_delivery_client(ca_pem, timeout);

@@ -1,5 +1,5 @@
-//! The set-up of TLS for all programs: algorithms, the machine's CA certificates, and the first steps of each configuration.
-//! The feature `http` adds HTTP clients.
+//! The set-up of TLS for all programs: algorithms, the machine's CA certificates, and the first steps of each
+//! configuration. The feature `http` adds HTTP clients.
 //!
 //! The algorithms are always passed explicitly, so that no process-wide default applies.
 
@@ -43,8 +43,8 @@ pub fn configure_server() -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, 
     ServerConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions()
 }
 
-/// Makes a server verify the client's certificate for each connection. A resumed session would keep the identity of the original
-/// session, and skip the check whether the certificate has expired.
+/// Makes a server verify the client's certificate for each connection. A resumed session would keep the
+/// identity of the original session, and skip the check whether the certificate has expired.
 pub fn disable_resumption(config: &mut ServerConfig) {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

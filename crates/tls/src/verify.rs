@@ -12,7 +12,8 @@ use rustls::{ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCert
 
 use crate::{PROVIDER, configure_client};
 
-/// Rule for the certificates of servers. The handshake also checks that the server has the key of the first certificate.
+/// Rule for the certificates of servers. The handshake also checks that the server has the key of the first
+/// certificate.
 pub trait ServerTrust: Debug + Send + Sync + 'static {
     /// Checks the certificates that the server `name` has sent.
     fn verify(
@@ -24,7 +25,8 @@ pub trait ServerTrust: Debug + Send + Sync + 'static {
     ) -> Result<(), Error>;
 }
 
-/// Checks the dates of a server's certificate, and that one of `roots` has signed it. This does not check its name.
+/// Checks the dates of a server's certificate, and that one of `roots` has signed it. This does not check its
+/// name.
 pub fn verify_chain(
     certificate: &ParsedCertificate<'_>,
     roots: &RootCertStore,
@@ -42,7 +44,8 @@ pub fn configure_client_trusting(
     configure_verifier(Verifier::Trusting(Box::new(trust)))
 }
 
-/// Begins the configuration of a client that checks neither the certificate of a server nor its signature of the handshake.
+/// Begins the configuration of a client that checks neither the certificate of a server nor its signature of
+/// the handshake.
 pub fn configure_client_without_verification() -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error>
 {
     configure_verifier(Verifier::AcceptingAll)

@@ -21,7 +21,9 @@ impl SpanContext {
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.trim().split('-');
         let [version] = decode(parts.next()?)?;
-        let (trace, span, [flags]) = (decode(parts.next()?)?, decode(parts.next()?)?, decode(parts.next()?)?);
+        let trace = decode(parts.next()?)?;
+        let span = decode(parts.next()?)?;
+        let [flags] = decode(parts.next()?)?;
         // Later versions may add fields.
         let is_complete = version != 0xff && (version > 0 || parts.next().is_none());
         (is_complete && trace != [0; 16] && span != [0; 8]).then_some(SpanContext {
@@ -97,7 +99,8 @@ impl Span {
             span: generate_id(),
             is_sampled: parent.is_none_or(|parent| parent.is_sampled),
         };
-        let (parent, kind) = (parent.map(|parent| parent.span), SpanKind::Internal);
+        let parent = parent.map(|parent| parent.span);
+        let kind = SpanKind::Internal;
         Span {
             context,
             parent,

@@ -1,5 +1,5 @@
-//! Small values in Docker's notation: sizes, durations, CPUs, signals, paths, and the registry in an image name.
-//! Compose files, Docker's API, the client and the agent read them with the same functions.
+//! Small values in Docker's notation: sizes, durations, CPUs, signals, paths, and the registry in an image
+//! name. Compose files, Docker's API, the client and the agent read them with the same functions.
 
 mod image_names;
 mod paths;

@@ -1,7 +1,7 @@
 //! Paths in containers and build contexts, which have no links to follow.
 
-/// Resolves `path` from a directory, and removes `.`, `..` and superfluous slashes. The result is relative to the root,
-/// which it cannot leave.
+/// Resolves `path` from a directory, and removes `.`, `..` and superfluous slashes. The result is relative to
+/// the root, which it cannot leave.
 pub fn resolve_in_root(directory: &str, path: &str) -> String {
     let start = if path.starts_with('/') { "" } else { directory };
     let mut parts = Vec::new();

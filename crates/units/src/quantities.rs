@@ -81,7 +81,8 @@ pub fn format_duration(duration: Duration) -> String {
     if nanos < 1_000_000_000 {
         return format!("{}ms", format_decimal(nanos, 1_000_000));
     }
-    let (hours, minutes) = (duration.as_secs() / 3_600, duration.as_secs() / 60 % 60);
+    let hours = duration.as_secs() / 3_600;
+    let minutes = duration.as_secs() / 60 % 60;
     let seconds = format_decimal(nanos % 60_000_000_000, 1_000_000_000);
     match (hours, minutes) {
         (0, 0) => format!("{seconds}s"),
@@ -90,8 +91,9 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// Parses a size such as `64m`, `1.5 GiB` or a number of bytes. Units are powers of 1024 in upper or lower case, with or without
-/// `b` or `ib`. The result fits the signed 64-bit numbers of the kernel and of Docker's API.
+/// Parses a size such as `64m`, `1.5 GiB` or a number of bytes. Units are powers of 1024 in upper or lower
+/// case, with or without `b` or `ib`. The result fits the signed 64-bit numbers of the kernel and of Docker's
+/// API.
 pub fn parse_bytes(text: &str) -> Result<u64, UnitError> {
     parse_unsigned_bytes(text).and_then(|bytes| fit_signed(bytes.into()))
 }
@@ -170,7 +172,8 @@ fn multiply(number: &str, scale: u64, form: &'static str) -> Result<u128, UnitEr
 
 /// Formats `value / unit` as a decimal number without trailing zeros.
 fn format_decimal(value: u128, unit: u128) -> String {
-    let (whole, rest) = (value / unit, value % unit);
+    let whole = value / unit;
+    let rest = value % unit;
     if rest == 0 {
         return whole.to_string();
     }

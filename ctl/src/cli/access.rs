@@ -42,8 +42,8 @@ Example:
     },
     /// End all certificates of a user, and print a new one-time code
     ///
-    /// The roles stay. Containers that the user has given Docker's socket lose their access until somebody applies their stack
-    /// again.
+    /// The roles stay. Containers that the user has given Docker's socket lose their access until somebody
+    /// applies their stack again.
     #[command(after_help = "\
 Example:
   wharf user reset ann")]
@@ -68,8 +68,8 @@ Example:
     },
     /// Remove users
     ///
-    /// Their open shells, logs and watches end. Their stacks keep running, but containers that they have given Docker's
-    /// socket lose their access until somebody applies the stack again.
+    /// Their open shells, logs and watches end. Their stacks keep running, but containers that they have
+    /// given Docker's socket lose their access until somebody applies the stack again.
     #[command(after_help = "\
 Example:
   wharf user rm ann")]
@@ -211,8 +211,8 @@ pub enum AuthCommand {
     CanI(CanI),
     /// Log in with a one-time code or through a provider, and save a context
     ///
-    /// Without arguments, it repeats the current context's login through a provider. If there is none, it asks for a one-time
-    /// code. The private key is created on this machine.
+    /// Without arguments, it repeats the current context's login through a provider. If there is none, it
+    /// asks for a one-time code. The private key is created on this machine.
     #[command(after_help = "\
 Examples:
   wharf auth login                               Ask for a one-time code

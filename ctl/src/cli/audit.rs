@@ -49,8 +49,8 @@ pub enum AuditFormat {
 pub enum AuditCommand {
     /// Show or set the HTTP server that gets all entries
     ///
-    /// The leader posts the entries as lines of JSON, each at least once. Without arguments, shows the server and how many
-    /// entries wait for it.
+    /// The leader posts the entries as lines of JSON, each at least once. Without arguments, shows the server
+    /// and how many entries wait for it.
     #[command(after_help = "\
 Examples:
   wharf audit server https://logs.example.org/wharf --authorization-file header.txt
@@ -78,7 +78,8 @@ pub struct AuditServer {
 pub enum CertificateCommand {
     /// Store a certificate for host names that you have got elsewhere
     ///
-    /// Routes use it instead of an automatic one until it expires. A certificate with the same name is replaced.
+    /// Routes use it instead of an automatic one until it expires. A certificate with the same name is
+    /// replaced.
     #[command(after_help = "\
 Examples:
   wharf certificate add --cert fullchain.pem --key privkey.pem
@@ -132,8 +133,8 @@ Examples:
     },
     /// Refuse all certificates of an admin or a registry
     ///
-    /// This includes all copies and renewals, and ends open connections. It cannot be undone. A controller replaces its
-    /// admin.json if that is revoked.
+    /// This includes all copies and renewals, and ends open connections. It cannot be undone. A controller
+    /// replaces its admin.json if that is revoked.
     #[command(after_help = "\
 Examples:
   wharf certificate revoke admin c1-0a1b2c3d
@@ -152,8 +153,9 @@ Examples:
     },
     /// Start to replace the cluster's certificate authority
     ///
-    /// Both authorities are trusted until finish-rotation. Controllers, nodes and registries get new certificates within
-    /// seconds, and contexts with their next command. The join tokens are replaced. Containers keep running.
+    /// Both authorities are trusted until finish-rotation. Controllers, nodes and registries get new
+    /// certificates within seconds, and contexts with their next command. The join tokens are replaced.
+    /// Containers keep running.
     #[command(after_help = "\
 Examples:
   wharf certificate rotate-authority")]

@@ -78,8 +78,8 @@ Example:
     },
     /// Give a token a new text and print it, as after a rotation of the authority; the old text ends at once
     ///
-    /// The token keeps its roles, and containers keep the rights that it has given them. Certificates from the old text last up
-    /// to 12 hours, so remove a token that has leaked.
+    /// The token keeps its roles, and containers keep the rights that it has given them. Certificates from
+    /// the old text last up to 12 hours, so remove a token that has leaked.
     #[command(after_help = "\
 Example:
   wharf auth token reset ci")]

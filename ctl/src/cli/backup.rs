@@ -25,7 +25,8 @@ pub struct Backup {
     /// Overwrite the file even if it is not a backup
     #[arg(long, conflicts_with_all = REPOSITORY_ACTIONS)]
     pub force: bool,
-    /// Give the cluster this repository: a directory that the nodes share, s3:HOST/BUCKET or sftp:USER@HOST:/PATH
+    /// Give the cluster this repository: a directory that the nodes share, s3:HOST/BUCKET or
+    /// sftp:USER@HOST:/PATH
     #[arg(long, value_name = "LOCATION", requires = "password_file")]
     pub repository: Option<String>,
     /// File with the password of the repository, which has at least 16 characters

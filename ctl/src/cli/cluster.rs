@@ -22,9 +22,9 @@ Example:
     },
     /// Move all tasks off a node, and wait until they have stopped there
     ///
-    /// Lists the services whose tasks fit on no other node, with the reason, and the standalone containers (those of
-    /// docker run), which stay on the node. With --live or --volumes, such tasks keep running instead, and the node is not
-    /// drained.
+    /// Lists the services whose tasks fit on no other node, with the reason, and the standalone containers
+    /// (those of docker run), which stay on the node. With --live or --volumes, such tasks keep running
+    /// instead, and the node is not drained.
     #[command(after_help = "\
 Examples:
   wharf node drain a1 --dry-run
@@ -55,18 +55,19 @@ Example:
     },
     /// Declare unreachable nodes lost, and replace their tasks elsewhere immediately
     ///
-    /// The cluster marks a node as down by itself when it misses several heartbeats. If more than a third of the nodes
-    /// disappear at the same time, a network or power failure is more likely, and their tasks may still be running. The
-    /// cluster then shows these nodes as "unknown" and keeps their tasks in place until the nodes return. It replaces
-    /// the tasks when no node has disappeared or returned for two minutes (wharf-controller --mass-loss-hold), or when
-    /// you declare the nodes lost with this command.
+    /// The cluster marks a node as down by itself when it misses several heartbeats. If more than a third of
+    /// the nodes disappear at the same time, a network or power failure is more likely, and their tasks may
+    /// still be running. The cluster then shows these nodes as "unknown" and keeps their tasks in place until
+    /// the nodes return. It replaces the tasks when no node has disappeared or returned for two minutes
+    /// (wharf-controller --mass-loss-hold), or when you declare the nodes lost with this command.
     ///
-    /// A task that writes to a volume on a network file system is only replaced when its node returns or is declared lost
-    /// here. Otherwise, two tasks could write to the same data. The same holds for the volumes of CSI drivers.
+    /// A task that writes to a volume on a network file system is only replaced when its node returns or is
+    /// declared lost here. Otherwise, two tasks could write to the same data. The same holds for the volumes
+    /// of CSI drivers.
     ///
-    /// Make sure that the nodes are really down: tasks on a node that is only disconnected run twice until the node
-    /// reconnects. The command refuses nodes that respond. A node that returns becomes ready again, and one of each pair of
-    /// duplicate tasks is stopped.
+    /// Make sure that the nodes are really down: tasks on a node that is only disconnected run twice until
+    /// the node reconnects. The command refuses nodes that respond. A node that returns becomes ready again,
+    /// and one of each pair of duplicate tasks is stopped.
     #[command(after_help = "\
 Example:
   wharf node down a3")]
@@ -102,10 +103,10 @@ Examples:
     },
     /// Replace a lost or drained node with a new one
     ///
-    /// Join the new machine first: it becomes a separate node, named for example a1-2 if its host name is also a1. This
-    /// command removes the old node and gives its name and labels to the new one. Tasks of the old node run on other nodes,
-    /// or on the new one if its labels require that. The volumes of the old node are abandoned unless you have copied their
-    /// data to the new machine and use --volumes.
+    /// Join the new machine first: it becomes a separate node, named for example a1-2 if its host name is
+    /// also a1. This command removes the old node and gives its name and labels to the new one. Tasks of the
+    /// old node run on other nodes, or on the new one if its labels require that. The volumes of the old node
+    /// are abandoned unless you have copied their data to the new machine and use --volumes.
     #[command(after_help = "\
 Examples:
   wharf node replace a1 a1-2
@@ -116,7 +117,8 @@ Examples:
         /// Name or ID of the new node
         #[arg(value_name = "NEW_NODE")]
         new_node: String,
-        /// Use the copies of the old node's volumes on the new node, and run the services that need them there
+        /// Use the copies of the old node's volumes on the new node, and run the services that need them
+        /// there
         #[arg(long)]
         volumes: bool,
         /// Do not prompt for confirmation
@@ -125,8 +127,8 @@ Examples:
     },
     /// Remove a node from the cluster
     ///
-    /// Lists the volumes that have data on the node, also with --yes. Their data is not deleted: it stays on the machine and
-    /// is found again if the machine rejoins the cluster.
+    /// Lists the volumes that have data on the node, also with --yes. Their data is not deleted: it stays on
+    /// the machine and is found again if the machine rejoins the cluster.
     #[command(after_help = "\
 Example:
   wharf node rm a3")]
@@ -152,9 +154,9 @@ pub enum ControllerCommand {
     },
     /// Remove a controller from the cluster permanently
     ///
-    /// If the controller is the leader, it transfers its leadership first. The command fails if the remaining reachable
-    /// controllers would not form a majority. The removed controller stops by itself. To add it again, move its data
-    /// directory away and join it.
+    /// If the controller is the leader, it transfers its leadership first. The command fails if the remaining
+    /// reachable controllers would not form a majority. The removed controller stops by itself. To add it
+    /// again, move its data directory away and join it.
     #[command(after_help = "\
 Examples:
   wharf controller rm c3
@@ -179,8 +181,8 @@ Example:
     },
     /// Make a controller a non-voting member
     ///
-    /// The controller keeps a copy of the state and serves requests. If it is the leader, it transfers its leadership
-    /// first. The command fails if the remaining reachable voters would not form a majority.
+    /// The controller keeps a copy of the state and serves requests. If it is the leader, it transfers its
+    /// leadership first. The command fails if the remaining reachable voters would not form a majority.
     #[command(after_help = "\
 Example:
   wharf controller demote c1")]
@@ -190,8 +192,9 @@ Example:
     },
     /// Set the cluster's time back to that of the controllers' clocks
     ///
-    /// The cluster's time stays ahead after the clocks of most controllers were. Correct these clocks first; the command
-    /// compares them with the clock of this computer. Schedules then continue from the present, and containers keep running.
+    /// The cluster's time stays ahead after the clocks of most controllers were. Correct these clocks first;
+    /// the command compares them with the clock of this computer. Schedules then continue from the present,
+    /// and containers keep running.
     #[command(after_help = "\
 Example:
   wharf controller reset-time")]
@@ -296,8 +299,8 @@ Example:
     },
     /// Create a Docker context, with which docker and Compose manage the cluster
     ///
-    /// Writes the address of a controller and the credentials of the context to the configuration directory of Docker
-    /// ($DOCKER_CONFIG or ~/.docker). Run the command again if that controller is replaced.
+    /// Writes the address of a controller and the credentials of the context to the configuration directory
+    /// of Docker ($DOCKER_CONFIG or ~/.docker). Run the command again if that controller is replaced.
     #[command(after_help = "\
 Examples:
   wharf context docker
@@ -309,7 +312,8 @@ Examples:
         /// Name of the Docker context [default: the same name, but wharf instead of default]
         #[arg(long = "as", value_name = "NAME")]
         docker_name: Option<String>,
-        /// Address of the Docker Engine API [default: port 2376 or 7400 of the first controller that responds]
+        /// Address of the Docker Engine API [default: port 2376 or 7400 of the first controller that
+        /// responds]
         #[arg(long, value_name = "HOST:PORT")]
         host: Option<String>,
     },

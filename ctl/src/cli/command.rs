@@ -1,5 +1,5 @@
-//! Commands of `wharf`. The doc comments of the variants are the help that users see. A command's examples are next to
-//! its arguments, and its place in `wharf --help` is in `help.rs`.
+//! Commands of `wharf`. The doc comments of the variants are the help that users see. A command's examples
+//! are next to its arguments, and its place in `wharf --help` is in `help.rs`.
 
 use super::{
     Apply, Attach, Backup, Commit, Config, ContextCommand, ControllerCommand, Cp, Describe, Diff, Down,
@@ -14,8 +14,8 @@ use clap::Subcommand;
 pub enum Command {
     /// Create or update a stack from a Compose file
     ///
-    /// Shows a plan with the node of each new task, asks for confirmation, applies the changes and waits until all
-    /// tasks run.
+    /// Shows a plan with the node of each new task, asks for confirmation, applies the changes and waits
+    /// until all tasks run.
     #[command(
         visible_alias = "up",
         after_help = "\
@@ -29,8 +29,9 @@ Examples:
     Plan(Plan),
     /// Validate and print a Compose file, or manage configs
     ///
-    /// Without a subcommand, prints the resolved Compose file: all files merged, variables replaced, and short forms expanded.
-    /// The subcommands manage configs: files that the cluster stores and provides to containers.
+    /// Without a subcommand, prints the resolved Compose file: all files merged, variables replaced, and
+    /// short forms expanded. The subcommands manage configs: files that the cluster stores and provides to
+    /// containers.
     Config(Config),
     /// Show what is wrong in the cluster, why, and what helps
     ///
@@ -84,26 +85,27 @@ Examples:
     Source(super::SourceCommand),
     /// Print the logs of stacks, services or tasks
     ///
-    /// Standard output and standard error of the containers are both printed to standard output, so that filters such as
-    /// grep see all lines.
+    /// Standard output and standard error of the containers are both printed to standard output, so that
+    /// filters such as grep see all lines.
     Logs(Logs),
     /// Run a command in a running task
     ///
-    /// Signals are forwarded to the command: Ctrl+C interrupts it, and the third Ctrl+C detaches from it. The command
-    /// keeps running if this client is killed or disconnected.
+    /// Signals are forwarded to the command: Ctrl+C interrupts it, and the third Ctrl+C detaches from it. The
+    /// command keeps running if this client is killed or disconnected.
     ///
-    /// The exit code is that of the command, 126 if the command cannot be executed, or 127 if it is not found.
+    /// The exit code is that of the command, 126 if the command cannot be executed, or 127 if it is not
+    /// found.
     Exec(Exec),
     /// Run a one-off task from an image
     ///
-    /// Creates the service run/NAME with a single task that is never restarted. All output of the task is shown, and its
-    /// exit code is returned. The task keeps running if this client is killed, or if you detach with ctrl-p ctrl-q
-    /// (requires --tty).
+    /// Creates the service run/NAME with a single task that is never restarted. All output of the task is
+    /// shown, and its exit code is returned. The task keeps running if this client is killed, or if you
+    /// detach with ctrl-p ctrl-q (requires --tty).
     Run(Box<Run>),
     /// Attach to the standard input and output of a running task
     ///
-    /// Shows output that is written from now on; wharf logs prints earlier output. Input is only sent to tasks with
-    /// stdin_open.
+    /// Shows output that is written from now on; wharf logs prints earlier output. Input is only sent to
+    /// tasks with stdin_open.
     Attach(Attach),
     /// Send a signal to the main process of running tasks
     ///
@@ -111,21 +113,22 @@ Examples:
     Kill(Kill),
     /// Copy files between a running task and the local file system
     ///
-    /// Write a path in a task as TASK:PATH, or as SERVICE:PATH for the first running task of a service. Use - to write a
-    /// tar archive to standard output or to read one from standard input. Write ./NAME for a local file with a colon in
-    /// its name.
+    /// Write a path in a task as TASK:PATH, or as SERVICE:PATH for the first running task of a service. Use -
+    /// to write a tar archive to standard output or to read one from standard input. Write ./NAME for a local
+    /// file with a colon in its name.
     ///
-    /// If the destination is an existing directory, the source is copied into it; otherwise the copy gets the last name of
-    /// the destination path. A source path that ends with /. copies the contents of the directory.
+    /// If the destination is an existing directory, the source is copied into it; otherwise the copy gets the
+    /// last name of the destination path. A source path that ends with /. copies the contents of the
+    /// directory.
     ///
-    /// Volumes and other mounts are included as the task sees them. Symbolic links cannot lead out of the task or out of
-    /// the destination directory. Files copied into a task belong to its root user, and files copied from a task belong to
-    /// you, unless --archive is given.
+    /// Volumes and other mounts are included as the task sees them. Symbolic links cannot lead out of the
+    /// task or out of the destination directory. Files copied into a task belong to its root user, and files
+    /// copied from a task belong to you, unless --archive is given.
     Cp(Cp),
     /// Forward local ports to a task
     ///
-    /// Connections pass through the controllers, so the task needs no published port. This needs the same rights as exec,
-    /// and each connection is in the audit log. The command runs until Ctrl+C.
+    /// Connections pass through the controllers, so the task needs no published port. This needs the same
+    /// rights as exec, and each connection is in the audit log. The command runs until Ctrl+C.
     PortForward(PortForward),
     /// List changes to the root file system of a running task
     ///
@@ -133,34 +136,35 @@ Examples:
     Diff(Diff),
     /// Print all fields of objects as JSON or YAML
     ///
-    /// A running task has an additional field "live" with its process, address, cgroup, mounts, root file system and
-    /// image digest, as reported by its node.
+    /// A running task has an additional field "live" with its process, address, cgroup, mounts, root file
+    /// system and image digest, as reported by its node.
     Inspect(Inspect),
     /// Restart tasks, services or stacks
     ///
-    /// Stops each task and starts a new one from the same image and spec, with a new root file system, on the same node or
-    /// on another one. The tasks of a service are replaced according to its update_config, as by wharf rollout restart. A
-    /// container of docker run keeps its root file system and its node.
+    /// Stops each task and starts a new one from the same image and spec, with a new root file system, on the
+    /// same node or on another one. The tasks of a service are replaced according to its update_config, as by
+    /// wharf rollout restart. A container of docker run keeps its root file system and its node.
     ///
     /// A job with a schedule runs now if you name it, but not if you name its stack.
     Restart(Restart),
     /// Move a running task to another node, with its memory
     ///
-    /// The programs continue where they were, with their files and volumes. They keep their addresses and their open
-    /// connections in the cluster's networks. The task pauses twice, each time for about as long as writing its memory
-    /// to a file takes. If anything fails, it continues on its old node. Both nodes need the program CRIU.
+    /// The programs continue where they were, with their files and volumes. They keep their addresses and
+    /// their open connections in the cluster's networks. The task pauses twice, each time for about as long
+    /// as writing its memory to a file takes. If anything fails, it continues on its old node. Both nodes
+    /// need the program CRIU.
     Move(Move),
     /// Move the fewest tasks that even out the load of the nodes
     ///
-    /// Relieves nodes that are short of memory, spreads the tasks of each service, and evens out the numbers of tasks.
-    /// Shows a plan with the gain, asks for confirmation, and replaces the tasks as the update_config of their service
-    /// says. Tasks with data on their node stay.
+    /// Relieves nodes that are short of memory, spreads the tasks of each service, and evens out the numbers
+    /// of tasks. Shows a plan with the gain, asks for confirmation, and replaces the tasks as the
+    /// update_config of their service says. Tasks with data on their node stay.
     Rebalance(super::Rebalance),
     /// Create an image from a running task and push it
     ///
-    /// The image adds one layer to the task's image, with the changes that wharf diff lists. Volumes and other mounts are
-    /// not included. The image keeps the configuration of the task's image, as modified by --change. The task's node
-    /// creates and pushes the image.
+    /// The image adds one layer to the task's image, with the changes that wharf diff lists. Volumes and
+    /// other mounts are not included. The image keeps the configuration of the task's image, as modified by
+    /// --change. The task's node creates and pushes the image.
     Commit(Box<Commit>),
     /// Export the root file system of a task as a tar archive
     ///
@@ -173,9 +177,9 @@ Example:
     Import(Box<Import>),
     /// Pause all processes of tasks
     ///
-    /// Paused processes keep their memory, files and connections, but get no CPU time. Health checks are suspended. Paused
-    /// tasks can still be stopped, removed and killed. They stay paused when the agent restarts, but not when the node
-    /// restarts.
+    /// Paused processes keep their memory, files and connections, but get no CPU time. Health checks are
+    /// suspended. Paused tasks can still be stopped, removed and killed. They stay paused when the agent
+    /// restarts, but not when the node restarts.
     #[command(after_help = "\
 Examples:
   wharf pause shop/web.3
@@ -205,8 +209,8 @@ Examples:
     Node(NodeCommand),
     /// Manage controllers
     ///
-    /// The cluster accepts changes while a majority of its voting controllers is up: of 3 voters one may be down, of 5 two.
-    /// A demoted controller keeps a copy of the state and serves requests, but has no vote.
+    /// The cluster accepts changes while a majority of its voting controllers is up: of 3 voters one may be
+    /// down, of 5 two. A demoted controller keeps a copy of the state and serves requests, but has no vote.
     #[command(
         subcommand,
         after_help = "\
@@ -228,22 +232,22 @@ Examples:
     Machine(super::MachineCommand),
     /// Upgrade all machines through SSH, one after the other
     ///
-    /// Shows a plan, backs up the cluster, and restarts a controller only while all others are healthy. No container stops.
-    /// The command stops at the first trouble, and continues when you run it again. Until its last step, you can go back: run
-    /// it with the previous release.
+    /// Shows a plan, backs up the cluster, and restarts a controller only while all others are healthy. No
+    /// container stops. The command stops at the first trouble, and continues when you run it again. Until
+    /// its last step, you can go back: run it with the previous release.
     Upgrade(super::Upgrade),
     /// Check the cluster or machines, and suggest corrections
     ///
-    /// Without a machine, checks the controllers and nodes, and starts a small container on the nodes to test their network.
-    /// Exits with 1 if it finds a problem.
+    /// Without a machine, checks the controllers and nodes, and starts a small container on the nodes to test
+    /// their network. Exits with 1 if it finds a problem.
     Doctor(super::Doctor),
     /// Back up the state of the cluster, on a schedule or to a file
     ///
-    /// With --repository, the cluster makes a first backup there, and then one at each time of the schedule. Volumes that
-    /// name no other repository use it, too. The nodes need the program restic.
+    /// With --repository, the cluster makes a first backup there, and then one at each time of the schedule.
+    /// Volumes that name no other repository use it, too. The nodes need the program restic.
     ///
-    /// A FILE is not encrypted, and contains the private key of the cluster's certificate authority: anyone who can read it
-    /// can control the cluster.
+    /// A FILE is not encrypted, and contains the private key of the cluster's certificate authority: anyone
+    /// who can read it can control the cluster.
     #[command(after_help = "\
 Examples:
   wharf backup --repository /mnt/nas/wharf --password-file password.txt
@@ -253,11 +257,12 @@ Examples:
     Backup(Backup),
     /// Restore a cluster from a backup
     ///
-    /// The context must refer to a new cluster with one controller, no nodes and no stacks. The restored cluster replaces
-    /// it, and the context is updated to the restored cluster. Agents reconnect if the controller has an address that they
-    /// know; otherwise restart them with --join.
+    /// The context must refer to a new cluster with one controller, no nodes and no stacks. The restored
+    /// cluster replaces it, and the context is updated to the restored cluster. Agents reconnect if the
+    /// controller has an address that they know; otherwise restart them with --join.
     ///
-    /// To restore without a running cluster, use wharf-controller --restore FILE. See docs/disaster.md for all steps.
+    /// To restore without a running cluster, use wharf-controller --restore FILE. See docs/disaster.md for
+    /// all steps.
     #[command(after_help = "\
 Examples:
   wharf restore --repository /mnt/nas/wharf --password-file password.txt
@@ -274,7 +279,8 @@ Examples:
     Token(TokenCommand),
     /// Open the web console in a browser
     ///
-    /// Serves the console of the controllers at an address of this machine, with the rights of the context, until Ctrl+C.
+    /// Serves the console of the controllers at an address of this machine, with the rights of the context,
+    /// until Ctrl+C.
     #[command(after_help = "\
 Examples:
   wharf console
@@ -377,8 +383,8 @@ Examples:
     Volume(VolumeCommand),
     /// Manage networks
     ///
-    /// Services in the same network reach each other by name, on all nodes. The networks of a stack are created and removed
-    /// with the stack.
+    /// Services in the same network reach each other by name, on all nodes. The networks of a stack are
+    /// created and removed with the stack.
     #[command(
         subcommand,
         after_help = "\
@@ -392,12 +398,12 @@ Examples:
     Network(NetworkCommand),
     /// Log the cluster in to a registry
     ///
-    /// Checks the password or access token with the registry and stores it encrypted in the cluster, which never displays it.
-    /// Only nodes that need it receive it: those that run images from the registry, and those that build, push or pull an
-    /// image on request.
+    /// Checks the password or access token with the registry and stores it encrypted in the cluster, which
+    /// never displays it. Only nodes that need it receive it: those that run images from the registry, and
+    /// those that build, push or pull an image on request.
     ///
-    /// Commands that access the registry from this machine, such as wharf image push, use the credentials of docker login
-    /// or --user-name instead.
+    /// Commands that access the registry from this machine, such as wharf image push, use the credentials of
+    /// docker login or --user-name instead.
     Login(Login),
     /// Log the cluster out of a registry
     ///
@@ -424,7 +430,8 @@ Examples:
     Registry(RegistryCommand),
     /// Manage the people who use the cluster
     ///
-    /// A role applies to stacks, named by a pattern: view:shop, operate:team-a-*, deploy:*. The role admin has the whole cluster.
+    /// A role applies to stacks, named by a pattern: view:shop, operate:team-a-*, deploy:*. The role admin
+    /// has the whole cluster.
     #[command(
         subcommand,
         after_help = "\
@@ -487,8 +494,8 @@ Examples:
     Events(Events),
     /// Generate a shell completion script
     ///
-    /// In bash, zsh and fish, the names of services, tasks, nodes, contexts and other objects are completed as well. The
-    /// script requests them from the cluster.
+    /// In bash, zsh and fish, the names of services, tasks, nodes, contexts and other objects are completed
+    /// as well. The script requests them from the cluster.
     #[command(after_help = "\
 Examples:
   wharf completion bash > /etc/bash_completion.d/wharf

@@ -1,5 +1,5 @@
-//! The first page of the help, which groups the commands by task. clap has no headings for subcommands, so the commands
-//! are hidden from its own list, and this module writes the list.
+//! The first page of the help, which groups the commands by task. clap has no headings for subcommands, so
+//! the commands are hidden from its own list, and this module writes the list.
 
 use super::Cli;
 use clap::{Command, CommandFactory};

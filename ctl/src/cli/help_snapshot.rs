@@ -1,5 +1,5 @@
-//! Generates `docs/commands.md` from the help of every command, and notices if a command or flag that scripts may use
-//! is removed.
+//! Generates `docs/commands.md` from the help of every command, and notices if a command or flag that scripts
+//! may use is removed.
 
 use super::build_parser;
 use clap::Command;
@@ -54,8 +54,8 @@ fn commands_and_flags(help: &str) -> BTreeSet<String> {
             command = name;
             found.insert(name.to_owned());
         }
-        // Only flags at the start of a line count. A line of a description can also start with a flag, but then often
-        // has punctuation after it.
+        // Only flags at the start of a line count. A line of a description can also start with a flag, but
+        // then often has punctuation after it.
         let is_flag_character = |c: char| c.is_ascii_alphanumeric() || c == '-';
         let words = line.trim_start().split([' ', ',', '=', '[']).filter(|word| !word.is_empty());
         found.extend(

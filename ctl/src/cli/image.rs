@@ -11,7 +11,8 @@ pub struct RegistryArgs {
     /// Connect to the registry with plain HTTP
     #[arg(long)]
     pub plain_http: bool,
-    /// User name for the registry, with the password in WHARF_REGISTRY_PASSWORD [default: the credentials of docker login]
+    /// User name for the registry, with the password in WHARF_REGISTRY_PASSWORD [default: the credentials of
+    /// docker login]
     #[arg(long, env = "WHARF_REGISTRY_USER", value_name = "NAME")]
     pub user_name: Option<String>,
 }
@@ -39,8 +40,8 @@ Example:
     Push(PushImage),
     /// Pull an image into the local store, or to nodes
     ///
-    /// The local store belongs to the current user of this machine. From there, the image can be pushed to another registry.
-    /// With --node or --nodes, nodes pull the image before tasks need it.
+    /// The local store belongs to the current user of this machine. From there, the image can be pushed to
+    /// another registry. With --node or --nodes, nodes pull the image before tasks need it.
     #[command(after_help = "\
 Examples:
   wharf image pull nginx:1.27
@@ -76,8 +77,8 @@ Example:
     Load(Load),
     /// Remove unused image data from nodes
     ///
-    /// Removes data that belongs to no tagged image and that no task uses. With --all, also removes tagged images that no
-    /// task uses, and, without --unused-for, the caches of builds.
+    /// Removes data that belongs to no tagged image and that no task uses. With --all, also removes tagged
+    /// images that no task uses, and, without --unused-for, the caches of builds.
     #[command(after_help = "\
 Example:
   wharf image prune --node a1")]
@@ -97,8 +98,8 @@ Example:
     },
     /// Show or choose the labels of other tools that make services follow new images
     ///
-    /// Services with such a label follow the digest of their tag, with these settings. The Compose key x-wharf-update
-    /// needs none of this.
+    /// Services with such a label follow the digest of their tag, with these settings. The Compose key
+    /// x-wharf-update needs none of this.
     #[command(after_help = "\
 Examples:
   wharf image updates
@@ -200,7 +201,8 @@ pub struct NodeSelection {
 }
 
 impl NodeSelection {
-    /// Returns the selected nodes, where an empty list stands for all ready nodes. Returns `None` if neither option is given.
+    /// Returns the selected nodes, where an empty list stands for all ready nodes. Returns `None` if neither
+    /// option is given.
     pub fn selected(&self) -> Option<&[String]> {
         (self.all || !self.named.is_empty()).then_some(&self.named[..])
     }
@@ -300,8 +302,8 @@ pub struct BuildImage {
     /// Stage to build [default: the last one]
     #[arg(long, value_name = "STAGE")]
     pub target: Option<String>,
-    /// Platform, as OS/ARCHITECTURE [default: the platform of the node]; with several, separated by commas, the result
-    /// is an index with an image for each
+    /// Platform, as OS/ARCHITECTURE [default: the platform of the node]; with several, separated by commas,
+    /// the result is an index with an image for each
     #[arg(long, value_delimiter = ',')]
     pub platform: Vec<String>,
     /// Secret for RUN --mount=type=secret; can be repeated

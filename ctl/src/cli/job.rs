@@ -14,7 +14,8 @@ Examples:
 pub enum JobCommand {
     /// Start a run of a job with parameters, and wait for its result
     ///
-    /// The run waits for its turn if the job has its largest number of runs. It continues if this command is interrupted.
+    /// The run waits for its turn if the job has its largest number of runs. It continues if this command is
+    /// interrupted.
     #[command(after_help = "\
 Example:
   wharf job start media/convert FILE=intro.mov")]

@@ -13,10 +13,12 @@ const PUBLISHED_RELEASE: Option<&str> = option_env!("WHARF_BUILD_RELEASE");
 pub enum MachineCommand {
     /// Install Wharf on machines, and add them to the cluster
     ///
-    /// Logs in with the program ssh, as root or as a user with sudo. Checks the machines, shows a plan, opens ports in
-    /// their firewalls, installs, joins, and tests containers, names, ports, routes and builds. Running it again is safe.
+    /// Logs in with the program ssh, as root or as a user with sudo. Checks the machines, shows a plan, opens
+    /// ports in their firewalls, installs, joins, and tests containers, names, ports, routes and builds.
+    /// Running it again is safe.
     ///
-    /// If you have no context, or --context names a new one, the first machine creates the cluster and the context.
+    /// If you have no context, or --context names a new one, the first machine creates the cluster and the
+    /// context.
     #[command(after_help = "\
 Examples:
   wharf machine add root@203.0.113.7 --from target/package
@@ -33,8 +35,8 @@ Examples:
     Command(JoinCommand),
     /// Drain a machine, remove it from the cluster, and clean it up
     ///
-    /// Refuses to leave data behind, to stop tasks that cannot run elsewhere, and to endanger the majority of the
-    /// controllers. It deletes the machine's containers, images and keys, but no volume.
+    /// Refuses to leave data behind, to stop tasks that cannot run elsewhere, and to endanger the majority of
+    /// the controllers. It deletes the machine's containers, images and keys, but no volume.
     #[command(visible_alias = "remove")]
     #[command(after_help = "\
 Examples:
@@ -51,10 +53,12 @@ pub struct AddMachines {
     /// Release to install: a directory on this computer, or a URL that the machines can reach
     #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE)]
     pub from: Option<String>,
-    /// Address at which other machines reach a new one; once for each machine, in their order [default: detected]
+    /// Address at which other machines reach a new one; once for each machine, in their order [default:
+    /// detected]
     #[arg(long, value_name = "IP")]
     pub address: Vec<Ipv4Addr>,
-    /// Start controllers on these machines until the cluster has this many [default: offer 3 if there are three machines]
+    /// Start controllers on these machines until the cluster has this many [default: offer 3 if there are
+    /// three machines]
     #[arg(long, value_name = "NUMBER",
           value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|number| number.parse::<usize>()))]
     pub controllers: Option<usize>,
@@ -143,7 +147,8 @@ pub struct Doctor {
     /// Check the cluster, and also every machine that was added with wharf machine add
     #[arg(long, conflicts_with_all = ["machines", "local"])]
     pub all: bool,
-    /// Write a tar archive for a bug report, with the results and the logs of the checked machines, and without secrets
+    /// Write a tar archive for a bug report, with the results and the logs of the checked machines, and
+    /// without secrets
     #[arg(long, value_name = "FILE")]
     pub archive: Option<PathBuf>,
 }

@@ -1,5 +1,5 @@
-//! Checks the manual and the examples of the help against this program: their command lines must parse, and the
-//! manual's Compose files must be valid.
+//! Checks the manual and the examples of the help against this program: their command lines must parse, and
+//! the manual's Compose files must be valid.
 
 use super::Cli;
 use clap::{Command, CommandFactory, Parser, error::ErrorKind};
@@ -45,7 +45,8 @@ fn find_calls(line: &str) -> Vec<Vec<String>> {
 
 /// Parses the calls in the `lines` of each page, and fails with all errors for which `is_fault` holds.
 fn check_calls(lines: impl Fn(&str) -> Vec<String>, is_fault: impl Fn(ErrorKind) -> bool) {
-    let (mut count, mut faults) = (0, Vec::new());
+    let mut count = 0;
+    let mut faults = Vec::new();
     for (path, text) in read_pages() {
         for words in lines(&text).iter().flat_map(|line| find_calls(line)) {
             count += 1;
@@ -76,7 +77,8 @@ fn commands_and_options_in_sentences_exist() {
     check_calls(list_spans, |kind| matches!(kind, ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand));
 }
 
-/// Returns a command and its subcommands, each with the words that call it. Leaves out shortcuts and second names.
+/// Returns a command and its subcommands, each with the words that call it. Leaves out shortcuts and second
+/// names.
 fn list_commands<'a>(command: &'a Command, name: &str) -> Vec<(String, &'a Command)> {
     let mut commands = vec![(name.to_owned(), command)];
     for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {

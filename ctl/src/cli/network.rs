@@ -26,13 +26,13 @@ pub enum NetworkCommand {
     },
     /// Create a network
     ///
-    /// Stacks create their own networks. Create a network to share it between stacks, or to attach tasks of wharf run. To
-    /// use it in a Compose file, declare it as external:
+    /// Stacks create their own networks. Create a network to share it between stacks, or to attach tasks of
+    /// wharf run. To use it in a Compose file, declare it as external:
     ///
     ///   networks: { shared: { external: true } }
     ///
-    /// The network ingress carries the traffic of ports that are published on all nodes. The cluster creates it when it
-    /// is needed; this command sets its subnet and encryption, also if it exists.
+    /// The network ingress carries the traffic of ports that are published on all nodes. The cluster creates
+    /// it when it is needed; this command sets its subnet and encryption, also if it exists.
     #[command(after_help = "\
 Examples:
   wharf network create shared
@@ -41,11 +41,11 @@ Examples:
     Create(CreateNetwork),
     /// Connect a running task to a network
     ///
-    /// The task can be connected to networks of its own stack and to attachable networks. It stays connected to its other
-    /// networks.
+    /// The task can be connected to networks of its own stack and to attachable networks. It stays connected
+    /// to its other networks.
     ///
-    /// The connection ends with the task: a task that replaces it has the networks of the service. To connect all tasks of a
-    /// service, add the network to the Compose file.
+    /// The connection ends with the task: a task that replaces it has the networks of the service. To connect
+    /// all tasks of a service, add the network to the Compose file.
     #[command(after_help = "\
 Examples:
   wharf network connect lab shop/web.1
@@ -73,8 +73,9 @@ Example:
     },
     /// Show or set the range from which new networks get their subnets
     ///
-    /// The default is 10.64.0.0/10. Choose another range if your machines reach such addresses through their default route,
-    /// or through a route for all of 10.0.0.0/8. Subnets for which a node has a narrower route are avoided anyway.
+    /// The default is 10.64.0.0/10. Choose another range if your machines reach such addresses through their
+    /// default route, or through a route for all of 10.0.0.0/8. Subnets for which a node has a narrower route
+    /// are avoided anyway.
     ///
     /// Existing networks keep their subnets.
     #[command(after_help = "\

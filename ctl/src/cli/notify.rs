@@ -9,7 +9,8 @@ use wharf_cluster::model::StackPattern;
 pub enum NotifyCommand {
     /// Add a target, and send it a test message
     ///
-    /// The target gets one message when a problem begins, and one when it ends. Its URL is stored like a secret.
+    /// The target gets one message when a problem begins, and one when it ends. Its URL is stored like a
+    /// secret.
     #[command(after_help = "\
 URLs:
   smtp://USER:PASSWORD@HOST:587/?from=ADDRESS&to=ADDRESS

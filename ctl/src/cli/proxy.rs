@@ -59,7 +59,8 @@ pub struct ProxySettings {
     /// Only nodes with this label run a proxy; "" for all nodes
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub node_label: Option<String>,
-    /// Free address of the nodes' network that one healthy node has at a time, for routes and published ports; "" for none
+    /// Free address of the nodes' network that one healthy node has at a time, for routes and published
+    /// ports; "" for none
     #[arg(long, value_name = "IPV4")]
     pub floating_address: Option<String>,
     /// Host name under which the proxies serve the web console, with HTTPS; "" for none
@@ -71,7 +72,8 @@ pub struct ProxySettings {
     /// Scheme of Traefik's routers whose labels choose none: https adds a redirect, http serves both
     #[arg(long, value_name = "SCHEME", value_parser = ["https", "http"])]
     pub default_scheme: Option<String>,
-    /// File or directory of Traefik with middlewares, tls.options or entryPoints; can be repeated; replaces all earlier ones; "" for none
+    /// File or directory of Traefik with middlewares, tls.options or entryPoints; can be repeated; replaces
+    /// all earlier ones; "" for none
     #[arg(long, value_name = "PATH")]
     pub traefik_file: Vec<String>,
     /// Load balancers whose X-Forwarded-* headers are believed, separated by commas
@@ -113,7 +115,8 @@ pub struct ProxySettings {
     /// File with Cloudflare's API token, USER:PASSWORD for httpreq, or ALGORITHM:NAME:SECRET for rfc2136
     #[arg(long, value_name = "FILE", requires = "dns_provider")]
     pub dns_credentials_file: Option<PathBuf>,
-    /// Domains in which that service keeps the A and AAAA records of routes on the nodes that serve, separated by commas; "" for none
+    /// Domains in which that service keeps the A and AAAA records of routes on the nodes that serve,
+    /// separated by commas; "" for none
     #[arg(long, value_name = "DOMAINS")]
     pub dns_records: Option<String>,
     /// Host names of routes whose existing A and AAAA records are replaced, separated by commas

@@ -54,7 +54,9 @@ impl Get {
     /// Returns the arguments that list all objects of a kind.
     pub fn all(kind: &'static Description, output: Format) -> Self {
         let names = Vec::new();
-        let (stack, service, node) = (None, None, None);
+        let stack = None;
+        let service = None;
+        let node = None;
         Get { kind, names, output, watch: false, all: false, stack, service, node, stale: false }
     }
 }
@@ -67,7 +69,8 @@ Examples:
   wharf describe node a1
   wharf describe network shop_back")]
 pub struct Describe {
-    /// Kind and name (or ID) of the object; without a kind, SHOP is a stack, SHOP/WEB a service and SHOP/WEB.1 a task
+    /// Kind and name (or ID) of the object; without a kind, SHOP is a stack, SHOP/WEB a service and
+    /// SHOP/WEB.1 a task
     #[arg(required = true, num_args = 1..=2, value_name = "[KIND] NAME")]
     pub words: Vec<String>,
 }
@@ -126,7 +129,8 @@ Examples:
   wharf events -f --stack shop
   wharf events --since 10m --tail 20 shop/web")]
 pub struct Events {
-    /// Only show events of these stacks, services, tasks, nodes or other objects, and of the objects that belong to them
+    /// Only show events of these stacks, services, tasks, nodes or other objects, and of the objects that
+    /// belong to them
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
     /// Watch for new events

@@ -47,8 +47,9 @@ Example:
     },
     /// Replace a lost registry, and fill the new one from the nodes
     ///
-    /// Nodes push the images of all services, with the same digests and tags. The new registry takes over the settings of the
-    /// lost one, and becomes its mirror, so that no service has to change. Running the command again is safe.
+    /// Nodes push the images of all services, with the same digests and tags. The new registry takes over the
+    /// settings of the lost one, and becomes its mirror, so that no service has to change. Running the
+    /// command again is safe.
     #[command(after_help = "\
 Examples:
   wharf registry replace 192.0.2.1:5000 --machine web2
@@ -56,7 +57,8 @@ Examples:
     Replace(ReplaceRegistry),
     /// Print a password for docker login at the cluster's registry
     ///
-    /// The password has your roles. It ends after 8 hours, or earlier with your login or access. Any user name works with it.
+    /// The password has your roles. It ends after 8 hours, or earlier with your login or access. Any user
+    /// name works with it.
     #[command(after_help = "\
 Example:
   wharf registry password | docker login 192.0.2.1:5000 -u ann --password-stdin")]
@@ -67,8 +69,8 @@ Example:
     },
     /// Manage accounts in a registry of the cluster
     ///
-    /// Users and machines without a certificate of the cluster log in with an account, for example with docker login.
-    /// Nodes need none.
+    /// Users and machines without a certificate of the cluster log in with an account, for example with
+    /// docker login. Nodes need none.
     #[command(
         subcommand,
         after_help = "\

@@ -8,7 +8,8 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use wharf_proto::kinds::{Description, SERVICES, STACKS, TASKS};
 
-// Shortcuts are hidden, so that the help lists one command for each purpose. The end of the help names the shortcuts.
+// Shortcuts are hidden, so that the help lists one command for each purpose. The end of the help names the
+// shortcuts.
 #[derive(Debug, Subcommand)]
 pub enum Shortcut {
     /// List tasks (same as: wharf get tasks)

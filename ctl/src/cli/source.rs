@@ -32,7 +32,8 @@ Example:
     },
     /// Change the settings of a source
     ///
-    /// Options that are not given keep their values, and an empty text removes one. From then on, the source has your rights.
+    /// Options that are not given keep their values, and an empty text removes one. From then on, the source
+    /// has your rights.
     #[command(after_help = "\
 Example:
   wharf source set shop --branch stable")]
@@ -69,7 +70,8 @@ Example:
     },
     /// Deploy the newest commit now
     ///
-    /// This also repeats a commit that has failed, undoes changes by hand, and looks for new images under the same tags.
+    /// This also repeats a commit that has failed, undoes changes by hand, and looks for new images under the
+    /// same tags.
     #[command(after_help = "\
 Example:
   wharf source deploy shop")]
@@ -130,7 +132,8 @@ pub struct SourceSettings {
     /// Profile to activate; can be repeated
     #[arg(long = "profile", value_name = "NAME")]
     pub profiles: Vec<String>,
-    /// Variable for the Compose files, stored like a secret; NAME alone takes it from the environment; can be repeated
+    /// Variable for the Compose files, stored like a secret; NAME alone takes it from the environment; can be
+    /// repeated
     #[arg(long = "var", value_name = "NAME[=VALUE]")]
     pub variables: Vec<String>,
     /// Download submodules [default: true]
@@ -163,7 +166,8 @@ pub struct SourceSettings {
     /// User name that belongs to the token, if the server needs one
     #[arg(long)]
     pub user: Option<String>,
-    /// Key of the SSH server, such as "ssh-ed25519 AAAA..."; can be repeated [default: the first key that it shows]
+    /// Key of the SSH server, such as "ssh-ed25519 AAAA..."; can be repeated [default: the first key that it
+    /// shows]
     #[arg(long = "host-key", value_name = "KEY")]
     pub host_keys: Vec<String>,
     /// Kind of the server that shows the results at the commits, if its name does not tell

@@ -21,7 +21,8 @@ pub struct Exec {
     /// Run the command in the background, and discard its output
     #[arg(short, long, conflicts_with = "interactive")]
     pub detach: bool,
-    /// Environment variable; without =VALUE, the value is taken from this client's environment; can be repeated
+    /// Environment variable; without =VALUE, the value is taken from this client's environment; can be
+    /// repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub env: Vec<String>,
     /// File with environment variables, one KEY=VALUE per line; can be repeated
@@ -85,7 +86,8 @@ fn parse_port_pair(text: &str) -> Result<PortPair, &'static str> {
 /// Options for detaching from a task, and for forwarding signals to it.
 #[derive(Debug, Args)]
 pub struct DetachArgs {
-    /// Keys that detach from the terminal while the task keeps running: letters and ctrl-KEY, separated by commas
+    /// Keys that detach from the terminal while the task keeps running: letters and ctrl-KEY, separated by
+    /// commas
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
     pub detach_keys: String,
     /// Do not forward signals to the task
@@ -135,7 +137,8 @@ pub struct Run {
     /// Name of the service, which becomes run/NAME [default: derived from the image]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Environment variable; without =VALUE, the value is taken from this client's environment; can be repeated
+    /// Environment variable; without =VALUE, the value is taken from this client's environment; can be
+    /// repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub env: Vec<String>,
     /// Mount a volume or a path of the node, as SOURCE:/TARGET[:ro]; can be repeated
@@ -213,8 +216,8 @@ pub struct Run {
     /// Signal that stops the container
     #[arg(long, value_name = "SIGNAL")]
     pub stop_signal: Option<String>,
-    /// When to pull the image: always, missing or never [default: always, but the node's image if the registry does not
-    /// respond]
+    /// When to pull the image: always, missing or never [default: always, but the node's image if the
+    /// registry does not respond]
     #[arg(long, value_name = "WHEN")]
     pub pull: Option<String>,
     /// Platform of the image, as OS/ARCHITECTURE
@@ -362,7 +365,8 @@ pub struct Commit {
     /// Author of the image
     #[arg(short, long, default_value = "", hide_default_value = true, value_name = "NAME")]
     pub author: String,
-    /// Apply a Dockerfile instruction to the image: CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER, …; can be repeated
+    /// Apply a Dockerfile instruction to the image: CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER, …; can be
+    /// repeated
     #[arg(short, long, value_name = "INSTRUCTION")]
     pub change: Vec<String>,
     /// Pause the task while its files are read
@@ -457,7 +461,8 @@ pub struct Stats {
     /// Show the history of routes; the arguments are their names or stacks
     #[arg(long, requires = "since")]
     pub routes: bool,
-    /// Output format; without --since, json prints a line per task and second, yaml a document, others a table
+    /// Output format; without --since, json prints a line per task and second, yaml a document, others a
+    /// table
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub output: Format,
     /// Tasks, services or stacks [default: all running tasks]

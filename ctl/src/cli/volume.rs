@@ -39,15 +39,16 @@ Example:
         /// Volume plugin or CSI driver that has the data [default: local]
         #[arg(short, long, value_name = "PLUGIN")]
         driver: Option<String>,
-        /// Option of the plugin, mount option (type=, o= or device=) or limit (size=10G), as in driver_opts of a Compose file; can be repeated
+        /// Option of the plugin, mount option (type=, o= or device=) or limit (size=10G), as in driver_opts
+        /// of a Compose file; can be repeated
         #[arg(short = 'o', long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         options: Vec<(String, String)>,
     },
     /// Move a volume with its data to another node
     ///
-    /// Copies the data while the tasks run. Then stops them, copies the last changes, verifies the copy, and starts the tasks
-    /// on the new node. The volume stays on its current node until the copy is complete: if the move is interrupted, the tasks
-    /// run there.
+    /// Copies the data while the tasks run. Then stops them, copies the last changes, verifies the copy, and
+    /// starts the tasks on the new node. The volume stays on its current node until the copy is complete: if
+    /// the move is interrupted, the tasks run there.
     #[command(after_help = "\
 Examples:
   wharf volume move shop_data --to a2
@@ -64,9 +65,9 @@ Examples:
     },
     /// Keep a copy of volumes on their nodes
     ///
-    /// All volumes are copied at one moment. Their programs run while most data is copied, and are paused for the last
-    /// changes. A snapshot is lost with its node, and is removed with its volume. A CSI driver makes and keeps the
-    /// snapshots of its volumes itself.
+    /// All volumes are copied at one moment. Their programs run while most data is copied, and are paused for
+    /// the last changes. A snapshot is lost with its node, and is removed with its volume. A CSI driver makes
+    /// and keeps the snapshots of its volumes itself.
     #[command(after_help = "\
 Examples:
   wharf volume snapshot shop_data --name before-upgrade
@@ -91,8 +92,8 @@ Examples:
     },
     /// Store an encrypted copy of volumes in a repository now
     ///
-    /// The nodes need the program restic. With x-wharf-backup in a Compose file, backups are made by a schedule. A volume
-    /// without this key uses the cluster's repository (see wharf backup).
+    /// The nodes need the program restic. With x-wharf-backup in a Compose file, backups are made by a
+    /// schedule. A volume without this key uses the cluster's repository (see wharf backup).
     #[command(after_help = "\
 Examples:
   wharf volume backup --stack shop
@@ -111,7 +112,8 @@ Examples:
     },
     /// Search the repositories of volumes for damage
     ///
-    /// Checks their structure, and reads 2% of their data. Repositories of scheduled backups are checked every week.
+    /// Checks their structure, and reads 2% of their data. Repositories of scheduled backups are checked
+    /// every week.
     Check {
         #[command(flatten)]
         volumes: VolumeSelection,
@@ -141,7 +143,8 @@ Example:
         /// List the backups of this volume, which need not exist in this cluster
         #[arg(long, value_name = "VOLUME", conflicts_with = "stack")]
         of: Option<String>,
-        /// Node that reads the repository [default: that of the volume, or another one if that is unreachable]
+        /// Node that reads the repository [default: that of the volume, or another one if that is
+        /// unreachable]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
         #[command(flatten)]
@@ -152,7 +155,8 @@ Example:
     },
     /// Replace the data of volumes by a snapshot or backup
     ///
-    /// The services run until the data is on the node, and are then restarted. The previous data becomes a snapshot.
+    /// The services run until the data is on the node, and are then restarted. The previous data becomes a
+    /// snapshot.
     #[command(after_help = "\
 Examples:
   wharf volume restore shop_data --backup latest
@@ -162,12 +166,12 @@ Examples:
     Restore(RestoreVolume),
     /// Select the node whose copy of a volume is used
     ///
-    /// Use this command if several nodes have data of the volume, or if its node is unreachable. No data is copied or
-    /// deleted: copies on other nodes remain there, unused. On a node without a copy, the volume is empty. Its backups are
-    /// paused until you restore one, or make one with --resume.
+    /// Use this command if several nodes have data of the volume, or if its node is unreachable. No data is
+    /// copied or deleted: copies on other nodes remain there, unused. On a node without a copy, the volume is
+    /// empty. Its backups are paused until you restore one, or make one with --resume.
     ///
-    /// The data of a bind mount belongs to a task such as shop/db.1. After you have copied the directory to another node, use
-    /// this command with the name of the task.
+    /// The data of a bind mount belongs to a task such as shop/db.1. After you have copied the directory to
+    /// another node, use this command with the name of the task.
     #[command(after_help = "\
 Example:
   wharf volume use shop_data --node a2")]
@@ -180,11 +184,11 @@ Example:
     },
     /// Remove unused volumes with their data on all nodes
     ///
-    /// A node that is down deletes the data when it returns. A volume whose nodes have all left the cluster can be removed
-    /// even if services use it: they start with an empty volume.
+    /// A node that is down deletes the data when it returns. A volume whose nodes have all left the cluster
+    /// can be removed even if services use it: they start with an empty volume.
     ///
-    /// With the name of a task such as shop/db.1, it may start on any node again, without the data of its bind mounts. This
-    /// deletes no data.
+    /// With the name of a task such as shop/db.1, it may start on any node again, without the data of its
+    /// bind mounts. This deletes no data.
     #[command(after_help = "\
 Example:
   wharf volume rm shop_data")]
@@ -235,7 +239,8 @@ pub struct VolumeSelection {
 /// Repository that replaces the one in the Compose file.
 #[derive(Debug, Default, Args)]
 pub struct RepositoryArgs {
-    /// Directory on the volume's node, s3:HOST/BUCKET or sftp:USER@HOST:/PATH [default: as in x-wharf-backup, or the cluster's repository]
+    /// Directory on the volume's node, s3:HOST/BUCKET or sftp:USER@HOST:/PATH [default: as in x-wharf-backup,
+    /// or the cluster's repository]
     #[arg(long, value_name = "LOCATION", requires = "secrets")]
     pub repository: Option<String>,
     /// Secret for --repository: password, access_key, secret_key, ssh_key or known_hosts; can be repeated

@@ -1,4 +1,5 @@
-//! Commands about access: users, groups, permits, quotas and `wharf auth`. `records` reads and writes what they store.
+//! Commands about access: users, groups, permits, quotas and `wharf auth`. `records` reads and writes what
+//! they store.
 
 pub(super) mod groups;
 mod invitations;

@@ -1,4 +1,5 @@
-//! `wharf console`: forwards the requests of a browser on this machine to a controller, through the connection of the context.
+//! `wharf console`: forwards the requests of a browser on this machine to a controller, through the
+//! connection of the context.
 
 mod session;
 mod tunnel;
@@ -28,7 +29,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest delay after a failure to accept a connection.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Prints a link that logs one browser in at the console's host name, as `user` or as the user of the context.
+/// Prints a link that logs one browser in at the console's host name, as `user` or as the user of the
+/// context.
 ///
 /// # Errors
 /// If the console has no host name, or the cluster refuses.
@@ -69,8 +71,8 @@ pub(super) async fn serve(client: &Client, port: u16, opens_browser: bool) -> Re
     if opens_browser {
         session.borrow_mut().open_in_browser();
     }
-    let (mut connections, mut addresses) =
-        (FuturesUnordered::new(), std::pin::pin!(client.follow_addresses()));
+    let mut connections = FuturesUnordered::new();
+    let mut addresses = std::pin::pin!(client.follow_addresses());
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {

@@ -47,8 +47,8 @@ pub(crate) async fn run<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     command: ImageCommand,
 ) -> Result<()> {
-    // Most commands also work without a cluster. They then only trust registries whose certificate was signed by an
-    // authority of the system.
+    // Most commands also work without a cluster. They then only trust registries whose certificate was signed
+    // by an authority of the system.
     let client = match open_client() {
         Ok(client) => Some(client),
         // These commands need a cluster, and report this error themselves below.
@@ -95,9 +95,9 @@ fn parse_name(name: &str) -> Result<ImageName> {
     name.parse().map_err(|error| Failure::usage(format!("{error}")))
 }
 
-/// Returns the full name of an image to write, without a request to the cluster. A name without a registry refers to the
-/// context's registry, or to Docker Hub if the context has none. `resolve_target` also considers the cluster's default
-/// registry.
+/// Returns the full name of an image to write, without a request to the cluster. A name without a registry
+/// refers to the context's registry, or to Docker Hub if the context has none. `resolve_target` also
+/// considers the cluster's default registry.
 pub fn parse_target(client: Option<&Client>, name: &str) -> Result<ImageName> {
     match client.and_then(|client| client.registry.as_ref()) {
         Some(registry) if explicit_registry(name).is_none() => parse_name(&format!("{registry}/{name}")),
@@ -105,8 +105,9 @@ pub fn parse_target(client: Option<&Client>, name: &str) -> Result<ImageName> {
     }
 }
 
-/// Returns the full name of an image to read. As in Compose files and for `wharf run`, a name without a registry refers to
-/// the context's registry if that has the image, and otherwise to the cluster's default one.
+/// Returns the full name of an image to read. As in Compose files and for `wharf run`, a name without a
+/// registry refers to the context's registry if that has the image, and otherwise to the cluster's default
+/// one.
 async fn resolve_source(client: Option<&Client>, name: &str) -> Result<ImageName> {
     let Some(client) = client.filter(|_| explicit_registry(name).is_none()) else { return parse_name(name) };
     match fetch_registries(client, name).await {
@@ -119,8 +120,8 @@ async fn resolve_source(client: Option<&Client>, name: &str) -> Result<ImageName
     }
 }
 
-/// Returns the full name of an image to write or to remove. A name without a registry refers to the context's registry,
-/// or to the cluster's default one if the context has none.
+/// Returns the full name of an image to write or to remove. A name without a registry refers to the context's
+/// registry, or to the cluster's default one if the context has none.
 async fn resolve_target(client: Option<&Client>, name: &str) -> Result<ImageName> {
     match client.filter(|client| client.registry.is_none() && explicit_registry(name).is_none()) {
         Some(client) => fetch_registries(client, name).await?.resolve_target(client, name),
@@ -128,8 +129,8 @@ async fn resolve_target(client: Option<&Client>, name: &str) -> Result<ImageName
     }
 }
 
-/// Returns the cluster's registries, for the image `name`. Docker Hub cannot stand in for an unknown default registry: it
-/// would deliver a stranger's image, or receive a private one.
+/// Returns the cluster's registries, for the image `name`. Docker Hub cannot stand in for an unknown default
+/// registry: it would deliver a stranger's image, or receive a private one.
 async fn fetch_registries(client: &Client, name: &str) -> Result<Registries> {
     let fetched = tokio::time::timeout(REGISTRIES_TIMEOUT, Registries::fetch(client)).await;
     let fetched = fetched.unwrap_or_else(|_| Err(Failure::unreachable("no controller responds")));
@@ -142,8 +143,8 @@ async fn fetch_registries(client: &Client, name: &str) -> Result<Registries> {
     })
 }
 
-/// Returns the full name of an image in the local store. A name without a registry refers to the context's registry if
-/// the store has such an image, and otherwise to Docker Hub.
+/// Returns the full name of an image in the local store. A name without a registry refers to the context's
+/// registry if the store has such an image, and otherwise to Docker Hub.
 fn resolve_local(client: Option<&Client>, images: &Images, name: &str) -> Result<ImageName> {
     let in_context = parse_target(client, name)?;
     if images.get(&in_context).is_some() { Ok(in_context) } else { parse_name(name) }

@@ -75,8 +75,8 @@ pub(crate) async fn logout(client: &Client, registry: Option<&str>) -> Result<()
     print_line(&format!("logged out of {host}"))
 }
 
-/// Parses the HOST[:PORT] of a registry, in the form that is used in image names. URLs are accepted as well, since
-/// users copy them from browsers.
+/// Parses the HOST[:PORT] of a registry, in the form that is used in image names. URLs are accepted as well,
+/// since users copy them from browsers.
 ///
 /// # Errors
 /// If the text is not a registry.
@@ -118,8 +118,8 @@ fn read_password_from(input: impl Read) -> Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Checks credentials with the registry. If it is unreachable from this machine, only a warning is printed, because
-/// nodes may still reach it.
+/// Checks credentials with the registry. If it is unreachable from this machine, only a warning is printed,
+/// because nodes may still reach it.
 async fn check_credentials(
     client: &Client,
     registries: &Registries,

@@ -1,7 +1,7 @@
 //! `wharf machine`, `wharf upgrade` and `wharf doctor`: the commands that work on machines through SSH.
 //!
-//! `shell` runs the functions of `actions.sh` there. Each command reads `facts` first, and derives its steps from them. It keeps no
-//! record of its own, so running it again continues after an interruption.
+//! `shell` runs the functions of `actions.sh` there. Each command reads `facts` first, and derives its steps
+//! from them. It keeps no record of its own, so running it again continues after an interruption.
 
 mod add;
 mod checks;
@@ -52,7 +52,8 @@ pub(crate) async fn run<'a>(
     }
 }
 
-/// Runs steps at the same time, and returns their results in order. A failure does not interrupt the other steps.
+/// Runs steps at the same time, and returns their results in order. A failure does not interrupt the other
+/// steps.
 async fn run_all<T>(steps: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
     let results: Vec<Result<T>> = stream::iter(steps).buffered(PARALLEL_MACHINES).collect().await;
     let failures: Vec<&str> =

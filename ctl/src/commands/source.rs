@@ -37,7 +37,8 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
         SourceCommand::Show { name } => return show(client, &name).await,
         SourceCommand::Rm { name } => return remove(client, name).await,
         SourceCommand::Add { name, url, settings } => {
-            let (current, detach) = (SourceSpec { url, ..SourceSpec::default() }, settings.detach);
+            let current = SourceSpec { url, ..SourceSpec::default() };
+            let detach = settings.detach;
             let request = settings::create_request(&name, current.into(), *settings)?;
             call(client, async |mut api| api.set_source(request.clone()).await).await?;
             let source = fetch(client, &name).await?;
@@ -54,7 +55,8 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             (name, 0, detach)
         }
         SourceCommand::Set { name, url, removed_variables, forget_host_keys, renew_keys, settings } => {
-            let (source, detach) = (fetch(client, &name).await?, settings.detach);
+            let source = fetch(client, &name).await?;
+            let detach = settings.detach;
             if source.name != name {
                 return Err(Failure::usage(format!(
                     "{name} is a preview; its settings are those of source {}",
@@ -98,7 +100,8 @@ async fn call<T>(
     client: &Client,
     call: impl AsyncFn(SourceApiClient<Transport>) -> std::result::Result<Response<T>, Status>,
 ) -> Result<T> {
-    let (call, explain) = (&call, |status| explain_unknown_call(status, "has no sources yet"));
+    let call = &call;
+    let explain = |status| explain_unknown_call(status, "has no sources yet");
     client
         .call_service(|channel| async move { call(SourceApiClient::new(channel)).await.map_err(explain) })
         .await
@@ -200,7 +203,8 @@ async fn show(client: &Client, name: &str) -> Result<()> {
 }
 
 async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -> Result<()> {
-    let (details, source) = (read_details(client, name).await?, fetch(client, name).await?);
+    let details = read_details(client, name).await?;
+    let source = fetch(client, name).await?;
     let waiting = find_stack(&source, name)
         .and_then(SourceStack::wanted)
         .filter(|wanted| wanted.number == details.deployment);
@@ -243,7 +247,8 @@ async fn remove(client: &Client, name: String) -> Result<()> {
 /// Prints the states of a stack's newest deployment, until it has ended or needs a person. Deployments before
 /// `first_number` do not count.
 async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
-    let (mut updates, mut printed) = (pin!(Watch::new(client, select(name)).updates()), String::new());
+    let mut updates = pin!(Watch::new(client, select(name)).updates());
+    let mut printed = String::new();
     while let Some(update) = updates.next().await {
         let source = match update? {
             Update::Set(object) => Source::from_object(object).unwrap_or_default(),
@@ -255,7 +260,8 @@ async fn follow(client: &Client, name: &str, first_number: u64) -> Result<()> {
         }
         let wanted = find_stack(&source, name).and_then(SourceStack::wanted);
         let Some(wanted) = wanted.filter(|wanted| wanted.number >= first_number) else { continue };
-        let (commit, message) = (describe_commit(wanted), sanitize_lines(&wanted.message));
+        let commit = describe_commit(wanted);
+        let message = sanitize_lines(&wanted.message);
         let line = match wanted.state() {
             Some(DeploymentState::Failed | DeploymentState::RolledBack) => {
                 return Err(Failure::failed(format!("{} {commit}\n{message}", wanted.state)));

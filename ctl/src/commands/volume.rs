@@ -96,13 +96,12 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             let request =
                 UseVolumeRequest { request_id: request_id(), name: name.clone(), node: node.clone() };
             client.write(request, async |mut api, request| api.use_volume(request).await).await?;
-            match is_task(&name) {
-                true => print_line(&format!("{name} now uses its directories on {node}")),
-                false => {
-                    print_line(&describe_use(client, &name, &node).await)?;
-                    copies::report_backup_trouble(client, &[name]).await;
-                    Ok(())
-                }
+            if is_task(&name) {
+                print_line(&format!("{name} now uses its directories on {node}"))
+            } else {
+                print_line(&describe_use(client, &name, &node).await)?;
+                copies::report_backup_trouble(client, &[name]).await;
+                Ok(())
             }
         }
         VolumeCommand::Snapshot { copy, name } => copies::create_snapshot(client, copy, name).await,
@@ -128,9 +127,10 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         }
         VolumeCommand::Rm { names, force, node, snapshot: None, backup: None, yes } => {
             let location = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-            let question = match names.iter().all(|name| is_task(name)) {
-                true => format!("Start {} without the data of its bind mounts?", names.join(", ")),
-                false => format!("Delete the data of {}{location}?", names.join(", ")),
+            let question = if names.iter().all(|name| is_task(name)) {
+                format!("Start {} without the data of its bind mounts?", names.join(", "))
+            } else {
+                format!("Delete the data of {}{location}?", names.join(", "))
             };
             confirm(&question, yes).await?;
             remove_all(client, &names, force, node.as_deref()).await?;
@@ -141,8 +141,8 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
     }
 }
 
-/// Removes volumes with their data on all nodes, or only the unused copies on `node`. With `force`, the cluster does not
-/// wait until the nodes have deleted the data.
+/// Removes volumes with their data on all nodes, or only the unused copies on `node`. With `force`, the
+/// cluster does not wait until the nodes have deleted the data.
 async fn remove_all(client: &Client, names: &[String], force: bool, node: Option<&str>) -> Result<()> {
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
     let mut in_drivers = Vec::new();
@@ -176,8 +176,9 @@ async fn prune(client: &Client, yes: bool) -> Result<()> {
     let found = client.get(&list_request(Kind::Volume)).await?;
     let unused: Vec<String> = into_volumes(found)
         .into_iter()
-        // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under its name.
-        // A volume that only has copies was found on a node. It may belong to a stack that will be applied again.
+        // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under
+        // its name. A volume that only has copies was found on a node. It may belong to a stack that will be
+        // applied again.
         .filter(|volume| !volume.homes.is_empty() || volume.copies.is_empty())
         .filter(|volume| volume.used_by.is_empty() && !volume.removing)
         .map(|volume| volume.name)

@@ -89,7 +89,8 @@ impl<'a> Parser<'a> {
                 }
                 None => {
                     self.positionals.push(word);
-                    // Words after the start of a nested command, such as that of exec, belong to that command.
+                    // Words after the start of a nested command, such as that of exec, belong to that
+                    // command.
                     self.has_only_positionals |=
                         self.positional(self.positionals.len() - 1).is_some_and(Arg::is_trailing_var_arg_set);
                 }
@@ -170,11 +171,12 @@ impl<'a> Parser<'a> {
         let id = argument.get_id().as_str();
         let value_name =
             argument.get_value_names().and_then(|names| names.first()).map_or(id, |name| name.as_str());
-        // The help shows the argument `names` as NAME. It does the same for arguments with other meanings, so `names`
-        // is recognised by its id.
+        // The help shows the argument `names` as NAME. It does the same for arguments with other meanings, so
+        // `names` is recognised by its id.
         let value_name = if (id, value_name) == ("names", "NAME") { id } else { value_name };
         let objects = |kinds: &[Kind]| Some(Names::Objects(kinds.to_vec()));
-        // Commands such as `wharf secret` take the names of their kind. Those of stacks, services and tasks take all three.
+        // Commands such as `wharf secret` take the names of their kind. Those of stacks, services and tasks
+        // take all three.
         let own_kind = self.path.first().and_then(|command| Description::parse(command));
         let own_kind = own_kind.filter(|kind| kind.is_found_by_name()).map(|kind| kind.kind);
         let own_kind = own_kind.filter(|kind| !matches!(kind, Kind::Stack | Kind::Service | Kind::Task));
@@ -218,8 +220,8 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Returns the kinds whose names are accepted where an object of `kind` is listed: a stack stands for its services, a
-/// service for its tasks.
+/// Returns the kinds whose names are accepted where an object of `kind` is listed: a stack stands for its
+/// services, a service for its tasks.
 fn accepted_kinds(kind: &Description) -> Vec<Kind> {
     match kind.kind {
         _ if kind.has_own_call => Vec::new(),

@@ -1,5 +1,5 @@
-//! Session with the task of a new run (`wharf run`). If the leading controller fails before the task has started, the
-//! client continues with the next one.
+//! Session with the task of a new run (`wharf run`). If the leading controller fails before the task has
+//! started, the client continues with the next one.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ const MAX_ATTEMPTS: u32 = 10;
 /// Delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Creates a run, and waits until its task has started. All attempts have the same request id, so the run is created only
-/// once.
+/// Creates a run, and waits until its task has started. All attempts have the same request id, so the run is
+/// created only once.
 ///
 /// # Errors
 /// As [`Client::call`], and if the task does not start.
@@ -45,8 +45,8 @@ pub(crate) async fn open_run_session(client: &Client, run: Run) -> Result<Sessio
                 client.deprioritize_current().await;
                 sleep(RETRY_DELAY).await;
             }
-            // A controller of an older version removes the run when it stops. The next one then only reports that the run is
-            // gone.
+            // A controller of an older version removes the run when it stops. The next one then only reports
+            // that the run is gone.
             Err(status) if status.code() == Code::Aborted => {
                 return Err(lost.unwrap_or_else(|| status.into()));
             }

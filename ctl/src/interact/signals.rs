@@ -16,17 +16,18 @@ const MAX_INTERRUPTS: u32 = 3;
 /// Handling of signals to this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SignalMode {
-    /// Signals terminate this process. With a terminal, keys such as Ctrl+C are forwarded as input instead of signals.
+    /// Signals terminate this process. With a terminal, keys such as Ctrl+C are forwarded as input instead of
+    /// signals.
     Local,
     /// Signals are forwarded to the remote process.
     Forwarded,
-    /// Signals are forwarded to a command that outlives this process. SIGHUP only terminates this process, and so does
-    /// the third interrupt if the command ignores the previous ones.
+    /// Signals are forwarded to a command that outlives this process. SIGHUP only terminates this process,
+    /// and so does the third interrupt if the command ignores the previous ones.
     ForwardedToCommand,
 }
 
-/// Handles signals according to `mode`. Returns only when this process must exit, with an error (see [`Endless`]), so that
-/// the terminal is restored first.
+/// Handles signals according to `mode`. Returns only when this process must exit, with an error (see
+/// [`Endless`]), so that the terminal is restored first.
 pub(super) async fn forward(sender: &mpsc::Sender<ClientFrame>, mode: SignalMode) -> Endless {
     let terminating = [SignalKind::hangup(), SignalKind::terminate()];
     let others = [
@@ -50,8 +51,8 @@ pub(super) async fn forward(sender: &mpsc::Sender<ClientFrame>, mode: SignalMode
             return Err(Failure::exit(128 + number));
         }
         let sender = sender.clone();
-        // Sending may wait for the queue while the next signal arrives. It fails if the session has ended, which
-        // `print_frames` in `interact.rs` reports.
+        // Sending may wait for the queue while the next signal arrives. It fails if the session has ended,
+        // which `print_frames` in `interact.rs` reports.
         drop(tokio::spawn(async move { sender.send(Frame::Signal(number).into()).await }));
         if [SignalKind::interrupt(), SignalKind::terminate()]
             .map(|kind| kind.as_raw_value())

@@ -1,5 +1,5 @@
-//! Standard input and output of this process. Blocking calls run on separate threads, so that the connection stays
-//! responsive: the controller would otherwise consider this client dead.
+//! Standard input and output of this process. Blocking calls run on separate threads, so that the connection
+//! stays responsive: the controller would otherwise consider this client dead.
 
 use crate::failure::Result;
 use std::io::{Read, Write};

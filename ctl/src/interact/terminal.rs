@@ -80,7 +80,8 @@ pub(super) async fn send_size(sender: &mpsc::Sender<ClientFrame>) {
     }
 }
 
-/// Sends the size of the terminal whenever it changes. Returns only if changes cannot be observed ([`Endless`]).
+/// Sends the size of the terminal whenever it changes. Returns only if changes cannot be observed
+/// ([`Endless`]).
 pub(super) async fn send_size_changes(sender: &mpsc::Sender<ClientFrame>, has_terminal: bool) -> Endless {
     let mut changes = signal(SignalKind::window_change())?;
     while has_terminal && changes.recv().await.is_some() {

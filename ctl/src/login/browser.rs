@@ -1,4 +1,5 @@
-//! Login in a browser on this machine (RFC 8252): the provider redirects it to a port of this program, with a code.
+//! Login in a browser on this machine (RFC 8252): the provider redirects it to a port of this program, with a
+//! code.
 
 use super::provider::{Session, Tokens, describe_refusal, extract_tokens, generate_secret};
 use crate::browser::open_browser;
@@ -13,7 +14,8 @@ use tokio::{
 };
 use wharf_identity::oidc::{IdToken, Url};
 
-/// Ports for the redirect, in the order in which they are tried. Many providers accept only URLs that they know.
+/// Ports for the redirect, in the order in which they are tried. Many providers accept only URLs that they
+/// know.
 const PORTS: [u16; 2] = [8000, 18000];
 const PATH: &str = "/callback";
 /// Time that a person has for the login.
@@ -29,7 +31,8 @@ pub(super) async fn log_in(
 ) -> anyhow::Result<Tokens> {
     let (listener, port) = listen().await?;
     let redirect = format!("http://127.0.0.1:{port}{PATH}");
-    let (state, nonce) = (generate_secret()?, generate_secret()?);
+    let state = generate_secret()?;
+    let nonce = generate_secret()?;
     page.query_pairs_mut()
         .extend_pairs([
             ("response_type", "code"),
@@ -75,7 +78,8 @@ async fn listen() -> anyhow::Result<(TcpListener, u16)> {
     ))
 }
 
-/// Returns the parameters of the redirect. Browsers also open connections that stay silent, so all are served at once.
+/// Returns the parameters of the redirect. Browsers also open connections that stay silent, so all are served
+/// at once.
 async fn wait_for_redirect(listener: &TcpListener, state: &str) -> anyhow::Result<Value> {
     let mut connections = FuturesUnordered::new();
     loop {

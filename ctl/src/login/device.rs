@@ -1,4 +1,5 @@
-//! Login on another device (RFC 8628): the person enters a code at the provider, which this program asks for the result.
+//! Login on another device (RFC 8628): the person enters a code at the provider, which this program asks for
+//! the result.
 
 use super::provider::{Session, Tokens, describe_refusal, extract_tokens};
 use crate::output::sanitize;

@@ -1,4 +1,5 @@
-//! Logins that environment variables request: with a token, or as a job of a CI system. The certificate stays in memory.
+//! Logins that environment variables request: with a token, or as a job of a CI system. The certificate stays
+//! in memory.
 
 use super::{GlobalOptions, JobTokens};
 use crate::failure::{Failure, Result};
@@ -39,7 +40,8 @@ impl EnvironmentLogin {
     /// Returns the login that the environment requests.
     ///
     /// # Errors
-    /// If a variable is invalid or missing. The current context is no substitute, because it may have other rights.
+    /// If a variable is invalid or missing. The current context is no substitute, because it may have other
+    /// rights.
     pub fn read(options: GlobalOptions<'_>) -> Result<Self> {
         if let Some(text) = read_token() {
             if text.parse::<OneTimeCode>().is_ok() {

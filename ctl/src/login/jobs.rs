@@ -30,7 +30,8 @@ impl JobTokens {
         })
     }
 
-    /// Returns a token for the first of the cluster's providers that has its issuer and audience. `name` selects a provider.
+    /// Returns a token for the first of the cluster's providers that has its issuer and audience. `name`
+    /// selects a provider.
     ///
     /// # Errors
     /// If no provider fits, or the token cannot be fetched.
@@ -68,7 +69,8 @@ impl JobTokens {
             Self::Given(token) => return Ok(token.trim().to_owned()),
             Self::Requested { url, bearer } => (url, bearer),
         };
-        // The runner has named this server, so its machine decides which authorities to trust, and not the cluster.
+        // The runner has named this server, so its machine decides which authorities to trust, and not the
+        // cluster.
         let http = ProviderClient::new(url, "")?;
         let mut url = http.parse_url(url)?;
         url.query_pairs_mut().append_pair("audience", &provider.client_id);

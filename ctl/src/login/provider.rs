@@ -1,4 +1,5 @@
-//! Gets a person's identity token from a provider: chooses the flow, and makes the requests that both flows have.
+//! Gets a person's identity token from a provider: chooses the flow, and makes the requests that both flows
+//! have.
 
 use super::{browser, device, read_variable};
 use crate::{

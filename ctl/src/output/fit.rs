@@ -11,7 +11,8 @@ pub(super) const KEPT_COLUMNS: [&str; 9] =
     ["NAME", "NODE", "STATE", "PORTS", "TIME", "ACTION", "RUNNING", "RULE", "RESULT"];
 /// Columns with sentences. They are never left out either, and are wrapped if they are the last.
 const WRAPPED_COLUMNS: [&str; 4] = ["MESSAGE", "PROBLEM", "CHANGES", "EVENTS"];
-/// Columns that can be shortened, in this order. The end of an image name identifies it better than its start.
+/// Columns that can be shortened, in this order. The end of an image name identifies it better than its
+/// start.
 const SHORTENED_COLUMNS: [&str; 7] = ["LABELS", "OPTIONS", "RUNTIMES", "ADDRESSES", "PORTS", "RULE", "IMAGE"];
 /// Length that shortened texts keep at least.
 const MIN_SHORTENED_LENGTH: usize = 12;
@@ -34,7 +35,8 @@ pub fn find_terminal_width() -> Option<usize> {
     terminal_size::terminal_size().map(|(width, _)| usize::from(width.0))
 }
 
-/// Returns a table that fits into the terminal. Without a terminal, programs may read the table, so it keeps its columns.
+/// Returns a table that fits into the terminal. Without a terminal, programs may read the table, so it keeps
+/// its columns.
 pub fn fit_table(headers: Vec<&'static str>, rows: Vec<Vec<String>>) -> super::Table {
     let mut grid = Grid { headers, rows };
     let Some(width) = find_terminal_width() else { return grid.into_table(None) };
@@ -53,7 +55,8 @@ impl Grid {
         table
     }
 
-    /// Returns the table with the sentences of its last column wrapped. If they have too little room, they go below their rows.
+    /// Returns the table with the sentences of its last column wrapped. If they have too little room, they go
+    /// below their rows.
     pub fn into_wrapped_table(mut self, width: usize) -> super::Table {
         if self.find_excess(width + self.find_wrappable_width()) == 0 || !self.ends_with_sentences() {
             let wrapped_width = self.find_wrapped_width(width);
@@ -176,8 +179,8 @@ fn strip_registry(image: &str) -> &str {
     }
 }
 
-/// Shortens a string to `max_length` characters, including an ellipsis. Omits its start if `keep_end` is set, and
-/// otherwise its end.
+/// Shortens a string to `max_length` characters, including an ellipsis. Omits its start if `keep_end` is set,
+/// and otherwise its end.
 fn shorten(text: &str, max_length: usize, keep_end: bool) -> String {
     let length = text.chars().count();
     if length <= max_length {

@@ -132,7 +132,8 @@ mod tests {
             ..Schedule::default()
         };
         // 2026-07-01T00:30:00Z.
-        let (first, day) = (1_782_865_800_000, 86_400_000);
+        let first = 1_782_865_800_000;
+        let day = 86_400_000;
         let run = |started, state: &str| JobRun { started, state: state.to_owned(), ..JobRun::default() };
         let job = Service {
             name: "shop/backup".to_owned(),

@@ -37,8 +37,8 @@ pub(super) fn list_rows(objects: &[Object]) -> impl Iterator<Item = Row> {
     objects.iter().filter_map(Object::message).map(Described::row)
 }
 
-/// Returns the table of a list for a terminal of this width. Without a terminal, programs may read the table, so it keeps its
-/// columns.
+/// Returns the table of a list for a terminal of this width. Without a terminal, programs may read the table,
+/// so it keeps its columns.
 fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
     let Some(mut grid) = create_grid(list_rows(objects), wide) else { return Table::without_headers() };
     match width {
@@ -86,8 +86,8 @@ pub fn format_value(value: Value) -> String {
     }
 }
 
-/// Returns the name of an image for tables: without its digest, and as the user wrote it if it is in the part of the registry
-/// that belongs to `docker`.
+/// Returns the name of an image for tables: without its digest, and as the user wrote it if it is in the part
+/// of the registry that belongs to `docker`.
 fn format_image(image: &str) -> String {
     let name = strip_digest(image);
     let parsed = name.parse::<ImageName>().ok();

@@ -46,7 +46,8 @@ impl Style {
         format!("\x1b[{code}m{text}\x1b[0m").into()
     }
 
-    /// Returns `start` and the words of the parts, with line breaks between words. Further lines begin with `indent` spaces.
+    /// Returns `start` and the words of the parts, with line breaks between words. Further lines begin with
+    /// `indent` spaces.
     pub fn wrap(self, start: &str, indent: usize, parts: &[(Ink, &str)]) -> String {
         let mut text = start.to_owned();
         let mut column = start.chars().count();

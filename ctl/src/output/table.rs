@@ -72,13 +72,14 @@ impl Table {
         self.notes = notes;
     }
 
-    /// Wraps the texts in the last column between words, if they are longer than `width`. The caller has made the other
-    /// columns fit.
+    /// Wraps the texts in the last column between words, if they are longer than `width`. The caller has made
+    /// the other columns fit.
     pub fn wrap_last_column(&mut self, width: usize) {
         self.wrapped_width = Some(width);
     }
 
-    /// Returns the text of one of several tables that look like a single table. The first has the headers, and sets `first`.
+    /// Returns the text of one of several tables that look like a single table. The first has the headers,
+    /// and sets `first`.
     pub fn render_after(mut self, first: &mut Option<Layout>) -> String {
         self.continued.clone_from(first);
         first.get_or_insert_with(|| self.choose_layout());
@@ -167,7 +168,8 @@ impl Table {
         text
     }
 
-    /// Returns the lines below a row: its cells that are not in the layout, each after its header, and its note.
+    /// Returns the lines below a row: its cells that are not in the layout, each after its header, and its
+    /// note.
     fn render_notes(&self, index: usize, layout: &Layout) -> String {
         let cells = self.rows.get(index).into_iter().flatten().enumerate();
         let moved = cells.filter(|(column, _)| layout.0.iter().all(|(shown, _)| shown != column));

@@ -8,8 +8,8 @@ pub fn now_millis() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Formats the time since `millis` (since the epoch) in short form: `42s`, `5m`, `3h`, `12d`. Returns an empty string
-/// for 0.
+/// Formats the time since `millis` (since the epoch) in short form: `42s`, `5m`, `3h`, `12d`. Returns an
+/// empty string for 0.
 pub fn format_age(millis: u64) -> String {
     if millis == 0 {
         return String::new();

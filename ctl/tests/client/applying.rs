@@ -1,6 +1,7 @@
-//! `wharf apply`, `scale`, `rm` and `node drain`: plans, confirmations, waiting and timeouts. The controllers are fakes,
-//! whose responses are in `script`. The first argument of `expect_failure` is the expected exit code. The objects of the
-//! cluster are created by `service(name, running tasks, desired tasks)` and `task(name, id, state, message)`.
+//! `wharf apply`, `scale`, `rm` and `node drain`: plans, confirmations, waiting and timeouts. The controllers
+//! are fakes, whose responses are in `script`. The first argument of `expect_failure` is the expected exit
+//! code. The objects of the cluster are created by `service(name, running tasks, desired tasks)` and
+//! `task(name, id, state, message)`.
 
 use crate::support::{Cluster, Objects, SHORT_TIMEOUT, node, plan, service, task};
 use tokio::sync::watch;
@@ -11,8 +12,8 @@ use wharf_proto::v1::{
 
 const STACK: &str = "name: shop\nservices:\n  web:\n    image: web:1\n";
 
-/// Starts a cluster that returns a plan for the stack, and writes the stack's Compose file. `version` is the current
-/// version of the stack, or 0 if it does not exist yet.
+/// Starts a cluster that returns a plan for the stack, and writes the stack's Compose file. `version` is the
+/// current version of the stack, or 0 if it does not exist yet.
 fn start_cluster_with_plan(version: u64) -> Cluster {
     let cluster = Cluster::start(1);
     cluster.write("stack.yaml", STACK);
@@ -29,7 +30,8 @@ fn change_service(object: Object, change: impl FnOnce(&mut Service)) -> Object {
 /// Returns a function for `on_next_write` that sets the cluster's objects to each of these states in turn.
 fn play_states(states: Vec<Objects>) -> impl Fn(&watch::Sender<Objects>) + Send + 'static {
     move |objects| {
-        let (objects, states) = (objects.clone(), states.clone());
+        let objects = objects.clone();
+        let states = states.clone();
         tokio::spawn(async move {
             for state in states {
                 objects.send_replace(state);
@@ -93,7 +95,8 @@ fn repeated_failures_end_the_wait_with_their_reason() {
         vec![service("shop/web", 0, 1)],
         (1..=3).map(failed).chain([service("shop/web", 0, 1)]).collect(),
     ]));
-    // The service is new, so all failures count, even if the client receives them with its first list of tasks.
+    // The service is new, so all failures count, even if the client receives them with its first list of
+    // tasks.
     let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]);
     outcome.expect_failure(1, &["service shop/web: shop/web.1 failed 3 times: no such image web:1"]);
 }
@@ -102,7 +105,8 @@ fn repeated_failures_end_the_wait_with_their_reason() {
 fn only_a_new_rollback_is_a_failure() {
     let rolled_back = |since| {
         change_service(service("shop/web", 1, 1), |service| {
-            let (state, message) = ("rolled back".to_owned(), "1 of 1 new tasks failed".to_owned());
+            let state = "rolled back".to_owned();
+            let message = "1 of 1 new tasks failed".to_owned();
             service.rollout = Some(Rollout { state, message, since, ..Rollout::default() });
         })
     };
@@ -300,7 +304,8 @@ fn drain_names_containers_that_stay_and_does_not_wait_for_them() {
         Object { object: Some(object::Object::Task(task)) }
     };
     let cluster = Cluster::start(1);
-    // Containers stay even if they have exited, as `run/old`. `run/web` is being removed, so the drain waits for it.
+    // Containers stay even if they have exited, as `run/old`. `run/web` is being removed, so the drain waits
+    // for it.
     let staying =
         [container("run/db.1", "running", "running"), container("run/old.1", "complete", "running")];
     let with_removed = [&staying[..], &[container("run/web.1", "running", "remove")]].concat();

@@ -1,5 +1,5 @@
-//! `wharf backup` and `wharf restore`, also with incomplete and corrupt backups. The controller is a fake, which responds
-//! as `script` says. `expect_failure` checks the exit code and the message.
+//! `wharf backup` and `wharf restore`, also with incomplete and corrupt backups. The controller is a fake,
+//! which responds as `script` says. `expect_failure` checks the exit code and the message.
 
 use crate::support::{Cluster, run_in};
 use std::{
@@ -14,8 +14,8 @@ use wharf_codec::{
 };
 use wharf_proto::cluster::state::State;
 
-/// Returns a valid backup with an empty state at this index of the log. Its header has a number of nodes, which commands
-/// print.
+/// Returns a valid backup with an empty state at this index of the log. Its header has a number of nodes,
+/// which commands print.
 fn create_backup(index: u64) -> Vec<u8> {
     let header = Header { cluster: "abc".to_owned(), index, nodes: 3, ..Header::default() };
     let mut writer = BackupWriter::start(Vec::new(), &header).unwrap();
@@ -115,7 +115,8 @@ fn only_valid_backups_are_restored_after_confirmation() {
     assert_eq!(cluster.script.writes().len(), 1);
 }
 
-/// The expected password was computed with the reference implementation of Argon2. If it changes, existing backups are lost.
+/// The expected password was computed with the reference implementation of Argon2. If it changes, existing
+/// backups are lost.
 #[test]
 fn the_password_of_a_volume_follows_from_that_of_the_repository() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Exit codes, retries and failing controllers. The controllers are fakes that respond as `cluster.script` says.
+//! Exit codes, retries and failing controllers. The controllers are fakes that respond as `cluster.script`
+//! says.
 
 use crate::support::{Cluster, SHORT_TIMEOUT, node, service};
 use nix::{
@@ -53,8 +54,8 @@ fn each_kind_of_error_has_its_exit_code() {
 fn a_cluster_without_disk_space_is_not_unreachable() {
     let cluster = Cluster::start(1);
     let full = "the leader's disk is nearly full";
-    // The client repeats the write until the timeout, and each attempt needs its own error. In this time, there are far
-    // fewer than 50 attempts.
+    // The client repeats the write until the timeout, and each attempt needs its own error. In this time,
+    // there are far fewer than 50 attempts.
     (0..50).for_each(|_| cluster.script.reject_next_write(Status::resource_exhausted(full)));
     cluster.run(&["node", "cordon", "a1", "--timeout", SHORT_TIMEOUT]).expect_failure(1, &[full]);
 }
@@ -122,7 +123,8 @@ fn unreachable_controllers_are_skipped() {
 
 #[test]
 fn controllers_of_another_cluster_are_rejected() {
-    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    let cluster = Cluster::start(1);
+    let other = Cluster::start(1);
     let outcome =
         cluster.run(&["get", "nodes", "--timeout", SHORT_TIMEOUT, "--controller", &other.address(0)]);
     outcome.expect_failure(3, &["belongs to another cluster"]);

@@ -1,5 +1,5 @@
-//! `wharf context`, and the selection of a context. Clusters consist of fake controllers, whose objects a test sets in
-//! `script`. The first argument of `expect_failure` is the expected exit code.
+//! `wharf context`, and the selection of a context. Clusters consist of fake controllers, whose objects a
+//! test sets in `script`. The first argument of `expect_failure` is the expected exit code.
 
 use crate::support::{Cluster, SHORT_TIMEOUT, controller_at, node};
 use std::{fs, net::Ipv4Addr, os::unix::fs::PermissionsExt, time::Duration};
@@ -54,7 +54,8 @@ fn the_controller_option_does_not_change_the_context() {
 #[test]
 fn contexts_are_added_used_changed_and_removed() {
     // `mine` only provides a configuration directory. Its contexts refer to `cluster`.
-    let (cluster, mine) = (Cluster::start(1), Cluster::start(0));
+    let cluster = Cluster::start(1);
+    let mine = Cluster::start(0);
     mine.run(&["context", "rm", "test", "--yes"]).expect_success();
     mine.run(&["get", "nodes"]).expect_failure(2, &["wharf context add FILE"]);
 
@@ -89,7 +90,8 @@ fn contexts_are_added_used_changed_and_removed() {
 
 #[test]
 fn a_context_of_another_cluster_is_only_replaced_with_force() {
-    let (cluster, other) = (Cluster::start(0), Cluster::start(0));
+    let cluster = Cluster::start(0);
+    let other = Cluster::start(0);
     let file = other.directory.path().join("contexts/test.json");
     let file = file.to_str().unwrap();
     cluster.run(&["context", "add", file]).expect_failure(5, &["--force"]);
@@ -121,7 +123,8 @@ fn a_certificate_is_renewed_after_half_of_its_lifetime() {
     let old = cluster.context();
     // Creates a copy of the certificate for `docker`, which the renewal has to replace as well.
     cluster.run(&["context", "docker", "--host", "127.0.0.1:2376"]).expect_success();
-    // With `--controller`, the command does not update the addresses in the context, but still renews the certificate.
+    // With `--controller`, the command does not update the addresses in the context, but still renews the
+    // certificate.
     cluster.run(&["get", "nodes", "--controller", &cluster.address(0)]).expect_success();
     let renewed = cluster.context();
     assert!(renewed.credentials().unwrap().not_after() > old.credentials().unwrap().not_after());

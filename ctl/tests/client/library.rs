@@ -152,7 +152,8 @@ fn a_short_name_does_not_move_a_service_to_another_registry() {
     run(&cluster, |client| async move {
         let current = CurrentImages::fetch(&client, "shop").await.unwrap();
         let short_names = images::ShortNames::find(&mut spec);
-        let (host, mirrors) = ("lost.example".to_owned(), vec!["new.example".to_owned()]);
+        let host = "lost.example".to_owned();
+        let mirrors = vec!["new.example".to_owned()];
         let registries = [wharf_proto::v1::Registry { host, mirrors, ..Default::default() }];
         for (default_registry, expected) in
             [("docker.io", ["mirrored", "moved"]), ("new.example", ["moved", "public"])]

@@ -1,5 +1,6 @@
-//! `wharf get`, `describe` and other lists. The controllers are fakes, and `script` contains the objects that they return.
-//! The first argument of `expect_failure` is the expected exit code: 2 for wrong arguments, 4 for missing objects.
+//! `wharf get`, `describe` and other lists. The controllers are fakes, and `script` contains the objects that
+//! they return. The first argument of `expect_failure` is the expected exit code: 2 for wrong arguments, 4
+//! for missing objects.
 
 use crate::support::{Cluster, controller, node, service, task};
 

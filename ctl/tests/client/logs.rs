@@ -108,8 +108,8 @@ fn logs_of_several_services_are_merged_by_time() {
     assert_eq!(cluster.run(&["logs", "api", "shop"]).expect_success(), format!("{shop}blog/api.1 | 5\n"));
     // With `-f`, lines are printed as they arrive, so their order can differ.
     let followed = cluster.run(&["logs", "-f", "shop"]).expect_success();
-    let (mut followed, mut shop): (Vec<&str>, Vec<&str>) =
-        (followed.lines().collect(), shop.lines().collect());
+    let mut followed: Vec<&str> = followed.lines().collect();
+    let mut shop: Vec<&str> = shop.lines().collect();
     followed.sort_unstable();
     shop.sort_unstable();
     assert_eq!(followed, shop);

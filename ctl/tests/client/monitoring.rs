@@ -1,5 +1,5 @@
-//! `wharf apply` monitors new tasks, and reports why they fail. The controllers are fakes: `script` contains the
-//! objects and logs that they return.
+//! `wharf apply` monitors new tasks, and reports why they fail. The controllers are fakes: `script` contains
+//! the objects and logs that they return.
 
 use crate::support::{Cluster, plan, service, task};
 use std::time::{Duration, Instant};
@@ -27,8 +27,8 @@ fn monitored(running: u32, monitor: u64, change: impl FnOnce(&mut Service)) -> O
     Object { object: Some(object::Object::Service(service)) }
 }
 
-/// Returns the task of the slot `shop/web.1` that was started as attempt `number`. Failed attempts have ended at once, so
-/// that their start was not reported.
+/// Returns the task of the slot `shop/web.1` that was started as attempt `number`. Failed attempts have ended
+/// at once, so that their start was not reported.
 fn attempt(number: u64, state: &str) -> Object {
     let message = if state == "failed" { "exit code 3" } else { "" };
     let Some(object::Object::Task(found)) = task("shop/web.1", &format!("t{number}"), state, message).object
@@ -36,7 +36,8 @@ fn attempt(number: u64, state: &str) -> Object {
         panic!("the object is a task")
     };
     let has_failed = state == "failed";
-    let (started, exit_code) = ((!has_failed).then_some(number), has_failed.then_some(3));
+    let started = (!has_failed).then_some(number);
+    let exit_code = has_failed.then_some(3);
     let task = Task { started, exit_code, since: number, ..found };
     Object { object: Some(object::Object::Task(task)) }
 }
@@ -185,7 +186,8 @@ fn exhausted_restart_attempts_are_an_immediate_failure() {
 fn an_automatic_rollback_is_a_failure_and_a_requested_one_is_not() {
     let cluster = start_cluster();
     let rolled_back = |state: &str, message: &str| {
-        let (state, message) = (state.to_owned(), message.to_owned());
+        let state = state.to_owned();
+        let message = message.to_owned();
         vec![monitored(1, 0, |service| {
             service.rollout = Some(Rollout { state, message, ..Rollout::default() });
         })]

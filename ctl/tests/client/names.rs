@@ -1,5 +1,5 @@
-//! Names of stacks, services and tasks as arguments, and suggestions for misspelled names. Exit code 2 means incorrect
-//! usage, and 4 that an object does not exist.
+//! Names of stacks, services and tasks as arguments, and suggestions for misspelled names. Exit code 2 means
+//! incorrect usage, and 4 that an object does not exist.
 
 use crate::support::{Cluster, node, service, stack, task};
 use wharf_proto::v1::object;

@@ -1,5 +1,6 @@
-//! `wharf network`, and the addresses of services and tasks. The cluster is a fake: its `script` contains the objects that
-//! it returns, and records the requests. Exit code 2 means wrong usage, and 1 that the command failed.
+//! `wharf network`, and the addresses of services and tasks. The cluster is a fake: its `script` contains the
+//! objects that it returns, and records the requests. Exit code 2 means wrong usage, and 1 that the command
+//! failed.
 
 use crate::support::{Cluster, network, service, task};
 use std::{thread, time::Duration};
@@ -122,8 +123,8 @@ fn connect_waits_until_the_task_has_an_address() {
     ]);
     let several = cluster.run(&["network", "connect", "lab", "shop/web"]);
     several.expect_failure(2, &["several tasks", "shop/web.1"]);
-    // The task gets its address after a message that has nothing to do with networks. The delay lets the client see this
-    // message alone.
+    // The task gets its address after a message that has nothing to do with networks. The delay lets the
+    // client see this message alone.
     cluster.script.on_next_write(|objects| {
         let unrelated = "the container's shim does not answer";
         objects.send_replace(vec![connected_task(None, unrelated)]);

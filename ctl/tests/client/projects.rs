@@ -86,8 +86,9 @@ fn the_files_of_a_mount_suggest_its_meaning() {
     let long = |source: &str, from: &str| {
         format!("{{type: bind, source: '{source}', target: /data, x-wharf-from: {from}}}")
     };
-    let (to_node, to_project, chosen) =
-        (long("./conf", "node"), long("./conf", "project"), long(&absolute, "project"));
+    let to_node = long("./conf", "node");
+    let to_project = long("./conf", "project");
+    let chosen = long(&absolute, "project");
     for (volume, meaning, reason) in [
         ("./nginx.conf:/etc/nginx.conf", Meaning::Project, ""),
         ("./conf:/var/lib/grafana/dashboards", Meaning::Project, ""),
@@ -198,7 +199,8 @@ fn a_confined_tree_leads_to_nothing_outside() {
     ] {
         symlink(target, machine.path(link)).unwrap();
     }
-    let (tree, root) = (Directory(machine.path("")), Path::new("/projects/shop"));
+    let tree = Directory(machine.path(""));
+    let root = Path::new("/projects/shop");
     let load = |compose: &str| {
         fs::write(machine.path("compose.yaml"), compose).unwrap();
         Loader::confined(&tree, root).load_stack(&create_input(root)).map_err(|error| error.to_string())
@@ -263,7 +265,8 @@ fn a_download_has_its_variables_in_a_file_and_is_no_repository() {
     let variables = [("LD_PRELOAD", "./x.so"), ("LEVEL", "a\\\" '$b' \\n\r\n# c\\"), ("SHARED", "1")];
     let mut project = machine.load(compose, &variables).unwrap();
     // The controllers add the files of mounts in this way.
-    let (listing, tree) = (project.listing.take().unwrap(), &project.trees["app"].entries);
+    let listing = project.listing.take().unwrap();
+    let tree = &project.trees["app"].entries;
     let mounted = tree.iter().map(|entry| ProjectEntry {
         path: format!("app/{}", entry.path).trim_end_matches('/').to_owned(),
         ..entry.clone()

@@ -1,5 +1,5 @@
-//! `wharf restart`. The control API is a fake, which records the requests. The numbers of `service` are its running and its
-//! desired tasks.
+//! `wharf restart`. The control API is a fake, which records the requests. The numbers of `service` are its
+//! running and its desired tasks.
 
 use crate::support::{Cluster, service, task};
 use wharf_proto::v1::{ContainerSpec, Lifecycle, ServiceSpec, TaskTemplate, object};

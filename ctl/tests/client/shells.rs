@@ -9,8 +9,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Shells, each with a script that prints its completions for the line in `LINE`. Bash and zsh complete only on a terminal, so
-/// their scripts pass the line and take the result as the shell would.
+/// Shells, each with a script that prints its completions for the line in `LINE`. Bash and zsh complete only
+/// on a terminal, so their scripts pass the line and take the result as the shell would.
 const SHELLS: [(&str, &str); 3] = [
     (
         "bash",
@@ -37,7 +37,8 @@ fn complete(cluster: &Cluster, (shell, script): (&str, &str), line: &str) -> Vec
         .env("PATH", format!("{}:/usr/bin:/bin", program.parent().unwrap().display()))
         .output()
         .expect("install bash, zsh and fish");
-    let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    let out = String::from_utf8(output.stdout).unwrap();
+    let err = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success() && err.is_empty(), "{err}");
     out.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }

@@ -1,5 +1,5 @@
-//! Shortcuts for users of docker, compose and kubectl. `Cluster` is a number of fake controllers, which answer as
-//! `cluster.script` says and record writes there.
+//! Shortcuts for users of docker, compose and kubectl. `Cluster` is a number of fake controllers, which
+//! answer as `cluster.script` says and record writes there.
 
 use crate::support::{Cluster, plan, service, stack, task};
 

@@ -31,7 +31,8 @@ shop/web.2  50.0%  0 B     -      0
     for target in ["shop", "web"] {
         let mut usages_by_task = cluster.script.usages.lock().unwrap();
         usages_by_task.insert("shop/web.1".to_owned(), usages(Duration::ZERO));
-        // The second sample of this task arrives after 1.4 s. Without `--no-stream`, the table is refreshed every second.
+        // The second sample of this task arrives after 1.4 s. Without `--no-stream`, the table is refreshed
+        // every second.
         usages_by_task.insert("shop/web.2".to_owned(), usages(Duration::from_millis(700)));
         drop(usages_by_task);
         assert_eq!(cluster.run(&["stats", "--no-stream", target]).expect_success(), expected);

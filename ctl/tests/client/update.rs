@@ -1,5 +1,5 @@
-//! `wharf update`, with a fake controller. Its `script` contains the responses and records the changes. `expect_failure`
-//! checks the exit code and the message.
+//! `wharf update`, with a fake controller. Its `script` contains the responses and records the changes.
+//! `expect_failure` checks the exit code and the message.
 
 use crate::support::{Cluster, plan, service, stack};
 use tonic::Status;
@@ -39,8 +39,8 @@ fn one_service_is_changed_and_the_rest_of_the_stack_stays() {
         cluster.run(&["update", "web", "--image", "web:2", "--env", "B=2", "--yes"]).expect_success();
     assert!(output.contains("shop/web"), "{output}");
     let applied = cluster.script.applied.lock().unwrap();
-    // A controller that does not support changes rejects a request without a spec, instead of removing the other
-    // services.
+    // A controller that does not support changes rejects a request without a spec, instead of removing the
+    // other services.
     assert!(applied[0].spec.is_none() && applied[0].expected_version == Some(3), "{applied:?}");
     let changes = applied[0].changes.as_ref().unwrap();
     assert_eq!(

@@ -18,7 +18,8 @@ fn run(cluster: &Cluster, line: &str, variables: &[(&str, &str)]) -> (i32, Strin
 fn variables_select_the_context_and_the_controllers() {
     let mut cluster = Cluster::start(2);
     cluster.kill(0);
-    let (dead, alive) = (cluster.address(0), cluster.address(1));
+    let dead = cluster.address(0);
+    let alive = cluster.address(1);
     for (line, variable, expected) in [
         ("get nodes", ("WHARF_CONTEXT", "test"), 0),
         ("get nodes", ("WHARF_CONTEXT", "missing"), 4),
@@ -43,7 +44,8 @@ fn programs_get_all_columns_unless_they_give_a_width() {
 
 /// Answers one request, and returns it. It is empty if the connection ends without one.
 fn collect_request(listener: &TcpListener) -> String {
-    let (mut stream, mut head) = (BufReader::new(listener.accept().unwrap().0), String::new());
+    let mut stream = BufReader::new(listener.accept().unwrap().0);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         if stream.read_line(&mut head).unwrap() == 0 {
             return head;
@@ -56,7 +58,8 @@ fn collect_request(listener: &TcpListener) -> String {
     format!("{head}{}", String::from_utf8_lossy(&body))
 }
 
-/// Scales a service with a collector of traces. Returns the request to the collector, and the output of `wharf`.
+/// Scales a service with a collector of traces. Returns the request to the collector, and the output of
+/// `wharf`.
 fn trace(cluster: &Cluster, variables: &[(&str, &str)]) -> (String, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

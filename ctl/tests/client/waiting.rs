@@ -1,9 +1,11 @@
-//! `wharf wait`: prints the exit code of a task when it has ended. The control API is a fake, whose objects the test sets.
+//! `wharf wait`: prints the exit code of a task when it has ended. The control API is a fake, whose objects
+//! the test sets.
 
 use crate::support::{Cluster, service, task};
 use wharf_proto::v1::{Object, Task, object};
 
-/// Returns the task of the slot `shop/job.1` that was started as attempt `number`. With an exit code, it has ended.
+/// Returns the task of the slot `shop/job.1` that was started as attempt `number`. With an exit code, it has
+/// ended.
 fn attempt(number: u64, exit_code: Option<i32>) -> Object {
     let state = if exit_code.is_some() { "complete" } else { "running" };
     let Some(object::Object::Task(found)) = task("shop/job.1", &format!("t{number}"), state, "").object

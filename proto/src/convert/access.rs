@@ -56,7 +56,8 @@ pub(super) fn format_all<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec
     items.into_iter().map(|item| item.to_string()).collect()
 }
 
-/// Checks the name of a record, and returns its content. An account's secret has an empty hash if the stored one is to stay.
+/// Checks the name of a record, and returns its content. An account's secret has an empty hash if the stored
+/// one is to stay.
 ///
 /// # Errors
 /// When a field is invalid.
@@ -165,7 +166,8 @@ impl From<&AccessRecord> for v1::AccessRecord {
             }
             AccessValue::Provider(provider) => Value::Provider(provider.into()),
         };
-        let (created, updated) = (record.created.0, record.updated.0);
+        let created = record.created.0;
+        let updated = record.updated.0;
         v1::AccessRecord {
             name: record.name.to_string(),
             version: record.version,

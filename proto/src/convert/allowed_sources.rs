@@ -17,7 +17,8 @@ pub fn parse_allowed_sources(messages: &[v1::SourceRule]) -> Result<AllowedSourc
 }
 
 fn parse_rule(message: &v1::SourceRule) -> Result<SourceRule, InvalidValue> {
-    let (first, last) = (message.first_target, message.last_target);
+    let first = message.first_target;
+    let last = message.last_target;
     let targets = match (u16::try_from(first), u16::try_from(last)) {
         (Ok(first), Ok(last)) if (1..=last).contains(&first) => PortRange { first, last },
         _ => return Err(InvalidValue(format!("{first}-{last} is not a range of ports"))),

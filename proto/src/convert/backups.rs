@@ -46,7 +46,8 @@ pub fn convert_cluster_repository(message: &v1::NewClusterRepository) -> Result<
     let is_too_large = message.credentials.values().any(|content| content.len() > MAX_CREDENTIAL_BYTES);
     reject_if(is_too_large, "credentials", "each may have at most 64 KiB")?;
     reject_if(message.schedule.is_none(), "schedule", "is missing")?;
-    let (schedule, keep) = (message.schedule.clone(), message.keep.clone());
+    let schedule = message.schedule.clone();
+    let keep = message.keep.clone();
     let rules = BackupPolicy::try_from(v1::BackupPolicy { schedule, keep, ..v1::BackupPolicy::default() })?;
     Ok(BackupPolicy { repository: message.repository.clone(), ..rules })
 }

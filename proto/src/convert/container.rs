@@ -19,8 +19,8 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     fn try_from(mut message: v1::ContainerSpec) -> Result<Self, Invalid> {
         check_image(&message)?;
         check_text_lengths(&message)?;
-        // This removes references such as `service:db` from the modes of the message. The code below parses the keywords that
-        // remain.
+        // This removes references such as `service:db` from the modes of the message. The code below parses
+        // the keywords that remain.
         let shared_namespaces = namespaces::take_service_references(&mut message)?;
         let mounts = message.mounts.into_iter().map(convert_mount).collect::<Result<Vec<_>, _>>()?;
         for (target, version) in &message.initial_files {
@@ -93,13 +93,14 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     }
 }
 
-/// Checks that a container has an image, or that it is a command in the container of a service. Such a command has no
-/// image, so that agents which do not know `exec_in` reject it.
+/// Checks that a container has an image, or that it is a command in the container of a service. Such a
+/// command has no image, so that agents which do not know `exec_in` reject it.
 fn check_image(message: &v1::ContainerSpec) -> Result<(), Invalid> {
     let Some(service) = &message.exec_in else {
-        return match message.image.is_empty() {
-            true => Err(Invalid::new("image", "must not be empty")),
-            false => Ok(()),
+        return if message.image.is_empty() {
+            Err(Invalid::new("image", "must not be empty"))
+        } else {
+            Ok(())
         };
     };
     limits::check_name("exec_in", service)?;

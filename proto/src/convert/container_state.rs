@@ -10,7 +10,8 @@ use wharf_cluster::{
     model::{ContainerState, Lifecycle, PortBinding, PublishedPort},
 };
 
-/// Largest size of the Docker client's request that is stored with a container, together with its summary, in bytes.
+/// Largest size of the Docker client's request that is stored with a container, together with its summary, in
+/// bytes.
 const MAX_REQUEST_SIZE: usize = 1 << 20;
 /// Longest reason for a failed start, in bytes. Longer ones are truncated.
 const MAX_ERROR_LENGTH: usize = 2048;
@@ -23,7 +24,8 @@ pub fn check_container_name(name: &str) -> Result<(), Invalid> {
     limits::check_long_name("name", name)
 }
 
-/// Checks a request to create a container, except the template, which is checked when it is converted to the model.
+/// Checks a request to create a container, except the template, which is checked when it is converted to the
+/// model.
 ///
 /// # Errors
 /// When a field is invalid.
@@ -32,7 +34,8 @@ pub fn check_container_request(request: &v1::CreateContainerRequest) -> Result<(
         check_container_name(&request.name)?;
     }
     check_labels(&request.labels)?;
-    // `beside` names containers that must be on the same node. `near` is a label of containers that should be.
+    // `beside` names containers that must be on the same node. `near` is a label of containers that should
+    // be.
     limits::check_texts("beside", request.beside.iter())?;
     limits::check_text("near", &request.near)?;
     if !request.near.is_empty() && !request.near.contains('=') {

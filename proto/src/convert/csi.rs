@@ -96,7 +96,8 @@ impl TryFrom<v1::CsiSpec> for CsiSpec {
         limits::check_texts("snapshot_options", message.snapshot_options.values())?;
         limits::check_texts("secrets", message.secrets.keys())?;
         message.secrets.values().try_for_each(|name| check_file_name(FileKind::Secret, name))?;
-        let (required_bytes, limit_bytes) = (message.required_bytes, message.limit_bytes);
+        let required_bytes = message.required_bytes;
+        let limit_bytes = message.limit_bytes;
         reject_if(i64::try_from(required_bytes.max(limit_bytes)).is_err(), "capacity_range", "is too large")?;
         if limit_bytes > 0 && limit_bytes < required_bytes {
             return Err(Invalid::new("capacity_range", "limit_bytes is less than required_bytes"));

@@ -4,8 +4,8 @@ use super::Invalid;
 use crate::{limits, v1};
 use wharf_cluster::model::{DeviceRequest, NodeDevice, WHOLE_DEVICE};
 
-/// Longest full name of a device in bytes: vendor (253), class (63) and name (63) as in the CDI specification,
-/// with two separators.
+/// Longest full name of a device in bytes: vendor (253), class (63) and name (63) as in the CDI
+/// specification, with two separators.
 const MAX_NAME_LENGTH: usize = 253 + 63 + 63 + 2;
 
 fn check_device_name(field: &str, name: &str) -> Result<(), Invalid> {
@@ -48,7 +48,8 @@ pub(super) fn convert_device_request(message: v1::DeviceRequest) -> Result<Devic
 
 impl From<&DeviceRequest> for v1::DeviceRequest {
     fn from(request: &DeviceRequest) -> Self {
-        let (devices, share) = (request.devices().to_owned(), u32::from(request.share() % WHOLE_DEVICE));
+        let devices = request.devices().to_owned();
+        let share = u32::from(request.share() % WHOLE_DEVICE);
         if request.is_named() {
             v1::DeviceRequest { name: devices, share, ..v1::DeviceRequest::default() }
         } else {

@@ -11,7 +11,8 @@ use wharf_cluster::{
 
 /// Largest number of tags in an answer.
 const MAX_TAGS: usize = 1000;
-/// Largest number of an image's labels in an answer, and the number of characters that are kept of each name and value.
+/// Largest number of an image's labels in an answer, and the number of characters that are kept of each name
+/// and value.
 const MAX_LABELS: usize = 32;
 const MAX_LABEL_LENGTH: usize = 100;
 
@@ -19,7 +20,8 @@ impl v1::ImageTags {
     /// Selects the tags of a repository that are in a range, and higher than that of `image`.
     #[must_use]
     pub fn select(range: &VersionRange, image: &str, all: &[String]) -> Self {
-        let (current, all) = (ImageParts::split(image).tag, all.iter().map(String::as_str));
+        let current = ImageParts::split(image).tag;
+        let all = all.iter().map(String::as_str);
         let higher = range.list_successors(current, all.clone());
         v1::ImageTags {
             tags: higher.into_iter().take(MAX_TAGS).map(str::to_owned).collect(),

@@ -1,5 +1,5 @@
-//! Conversion of a container's isolation from its node (namespaces, privileges and the system call filter), devices and
-//! terminal.
+//! Conversion of a container's isolation from its node (namespaces, privileges and the system call filter),
+//! devices and terminal.
 
 use super::keywords::parse_keyword;
 use super::{Invalid, device};

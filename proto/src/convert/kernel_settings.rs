@@ -57,7 +57,8 @@ impl TryFrom<v1::BlockIo> for BlockIo {
     type Error = Invalid;
 
     fn try_from(message: v1::BlockIo) -> Result<Self, Invalid> {
-        // Messages have one type for weights and rates, so the weight is in the field `rate` after conversion.
+        // Messages have one type for weights and rates, so the weight is in the field `rate` after
+        // conversion.
         let convert_weight = |value: v1::DeviceValue| {
             let device = convert_device(value)?;
             Ok(DeviceWeight { weight: check_weight(device.rate)?, path: device.path })

@@ -27,7 +27,8 @@ pub(super) fn take_service_references(message: &mut v1::ContainerSpec) -> Result
         }
         NetworkMode::None.keyword().clone_into(&mut message.network_mode);
     }
-    let (mut ipc, mut pid) = (None, None);
+    let mut ipc = None;
+    let mut pid = None;
     if let Some(isolation) = &mut message.isolation {
         ipc = take_service("ipc", &mut isolation.ipc)?;
         pid = take_service("pid", &mut isolation.pid)?;
@@ -54,8 +55,8 @@ pub(super) fn add_service_references(shares: &SharedNamespaces, message: &mut v1
     }
 }
 
-/// Makes each service depend on the services whose namespaces it uses. Rejects a service if only one of the two is
-/// global, because their tasks would have different slots.
+/// Makes each service depend on the services whose namespaces it uses. Rejects a service if only one of the
+/// two is global, because their tasks would have different slots.
 pub(super) fn check_namespaces(services: &mut BTreeMap<String, ServiceSpec>) -> Result<(), Invalid> {
     let is_global: BTreeMap<String, bool> =
         services.iter().map(|(name, service)| (name.clone(), service.mode.is_global())).collect();

@@ -89,7 +89,8 @@ pub(super) fn convert_network_uses(
         check_aliases(&message.aliases)?;
         let address =
             (!message.address.is_empty()).then(|| parse_address("networks.ipv4_address", &message.address));
-        let (aliases, priority) = (message.aliases, message.priority);
+        let aliases = message.aliases;
+        let priority = message.priority;
         Ok((name, NetworkUse { aliases, address: address.transpose()?, priority }))
     });
     checked.collect()

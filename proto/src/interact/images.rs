@@ -6,7 +6,8 @@ use crate::{
 };
 use v1::image_action::What;
 
-/// Checks that no text or list is too long. What the texts contain is checked by the node, when it parses them.
+/// Checks that no text or list is too long. What the texts contain is checked by the node, when it parses
+/// them.
 pub(super) fn check_action(action: &v1::ImageAction) -> Result<(), Invalid> {
     limits::check_text("store", &action.store)?;
     match &action.what {

@@ -42,8 +42,10 @@ impl Described for Node {
 
     fn details(&self) -> Row {
         let machine = self.description.clone().unwrap_or_default();
-        let (platform, reserved) = (machine.platform.unwrap_or_default(), self.reserved.unwrap_or_default());
-        let (state, message) = (format!("{} since ", node_state(self)), format!(" {}", self.message));
+        let platform = machine.platform.unwrap_or_default();
+        let reserved = self.reserved.unwrap_or_default();
+        let state = format!("{} since ", node_state(self));
+        let message = format!(" {}", self.message);
         let address = match machine.translated_address.as_str() {
             "" => machine.address,
             router => format!("{}, behind NAT at {router}", machine.address),

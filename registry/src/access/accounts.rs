@@ -15,8 +15,8 @@ use crate::storage::{Storage, StorageError};
 
 /// Kind of the records that contain accounts.
 pub(crate) const RECORD_KIND: &str = "accounts";
-/// Time for which an account is used without reading it again. Changes by another replica or on the command line take
-/// effect after this time.
+/// Time for which an account is used without reading it again. Changes by another replica or on the command
+/// line take effect after this time.
 const CACHE_TIME: Duration = Duration::from_secs(2);
 /// Maximum number of cached accounts, including names without an account.
 const MAX_CACHED: usize = 1024;
@@ -31,8 +31,8 @@ pub struct AccountName(String);
 impl FromStr for AccountName {
     type Err = AccountError;
 
-    /// Parses a name. Only characters for names of records are allowed, because the account's record has the same name.
-    /// They do not include the colon, which ends the user name in basic authentication.
+    /// Parses a name. Only characters for names of records are allowed, because the account's record has the
+    /// same name. They do not include the colon, which ends the user name in basic authentication.
     fn from_str(text: &str) -> Result<Self, AccountError> {
         let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
         let is_valid = text.len() <= MAX_NAME_LENGTH
@@ -197,8 +197,8 @@ impl Accounts {
         name: &AccountName,
         change: AccountChange,
     ) -> Result<Option<String>, AccountError> {
-        // A change by another client between reading and writing the account would be lost. To keep this time short,
-        // the slow hashing comes first.
+        // A change by another client between reading and writing the account would be lost. To keep this time
+        // short, the slow hashing comes first.
         let password = match change.password {
             Some(password) => Some(password.create().await?),
             None => None,

@@ -1,7 +1,7 @@
-//! Members of the cluster. Certificates stay valid after a machine was removed, so the registry asks the controllers
-//! for the current members. With them, it gets the images that each node pushes now, because a node may change nothing
-//! else (ADR 22). They also list the revoked certificates. While no controller responds, the last known members keep their
-//! access.
+//! Members of the cluster. Certificates stay valid after a machine was removed, so the registry asks the
+//! controllers for the current members. With them, it gets the images that each node pushes now, because a
+//! node may change nothing else (ADR 22). They also list the revoked certificates. While no controller
+//! responds, the last known members keep their access.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -35,7 +35,8 @@ pub(crate) enum PushRights {
     Requested {
         /// Repositories to push to.
         repositories: HashSet<String>,
-        /// Set if the node may push to all repositories of the cluster's Docker endpoint, and delete their tags.
+        /// Set if the node may push to all repositories of the cluster's Docker endpoint, and delete their
+        /// tags.
         manages_shared: bool,
     },
     /// The controllers have an older version, which does not say what nodes push.
@@ -77,8 +78,8 @@ impl PushRights {
     }
 }
 
-/// Returns the repository of an image in this registry. Only Docker Hub is known to be another registry, because this
-/// one can have several host names.
+/// Returns the repository of an image in this registry. Only Docker Hub is known to be another registry,
+/// because this one can have several host names.
 fn find_repository(name: &str) -> Option<String> {
     let name = ImageName::parse_with_default(name, ANY_REGISTRY).ok()?;
     (name.registry() != "docker.io").then(|| name.repository().to_owned())
@@ -177,8 +178,8 @@ impl Members {
         }
     }
 
-    /// Returns the rights of the machine with this identity, or `None` if it was removed from the cluster. `wanted` is
-    /// the change that it requests, if any.
+    /// Returns the rights of the machine with this identity, or `None` if it was removed from the cluster.
+    /// `wanted` is the change that it requests, if any.
     pub(super) async fn find(
         &self,
         role: Role,

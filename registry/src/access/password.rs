@@ -15,8 +15,8 @@ const GENERATED_BYTES: usize = 20;
 /// Limits of the length of passwords that users choose, in bytes.
 const MIN_PASSWORD_LENGTH: usize = 8;
 const MAX_PASSWORD_LENGTH: usize = 1024;
-/// Number of passwords that are checked in parallel. Each check uses 19 MiB and a processor for tens of milliseconds.
-/// The limit keeps clients with wrong passwords from slowing down other requests.
+/// Number of passwords that are checked in parallel. Each check uses 19 MiB and a processor for tens of
+/// milliseconds. The limit keeps clients with wrong passwords from slowing down other requests.
 const MAX_PARALLEL_CHECKS: usize = 2;
 /// Time for which a correct password is accepted without another check.
 const REMEMBERED_TIME: Duration = Duration::from_secs(5 * 60);
@@ -82,8 +82,8 @@ impl PasswordChecker {
         PasswordChecker { remembered: Mutex::default(), parallel_checks: Semaphore::new(MAX_PARALLEL_CHECKS) }
     }
 
-    /// Returns whether a password has this hash. `None` stands for the hash of an account that does not exist: the
-    /// check takes the same time, so that it does not reveal which accounts exist.
+    /// Returns whether a password has this hash. `None` stands for the hash of an account that does not
+    /// exist: the check takes the same time, so that it does not reveal which accounts exist.
     pub(super) async fn check(&self, hash: Option<&str>, password: &str) -> bool {
         if password.len() > MAX_PASSWORD_LENGTH {
             return false;
@@ -93,7 +93,8 @@ impl PasswordChecker {
             return true;
         }
         let Ok(_permit) = self.parallel_checks.acquire().await else { return false };
-        let (expected, password) = (hash.map(str::to_owned), password.to_owned());
+        let expected = hash.map(str::to_owned);
+        let password = password.to_owned();
         let check = move || match expected {
             Some(hash) => PasswordHash::new(&hash)
                 .is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok()),

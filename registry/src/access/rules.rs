@@ -78,7 +78,8 @@ impl fmt::Display for Permission<'_> {
 pub struct Grants {
     /// Repositories to pull from.
     pub pull: Vec<Pattern>,
-    /// Repositories to push to. This includes pulling, because clients check what a repository already contains.
+    /// Repositories to push to. This includes pulling, because clients check what a repository already
+    /// contains.
     pub push: Vec<Pattern>,
     /// Repositories in which to delete tags, manifests and blobs.
     pub delete: Vec<Pattern>,
@@ -104,7 +105,8 @@ pub(crate) enum Sender {
     Member { identity: Arc<Identity>, pushes: Arc<PushRights> },
     /// Account, identified by its password or by a token. A token is limited to `scopes`.
     Account { name: AccountName, grants: Grants, scopes: Option<Vec<Scope>> },
-    /// User of the cluster. `rights` is the controllers' answer about changing the repository `checked`, if there is one.
+    /// User of the cluster. `rights` is the controllers' answer about changing the repository `checked`, if
+    /// there is one.
     User { rights: Arc<RegistryRights>, checked: Option<String>, scopes: Option<Vec<Scope>> },
 }
 
@@ -165,7 +167,8 @@ pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permis
             Role::User => false,
             Role::Agent => match needed {
                 Permission::LogIn | Permission::Use(Action::Pull, _) => true,
-                // Agents push the results of builds and commits. For other changes, users of the node need an account.
+                // Agents push the results of builds and commits. For other changes, users of the node need an
+                // account.
                 Permission::Use(action @ (Action::Push | Action::DeleteTag), repository) => {
                     if !pushes.allows(action, repository) {
                         return Decision::Unauthenticated;

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::rules::{ALL_REPOSITORIES, Action};
 
-/// Maximum number of scopes in a token. Clients need at most three: for an image, and for repositories with shared
-/// layers.
+/// Maximum number of scopes in a token. Clients need at most three: for an image, and for repositories with
+/// shared layers.
 const MAX_SCOPES: usize = 16;
 /// Scope of the list of repositories.
 const CATALOG: &str = "registry:catalog:*";
@@ -19,8 +19,8 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Parses scopes that are separated by spaces. Ignores invalid scopes and those after the first [`MAX_SCOPES`], so
-    /// that the token allows less than the client requested.
+    /// Parses scopes that are separated by spaces. Ignores invalid scopes and those after the first
+    /// [`MAX_SCOPES`], so that the token allows less than the client requested.
     pub(crate) fn parse_list(text: &str) -> Vec<Scope> {
         text.split_whitespace().filter_map(Self::parse).take(MAX_SCOPES).collect()
     }
@@ -44,8 +44,8 @@ impl Scope {
             && self.actions.iter().any(|allowed| allowed == "*" || allowed == action.as_str())
     }
 
-    /// Formats the scope that an action needs, for the challenge in a response. Clients that push also pull, to check
-    /// what the repository already contains.
+    /// Formats the scope that an action needs, for the challenge in a response. Clients that push also pull,
+    /// to check what the repository already contains.
     pub(crate) fn format_needed(action: Action, repository: &str) -> String {
         match action {
             _ if repository == ALL_REPOSITORIES => CATALOG.to_owned(),

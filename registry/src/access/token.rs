@@ -1,5 +1,5 @@
-//! Tokens: short-lived proofs that the registry has checked a password or a certificate. They are signed with a key that all
-//! replicas share.
+//! Tokens: short-lived proofs that the registry has checked a password or a certificate. They are signed with
+//! a key that all replicas share.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -38,7 +38,8 @@ pub(super) struct Claims {
     expires: u64,
 }
 
-/// User of the cluster whom the registry has identified. It does not contain the roles, which can change at any time.
+/// User of the cluster whom the registry has identified. It does not contain the roles, which can change at
+/// any time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClusterUser {
     /// Id of the account, or of the admin.

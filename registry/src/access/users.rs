@@ -1,5 +1,5 @@
-//! Users of the cluster. Only the controllers know their roles, so the registry asks them about each request. It keeps an answer
-//! for a moment, because a push consists of many requests.
+//! Users of the cluster. Only the controllers know their roles, so the registry asks them about each request.
+//! It keeps an answer for a moment, because a push consists of many requests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ impl Users {
         Users { dialer, answers: Mutex::default(), locks: KeyedLocks::default() }
     }
 
-    /// Returns the rights of a user who has access. `repository` is the one that the user wants to change, or empty.
+    /// Returns the rights of a user who has access. `repository` is the one that the user wants to change, or
+    /// empty.
     pub(super) async fn check(
         &self,
         user: User,

@@ -1,4 +1,5 @@
-//! Manages the accounts of the registry, for `wharf registry user`. The caller has checked that the sender may do this.
+//! Manages the accounts of the registry, for `wharf registry user`. The caller has checked that the sender
+//! may do this.
 
 use axum::body::Body;
 use http::request::Parts;
@@ -24,7 +25,8 @@ struct NewAccount {
     password: NewPassword,
 }
 
-/// Lists or creates accounts. The response to a new account contains its password if the registry generated it.
+/// Lists or creates accounts. The response to a new account contains its password if the registry generated
+/// it.
 pub(super) async fn handle_all(
     accounts: &Accounts,
     sender: &Sender,
@@ -50,7 +52,8 @@ pub(super) async fn handle_all(
     }
 }
 
-/// Changes or removes an account. The response to a change contains a new password if the registry generated it.
+/// Changes or removes an account. The response to a change contains a new password if the registry generated
+/// it.
 pub(super) async fn handle_one(
     accounts: &Accounts,
     name: &str,

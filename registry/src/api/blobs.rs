@@ -58,8 +58,8 @@ async fn find_range(
     }
 }
 
-/// Returns the size of a blob. Clients that push check in this way which blobs exist, so garbage collection keeps the
-/// blob for its grace period.
+/// Returns the size of a blob. Clients that push check in this way which blobs exist, so garbage collection
+/// keeps the blob for its grace period.
 pub(super) async fn head(storage: &Storage, repo: &RepoName, digest: &Digest) -> ApiResult {
     let size = storage.confirm_blob(repo, digest).await?;
     Ok(empty_response(

@@ -18,8 +18,8 @@ const MAX_PAGE: usize = 10_000;
 
 #[derive(Deserialize)]
 pub(super) struct PageQuery {
-    /// Maximum number of names. Parsed later, so that an invalid number gets the same error code as in Docker's
-    /// registry.
+    /// Maximum number of names. Parsed later, so that an invalid number gets the same error code as in
+    /// Docker's registry.
     n: Option<String>,
     /// Last name of the previous page.
     last: Option<String>,

@@ -22,8 +22,8 @@ pub(super) async fn get(storage: &Storage, repo: &RepoName, reference: &str) -> 
     Ok(respond(storage.pull_manifest(repo, &parse_existing_reference(reference)?).await?))
 }
 
-/// Returns the same response as [`get`]; the server omits its body. Clients that push check in this way which manifests
-/// exist, so garbage collection then keeps the manifest for some time.
+/// Returns the same response as [`get`]; the server omits its body. Clients that push check in this way which
+/// manifests exist, so garbage collection then keeps the manifest for some time.
 pub(super) async fn head(storage: &Storage, repo: &RepoName, reference: &str) -> ApiResult {
     Ok(respond(storage.confirm_manifest(repo, &parse_existing_reference(reference)?).await?))
 }
@@ -75,8 +75,8 @@ pub(super) async fn put(
     Ok(response)
 }
 
-/// Returns the tags in the parameters `tag`, which a push by digest sets. With a tag in the path, the digest would
-/// always be that of SHA-256.
+/// Returns the tags in the parameters `tag`, which a push by digest sets. With a tag in the path, the digest
+/// would always be that of SHA-256.
 fn parse_tags(parts: &Parts) -> Result<Vec<Tag>, ApiError> {
     let parameters = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
     let names = parameters.filter(|(key, _)| key == "tag").map(|(_, name)| name);

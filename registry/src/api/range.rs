@@ -29,13 +29,14 @@ pub(super) fn parse_range(header: Option<&str>, size: u64) -> RequestedRange {
     if range.is_empty() { RequestedRange::Unsatisfiable } else { RequestedRange::Part(range) }
 }
 
-/// Parses a chunk's Content-Range, `FIRST-LAST` including both ends, to its offset and length. Also accepts the usual
-/// HTTP form, `bytes FIRST-LAST/SIZE`.
+/// Parses a chunk's Content-Range, `FIRST-LAST` including both ends, to its offset and length. Also accepts
+/// the usual HTTP form, `bytes FIRST-LAST/SIZE`.
 pub(super) fn parse_content_range(header: &str) -> Option<(u64, u64)> {
     let header = header.strip_prefix("bytes ").unwrap_or(header);
     let header = header.split_once('/').map_or(header, |(range, _)| range);
     let (first, last) = header.split_once('-')?;
-    let (first, last) = (parse_number(first)?, parse_number(last)?);
+    let first = parse_number(first)?;
+    let last = parse_number(last)?;
     Some((first, last.checked_sub(first)?.checked_add(1)?))
 }
 

@@ -1,6 +1,6 @@
-//! Logs clients in with the protocol of docker, podman, skopeo and containerd. A request without an identity gets a
-//! challenge: the address of the token service, and the needed scope. The client gets a token there for its password,
-//! and repeats the request with the token.
+//! Logs clients in with the protocol of docker, podman, skopeo and containerd. A request without an identity
+//! gets a challenge: the address of the token service, and the needed scope. The client gets a token there
+//! for its password, and repeats the request with the token.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,8 +27,8 @@ const MAX_FORM_BYTES: usize = 16 * 1024;
 /// Maximum time for receiving a form. Clients without an identity could otherwise occupy all connections.
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Issues a token. The password is in the headers (GET), or in a form as in OAuth2 (POST). A GET request without a password
-/// gets a token for anonymous access, if the registry allows any.
+/// Issues a token. The password is in the headers (GET), or in a form as in OAuth2 (POST). A GET request
+/// without a password gets a token for anonymous access, if the registry allows any.
 pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut Body) -> ApiResult {
     let (fields, credentials) = match parts.method {
         Method::GET => {
@@ -75,7 +75,8 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
     Ok(response)
 }
 
-/// Issues a password for the client's certificate. A password or token does not get one, because it could then renew itself.
+/// Issues a password for the client's certificate. A password or token does not get one, because it could
+/// then renew itself.
 pub(super) async fn issue_password(access: &Access, client: &Client) -> ApiResult {
     let issued = access.issue_password(client.certificate.as_ref()).await;
     let (password, expires) = issued.map_err(convert_login_error)?;
@@ -111,9 +112,9 @@ pub(super) fn convert_login_error(error: LoginError) -> ApiError {
     }
 }
 
-/// Adds the challenge to an error response. Returns the error unchanged if the address of this registry is unknown.
-/// `source` is the repository from which the request mounts a blob, so that the client gets a token for both
-/// repositories.
+/// Adds the challenge to an error response. Returns the error unchanged if the address of this registry is
+/// unknown. `source` is the repository from which the request mounts a blob, so that the client gets a token
+/// for both repositories.
 pub(super) fn add_challenge(
     error: ApiError,
     external_url: Option<&str>,

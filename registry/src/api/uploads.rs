@@ -1,5 +1,5 @@
-//! Requests that push a blob: in one request, in two, or in chunks. A client can also mount a blob: the registry takes
-//! it from another repository, and the client does not send it.
+//! Requests that push a blob: in one request, in two, or in chunks. A client can also mount a blob: the
+//! registry takes it from another repository, and the client does not send it.
 
 use axum::body::Body;
 use http::StatusCode;
@@ -19,7 +19,8 @@ pub(super) struct StartQuery {
     digest: Option<String>,
     /// Digest of a blob to mount from the repository `from`.
     mount: Option<String>,
-    /// Repository that has the blob to mount. The caller sets `None` if the client may not read this repository.
+    /// Repository that has the blob to mount. The caller sets `None` if the client may not read this
+    /// repository.
     pub(super) from: Option<String>,
     #[serde(flatten)]
     upload: UploadQuery,
@@ -62,7 +63,8 @@ pub(super) async fn start(
 ) -> ApiResult {
     // Protocol: if the blob cannot be mounted, this request starts an upload instead.
     if let (Some(mount), Some(from)) = (&query.mount, &query.from) {
-        let (digest, from) = (parse_digest(mount)?, from.parse()?);
+        let digest = parse_digest(mount)?;
+        let from = from.parse()?;
         if storage.mount_blob(&from, repo, &digest).await? {
             return Ok(blob_response(repo, &digest));
         }
@@ -104,7 +106,8 @@ pub(super) async fn append(
     parts: &Parts,
     body: &mut Body,
 ) -> ApiResult {
-    let (id, algorithm) = (UploadId::parse(id)?, query.algorithm()?);
+    let id = UploadId::parse(id)?;
+    let algorithm = query.algorithm()?;
     let chunk = parse_chunk(parts)?;
     match storage.append(repo, id, chunk, body::stream(body), algorithm).await {
         Ok(size) => Ok(upload_response(StatusCode::ACCEPTED, repo, id, algorithm, size)),
@@ -141,8 +144,8 @@ fn parse_digest(text: &str) -> Result<Digest, ApiError> {
     text.parse::<Digest>().map_err(|error| ApiError::new(Code::DigestInvalid, error.to_string()))
 }
 
-/// Returns the chunk's offset and length from the headers. The request that finishes an upload may have no body. Its
-/// Content-Range header is then ignored, because it cannot describe an empty chunk.
+/// Returns the chunk's offset and length from the headers. The request that finishes an upload may have no
+/// body. Its Content-Range header is then ignored, because it cannot describe an empty chunk.
 fn parse_chunk(parts: &Parts) -> Result<Chunk, ApiError> {
     let header = |name| parts.headers.get(name).and_then(|value| value.to_str().ok());
     let length = header(CONTENT_LENGTH).and_then(|text| text.parse().ok());

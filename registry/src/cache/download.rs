@@ -1,6 +1,6 @@
-//! Downloads of blobs from other registries. A download is written to a spool: a temporary file that can be read while it
-//! grows. All clients that request the blob read it there, and the storage does so at the same time. A download continues
-//! if its clients disconnect.
+//! Downloads of blobs from other registries. A download is written to a spool: a temporary file that can be
+//! read while it grows. All clients that request the blob read it there, and the storage does so at the same
+//! time. A download continues if its clients disconnect.
 
 use std::collections::HashMap;
 use std::io;
@@ -110,7 +110,8 @@ impl Downloads {
         }
         let (writer, spool) = spool::create(&self.directory).map_err(DownloadError::from)?;
         running.insert(key.clone(), spool.clone());
-        let (downloads, copy) = (Arc::clone(self), spool.clone());
+        let downloads = Arc::clone(self);
+        let copy = spool.clone();
         tokio::spawn(async move {
             futures::join!(downloads.receive(&blob, &writer), downloads.store(&blob, copy));
             downloads.running.lock().await.remove(&key);

@@ -13,8 +13,8 @@ use crate::manifest::Manifest;
 use crate::name::{Reference, RepoName};
 use crate::storage::{Storage, StorageError};
 
-/// Maximum time for asking another registry about a tag if a copy of the image exists. Nodes wait only a few seconds
-/// before they ask the other registry themselves.
+/// Maximum time for asking another registry about a tag if a copy of the image exists. Nodes wait only a few
+/// seconds before they ask the other registry themselves.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reason why there is no copy of a manifest.
@@ -31,7 +31,8 @@ pub(super) enum CopyError {
 }
 
 impl CopyError {
-    /// Returns whether the other registry has answered that there is no such image. An existing copy is then outdated.
+    /// Returns whether the other registry has answered that there is no such image. An existing copy is then
+    /// outdated.
     fn denies_image(&self) -> bool {
         matches!(self, CopyError::Registry(error) if error.denies_image())
     }
@@ -63,8 +64,8 @@ pub(super) struct ManifestCopies {
     client: RegistryClient,
     /// Time after which another registry is asked again for the manifest of a tag.
     tag_lifetime: Duration,
-    /// Locks by repository and reference. Clients that request the same manifest cause one request to its registry,
-    /// whose rate limit may count each one.
+    /// Locks by repository and reference. Clients that request the same manifest cause one request to its
+    /// registry, whose rate limit may count each one.
     locks: KeyedLocks<(RepoName, String)>,
 }
 
@@ -73,7 +74,8 @@ impl ManifestCopies {
         ManifestCopies { storage, client, tag_lifetime, locks: KeyedLocks::default() }
     }
 
-    /// Makes sure that a manifest is stored, and returns its digest. If the other registry fails, uses an older copy.
+    /// Makes sure that a manifest is stored, and returns its digest. If the other registry fails, uses an
+    /// older copy.
     pub(super) async fn copy(&self, manifest: &RemoteManifest<'_>) -> Result<Digest, CopyError> {
         let key = (manifest.repository.clone(), manifest.reference.to_string());
         let _lock = self.locks.lock(key).await;
@@ -102,7 +104,8 @@ impl ManifestCopies {
     ) -> Result<Option<(Digest, CachedImage)>, StorageError> {
         let image = match (known, manifest.reference) {
             (Some(image), _) => image,
-            // The manifest may have been stored for a client that requested a tag. Its digest then has no record yet.
+            // The manifest may have been stored for a client that requested a tag. Its digest then has no
+            // record yet.
             (None, Reference::Digest(digest)) => {
                 CachedImage::new(manifest.repository, manifest.reference, digest)
             }
@@ -116,7 +119,8 @@ impl ManifestCopies {
         }
     }
 
-    /// Asks the other registry which manifest a tag refers to now. `digest` and `image` belong to the existing copy.
+    /// Asks the other registry which manifest a tag refers to now. `digest` and `image` belong to the
+    /// existing copy.
     async fn check_tag(
         &self,
         manifest: &RemoteManifest<'_>,

@@ -12,27 +12,28 @@ pub(super) fn parse_image(host: &str, repository: &str) -> Option<ImageName> {
     (name.registry() == host).then_some(name)
 }
 
-/// Returns the repository for copies of an image: `docker.io/library/busybox`, or `r.lan_5000/app` for a registry with
-/// a port. Returns `None` for IPv6 addresses and for names that are too long.
+/// Returns the repository for copies of an image: `docker.io/library/busybox`, or `r.lan_5000/app` for a
+/// registry with a port. Returns `None` for IPv6 addresses and for names that are too long.
 pub(crate) fn local_repository(image: &ImageName) -> Option<RepoName> {
     format!("{}/{}", local_prefix(image.registry()), image.repository()).parse().ok()
 }
 
-/// Returns the first component of the repositories for copies of a registry's images. Host names contain no underscore,
-/// so it is unique.
+/// Returns the first component of the repositories for copies of a registry's images. Host names contain no
+/// underscore, so it is unique.
 pub(super) fn local_prefix(host: &str) -> String {
     host.to_ascii_lowercase().replace(':', "_")
 }
 
-/// Returns whether `HOST` or `HOST:PORT` can be another machine than the registry's own. Link-local addresses are not
-/// allowed either, because metadata services of cloud providers use them. IPv6 addresses need no check, because
-/// [`local_repository`] rejects them.
+/// Returns whether `HOST` or `HOST:PORT` can be another machine than the registry's own. Link-local addresses
+/// are not allowed either, because metadata services of cloud providers use them. IPv6 addresses need no
+/// check, because [`local_repository`] rejects them.
 pub(super) fn is_remote(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name).to_ascii_lowercase();
     match name.parse::<Ipv4Addr>() {
         Ok(address) => !address.is_loopback() && !address.is_link_local() && !address.is_unspecified(),
         Err(_) => {
-            // HTTP clients also accept addresses such as 127.1 and 0x7f000001. No domain name ends like these.
+            // HTTP clients also accept addresses such as 127.1 and 0x7f000001. No domain name ends like
+            // these.
             let last = name.rsplit('.').next().unwrap_or_default();
             last != "localhost" && !last.starts_with(|first: char| first.is_ascii_digit())
         }

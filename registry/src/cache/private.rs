@@ -1,5 +1,6 @@
-//! Keeps private images from nodes that do not have the cluster's login for their registry. Otherwise, every user of a node's Docker
-//! socket could pull them through the cache. An image is public if its registry also shows it without a login.
+//! Keeps private images from nodes that do not have the cluster's login for their registry. Otherwise, every
+//! user of a node's Docker socket could pull them through the cache. An image is public if its registry also
+//! shows it without a login.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,15 +13,15 @@ use crate::error::{ApiError, Code};
 use crate::name::RepoName;
 use crate::storage::StorageError;
 
-/// Maximum time for asking again about a public repository. Nodes wait only a few seconds before they ask the other registry
-/// themselves.
+/// Maximum time for asking again about a public repository. Nodes wait only a few seconds before they ask the
+/// other registry themselves.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum time for asking about any other repository.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ImageCache {
-    /// Checks that a node may pull from a repository of this registry. `content` is what it requests through the cache, and `proof`
-    /// shows that it has the login.
+    /// Checks that a node may pull from a repository of this registry. `content` is what it requests through
+    /// the cache, and `proof` shows that it has the login.
     pub(crate) async fn check_node_access(
         &self,
         repository: &str,
@@ -31,7 +32,8 @@ impl ImageCache {
         else {
             return Ok(());
         };
-        // Nodes can also read a copy by its name in this registry. The first test saves a request to the store for most images.
+        // Nodes can also read a copy by its name in this registry. The first test saves a request to the
+        // store for most images.
         let may_be_host = prefix == "localhost" || prefix.contains(['.', '_']);
         if content.is_none() && !(may_be_host && self.has_cached(&local).await?) {
             return Ok(());
@@ -53,8 +55,8 @@ impl ImageCache {
         Err(ApiError::new(Code::Denied, message))
     }
 
-    /// Returns whether a repository is public. Clients request a manifest first, so the other registry is only asked then. If it
-    /// fails, its last answer counts.
+    /// Returns whether a repository is public. Clients request a manifest first, so the other registry is
+    /// only asked then. If it fails, its last answer counts.
     async fn is_public(
         &self,
         repository: &RepoName,

@@ -1,5 +1,5 @@
-//! Records of cached images, which are copies from other registries: the manifest that a tag refers to, and the last use.
-//! All replicas of this registry share the records.
+//! Records of cached images, which are copies from other registries: the manifest that a tag refers to, and
+//! the last use. All replicas of this registry share the records.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
@@ -10,11 +10,13 @@ use wharf_image::formats::digest::Digest;
 use crate::name::{Reference, RepoName};
 use crate::storage::{ImageInUse, Storage, StorageError};
 
-/// Kinds of the records: cached images, the repositories that contain them, and those of them that are public.
+/// Kinds of the records: cached images, the repositories that contain them, and those of them that are
+/// public.
 const IMAGES: &str = "cached-images";
 const REPOSITORIES: &str = "cached-repositories";
 const PUBLIC: &str = "public-repositories";
-/// Maximum difference between the recorded and the actual time of the last use. It limits the number of writes.
+/// Maximum difference between the recorded and the actual time of the last use. It limits the number of
+/// writes.
 const USE_PRECISION: Duration = Duration::from_secs(60 * 60);
 
 /// Cached manifest under one of its names.
@@ -48,8 +50,8 @@ impl CachedImage {
         self.digest.parse().ok()
     }
 
-    /// Returns whether the name refers to this manifest without asking the other registry. A digest always does; a tag
-    /// only for the time `tag_lifetime` after the last request.
+    /// Returns whether the name refers to this manifest without asking the other registry. A digest always
+    /// does; a tag only for the time `tag_lifetime` after the last request.
     pub(super) fn is_current(&self, tag_lifetime: Duration, now: SystemTime) -> bool {
         self.reference == self.digest || to_seconds(now).saturating_sub(self.checked) < tag_lifetime.as_secs()
     }
@@ -89,8 +91,8 @@ pub(super) async fn find(
     Ok(record.and_then(|json| serde_json::from_slice(&json).ok()))
 }
 
-/// Records that a repository contains copies. This is necessary before the first one is stored: the image may be private,
-/// and the registry denies anonymous clients access to the recorded repositories.
+/// Records that a repository contains copies. This is necessary before the first one is stored: the image may
+/// be private, and the registry denies anonymous clients access to the recorded repositories.
 pub(super) async fn add_repository(storage: &Storage, repository: &RepoName) -> Result<(), StorageError> {
     if !has_repository(storage, repository).await? {
         let name = record_name(&[repository.as_str()]);
@@ -144,8 +146,8 @@ pub async fn find_recently_used(
     Ok(used.map(|image| ImageInUse { repository: image.repository, reference: image.digest }).collect())
 }
 
-/// Deletes the records of images that were not used within the time `unused_for`. Garbage collection has to delete
-/// these images first.
+/// Deletes the records of images that were not used within the time `unused_for`. Garbage collection has to
+/// delete these images first.
 pub async fn forget_unused(
     storage: &Storage,
     unused_for: Duration,
@@ -165,7 +167,8 @@ fn parse_used(json: &[u8], unused_for: Duration, now: SystemTime) -> Option<Cach
     (to_seconds(now).saturating_sub(image.used) <= unused_for.as_secs()).then_some(image)
 }
 
-/// Returns a name for a record. Names of repositories and tags can contain characters that names of records cannot.
+/// Returns a name for a record. Names of repositories and tags can contain characters that names of records
+/// cannot.
 fn record_name(parts: &[&str]) -> String {
     Digest::of(parts.join(" ").as_bytes()).hex()
 }
@@ -185,7 +188,8 @@ mod tests {
 
     #[test]
     fn only_tags_are_checked_again() {
-        let (repository, lifetime) = ("docker.io/library/app".parse().unwrap(), Duration::from_secs(60));
+        let repository = "docker.io/library/app".parse().unwrap();
+        let lifetime = Duration::from_secs(60);
         let digest = Digest::of(b"x");
         let checked = SystemTime::UNIX_EPOCH + Duration::from_secs(1000);
         let image = |reference: &str| {

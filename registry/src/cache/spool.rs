@@ -69,7 +69,9 @@ impl SpoolWriter {
 
     /// Appends data.
     pub(super) async fn write(&self, data: Bytes) -> io::Result<()> {
-        let (file, offset, length) = (Arc::clone(&self.file), self.received(), data.len() as u64);
+        let file = Arc::clone(&self.file);
+        let offset = self.received();
+        let length = data.len() as u64;
         let written = tokio::task::spawn_blocking(move || file.write_all_at(&data, offset)).await;
         written.unwrap_or_else(|panic| Err(io::Error::other(panic)))?;
         self.progress.send_modify(|progress| progress.received += length);

@@ -1,9 +1,9 @@
 //! Other registries whose images are cached, and access to them.
 //!
-//! Registries are allowed by this registry's own settings, or by the cluster's setting for a cache. The latter allows
-//! all registries for members of the cluster. Accounts (clients that log in with a password) can only use those that the
-//! cluster has settings for, because they could otherwise make this registry connect to any machine. The cluster's logins
-//! are only kept in memory.
+//! Registries are allowed by this registry's own settings, or by the cluster's setting for a cache. The
+//! latter allows all registries for members of the cluster. Accounts (clients that log in with a password)
+//! can only use those that the cluster has settings for, because they could otherwise make this registry
+//! connect to any machine. The cluster's logins are only kept in memory.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -21,8 +21,8 @@ use crate::cluster::{Cluster, client_identity, fetch_registries};
 
 /// Time for which the cluster's settings are used before they are requested again.
 const SETTINGS_LIFETIME: Duration = Duration::from_secs(15);
-/// Maximum time for requesting the settings, because clients wait for it. The connection, the call and the controller's read
-/// take up to six round trips.
+/// Maximum time for requesting the settings, because clients wait for it. The connection, the call and the
+/// controller's read take up to six round trips.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Other registries, with a client for them.
@@ -40,7 +40,8 @@ pub(super) struct ClusterState {
     has_cache: bool,
     /// Registries that the cluster has settings for.
     configured: HashSet<String>,
-    /// Logins by the first component of the repositories for their registries; `None` until a controller has responded.
+    /// Logins by the first component of the repositories for their registries; `None` until a controller has
+    /// responded.
     logins: Option<HashMap<String, wharf_image::Credentials>>,
     requested_at: Option<Instant>,
 }
@@ -79,8 +80,8 @@ impl Upstreams {
         &self.hosts
     }
 
-    /// Returns whether a client may use images of the registry `host`. `is_member` is set if the client is a member of
-    /// the cluster.
+    /// Returns whether a client may use images of the registry `host`. `is_member` is set if the client is a
+    /// member of the cluster.
     pub(super) async fn allows(&self, host: &str, is_member: bool) -> bool {
         if self.hosts.iter().any(|allowed| allowed == host) {
             return true;
@@ -97,8 +98,8 @@ impl Upstreams {
         logins.get(prefix).cloned().map_or(ClusterLogin::Absent, ClusterLogin::Present)
     }
 
-    /// Returns the cluster's settings, after requesting them again if they are outdated. Returns `None` for a registry
-    /// outside a cluster.
+    /// Returns the cluster's settings, after requesting them again if they are outdated. Returns `None` for a
+    /// registry outside a cluster.
     pub(super) async fn refresh(&self) -> Option<MutexGuard<'_, ClusterState>> {
         let (cluster, state) = self.cluster.as_ref()?;
         let mut state = state.lock().await;

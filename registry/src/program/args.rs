@@ -51,8 +51,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Manage accounts, also while the registry is running. For a registry of a cluster, `wharf registry user` does the
-    /// same from any machine.
+    /// Manage accounts, also while the registry is running. For a registry of a cluster,
+    /// `wharf registry user` does the same from any machine.
     #[command(subcommand)]
     User(UserCommand),
 }
@@ -64,8 +64,9 @@ pub(crate) struct StoreArgs {
     #[arg(long, value_name = "DIR", default_value = "/var/lib/wharf/registry")]
     pub(crate) data_dir: PathBuf,
 
-    /// Store images and accounts in a bucket of an S3 server, which several registries can share. The variables
-    /// AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY contain its address and credentials.
+    /// Store images and accounts in a bucket of an S3 server, which several registries can share. The
+    /// variables AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY contain its
+    /// address and credentials.
     #[arg(long, value_name = "s3://BUCKET/PREFIX")]
     pub(crate) storage: Option<Location>,
 }
@@ -80,9 +81,9 @@ impl StoreArgs {
 /// Images that garbage collection deletes.
 #[derive(clap::Args, Clone)]
 pub(crate) struct RetentionArgs {
-    /// Delete old tags of the repositories that match PATTERN: `shop/*=10` keeps the last 10 tags of each, and
-    /// `shop/*=30days` those of the last 30 days; can be repeated. Images that services use are always kept. Images of
-    /// docker at the cluster's endpoint need a rule for `docker/*`.
+    /// Delete old tags of the repositories that match PATTERN: `shop/*=10` keeps the last 10 tags of each,
+    /// and `shop/*=30days` those of the last 30 days; can be repeated. Images that services use are always
+    /// kept. Images of docker at the cluster's endpoint need a rule for `docker/*`.
     #[arg(long, value_name = "PATTERN=N|TIME")]
     pub(crate) retention: Vec<RetentionRule>,
 
@@ -100,18 +101,18 @@ pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
 
-    /// Controllers of the cluster to join. Needed only for the first start: the certificate and the addresses of the
-    /// controllers are stored in DIR/identity.
+    /// Controllers of the cluster to join. Needed only for the first start: the certificate and the addresses
+    /// of the controllers are stored in DIR/identity.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "plain_http")]
     pub(crate) join: Vec<String>,
 
-    /// Join token, from `wharf token show --role registry`. Prefer the environment variable: every user of this
-    /// machine can see arguments.
+    /// Join token, from `wharf token show --role registry`. Prefer the environment variable: every user of
+    /// this machine can see arguments.
     #[arg(long, value_name = "TOKEN", env = "WHARF_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
 
-    /// Names and addresses for the certificate from the cluster, as clients use them [default: this machine's host
-    /// name, and the address of --listen].
+    /// Names and addresses for the certificate from the cluster, as clients use them [default: this machine's
+    /// host name, and the address of --listen].
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) advertise: Vec<String>,
 
@@ -161,8 +162,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "PATTERN")]
     pub(crate) immutable_tags: Vec<Pattern>,
 
-    /// Time between garbage collections; 0s turns them off [default: 6hours for a registry that has joined a cluster,
-    /// which knows the images that services use; otherwise off].
+    /// Time between garbage collections; 0s turns them off [default: 6hours for a registry that has joined a
+    /// cluster, which knows the images that services use; otherwise off].
     #[arg(long, value_name = "TIME")]
     pub(crate) gc_interval: Option<humantime::Duration>,
 

@@ -18,8 +18,8 @@ use wharf_identity::{CredentialsCell, client_verifier};
 /// Interval between checks whether the files have changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns a TLS configuration with this certificate, which is read again while the process is running. Client
-/// certificates of the cluster are accepted if `cluster` contains the registry's own identity.
+/// Returns a TLS configuration with this certificate, which is read again while the process is running.
+/// Client certificates of the cluster are accepted if `cluster` contains the registry's own identity.
 pub(crate) fn load_server_config(
     certificate: &Path,
     key: &Path,
@@ -86,7 +86,8 @@ impl Files {
     }
 
     fn read(&self) -> Result<CertifiedKey> {
-        let (certificate, key) = (self.certificate.display(), self.key.display());
+        let certificate = self.certificate.display();
+        let key = self.key.display();
         let chain: Vec<_> = CertificateDer::pem_file_iter(&self.certificate)
             .and_then(Iterator::collect)
             .with_context(|| format!("cannot read the certificate {certificate}"))?;

@@ -19,9 +19,11 @@ const SETTINGS: &str = "settings";
 const IMMUTABLE_TAGS: &str = "immutable-tags";
 /// Kind of the records that contain the IDs of the clusters whose registries serve the store.
 const CLUSTERS: &str = "clusters";
-/// Default interval for members of a cluster. Other registries collect garbage only if the user sets an interval.
+/// Default interval for members of a cluster. Other registries collect garbage only if the user sets an
+/// interval.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
-/// Maximum delay of the first collection. Without it, a registry that restarts often would never collect garbage.
+/// Maximum delay of the first collection. Without it, a registry that restarts often would never collect
+/// garbage.
 const MAX_FIRST_DELAY: Duration = Duration::from_secs(10 * 60);
 
 /// Runs `wharf-registry gc`.
@@ -51,8 +53,8 @@ async fn load_immutable_tags(storage: &Storage) -> Result<Vec<Pattern>> {
     serde_json::from_slice(&content).context("cannot read the patterns of immutable tags in the store")
 }
 
-/// Stores the ID of the cluster that the serving registry is a member of. Services of this cluster may use images of
-/// the store, and only its controllers know which ones.
+/// Stores the ID of the cluster that the serving registry is a member of. Services of this cluster may use
+/// images of the store, and only its controllers know which ones.
 pub(crate) async fn store_cluster(
     storage: &Storage,
     location: &Location,
@@ -62,7 +64,8 @@ pub(crate) async fn store_cluster(
     if let Some(name) = &own {
         storage.create_record(CLUSTERS, name, Bytes::new()).await?;
     }
-    // Only one registry can serve a directory. If there are records of other clusters, it has left those clusters.
+    // Only one registry can serve a directory. If there are records of other clusters, it has left those
+    // clusters.
     if matches!(location, Location::Directory(_)) {
         for (name, _) in storage.records(CLUSTERS).await? {
             if Some(&name) != own.as_ref() {
@@ -73,14 +76,14 @@ pub(crate) async fn store_cluster(
     Ok(())
 }
 
-/// Returns the name of a cluster's record: its ID in lower case, because names of records cannot contain upper-case
-/// letters.
+/// Returns the name of a cluster's record: its ID in lower case, because names of records cannot contain
+/// upper-case letters.
 fn cluster_record_name(cluster: &Cluster) -> String {
     cluster.credentials.get().identity().cluster.to_ascii_lowercase()
 }
 
-/// Fails if services of a cluster may use images of the store, and this process is no member of that cluster, so it
-/// cannot ask the controllers which images are in use.
+/// Fails if services of a cluster may use images of the store, and this process is no member of that cluster,
+/// so it cannot ask the controllers which images are in use.
 async fn check_clusters(storage: &Storage, cluster: Option<&Cluster>) -> Result<()> {
     let own = cluster.map(cluster_record_name);
     let clusters = storage.records(CLUSTERS).await?;
@@ -94,7 +97,8 @@ async fn check_clusters(storage: &Storage, cluster: Option<&Cluster>) -> Result<
     Ok(())
 }
 
-/// Runs `wharf-registry untagged`: prints the digest, the size in bytes and the time of the push of each image.
+/// Runs `wharf-registry untagged`: prints the digest, the size in bytes and the time of the push of each
+/// image.
 pub(crate) async fn list_untagged(repository: &RepoName, store: &StoreArgs) -> Result<()> {
     let storage = Storage::open_shared(&store.location(), Limits::default()).await?;
     for image in storage.untagged(repository).await? {

@@ -1,5 +1,5 @@
-//! Membership of a cluster: the registry joins with a token, stores its identity in a directory, and renews its
-//! certificate.
+//! Membership of a cluster: the registry joins with a token, stores its identity in a directory, and renews
+//! its certificate.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,9 +21,9 @@ const CONTROLLERS_FILE: &str = "controllers";
 /// Interval between checks whether these addresses have changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the registry's identity and the cluster's controllers, and renews the certificate while the process is
-/// running. Joins the cluster first if necessary. Returns `None` if the registry is not a member of a cluster and the
-/// arguments contain none to join.
+/// Returns the registry's identity and the cluster's controllers, and renews the certificate while the
+/// process is running. Joins the cluster first if necessary. Returns `None` if the registry is not a member
+/// of a cluster and the arguments contain none to join.
 pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
     let directory = identity_directory(&args.store.data_dir);
     let token = args.token.as_deref().map(str::parse::<JoinToken>).transpose().context("invalid --token")?;
@@ -56,7 +56,8 @@ pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
         (None, None) if !args.join.is_empty() => {
             bail!("--join requires --token: get it with `wharf token show --role registry`")
         }
-        // Without its cluster, the registry could not tell which images services use, and might delete them as garbage.
+        // Without its cluster, the registry could not tell which images services use, and might delete them
+        // as garbage.
         (None, None) if has_expired => bail!(
             "the registry's certificate has expired: to join the cluster again, start it once with --join and --token \
              (get the token with `wharf token show --role registry`); to leave the cluster, remove {}",
@@ -72,8 +73,8 @@ pub(crate) async fn join_or_load(args: &ServeArgs) -> Result<Option<Cluster>> {
     Ok(Some(cluster))
 }
 
-/// Returns the stored identity of a registry and the cluster's controllers. Returns `None` if the registry is not a
-/// member of a cluster.
+/// Returns the stored identity of a registry and the cluster's controllers. Returns `None` if the registry is
+/// not a member of a cluster.
 pub(crate) fn load(data_dir: &Path) -> Result<Option<Cluster>> {
     let directory = identity_directory(data_dir);
     let Some(credentials) = directory.load()? else { return Ok(None) };
@@ -131,7 +132,8 @@ fn choose_certificate_names(args: &ServeArgs) -> Result<Vec<SubjectName>> {
     args.advertise.iter().map(parse).collect()
 }
 
-/// Returns the address at which others reach the registry: the first name, with its own port or the port of `--listen`.
+/// Returns the address at which others reach the registry: the first name, with its own port or the port of
+/// `--listen`.
 fn choose_advertise_address(args: &ServeArgs, names: &[SubjectName]) -> String {
     let port = match args.advertise.first().and_then(|text| text.rsplit_once(':')) {
         // In an IPv6 address without brackets, the last colon does not separate a port.
@@ -151,8 +153,8 @@ fn read_host_name() -> Result<String> {
     Ok(name.to_string_lossy().into_owned())
 }
 
-/// Logs a warning for each name that is missing in the certificate. Renewal keeps a certificate's names, so new ones
-/// require a new identity.
+/// Logs a warning for each name that is missing in the certificate. Renewal keeps a certificate's names, so
+/// new ones require a new identity.
 fn warn_of_missing_names(credentials: &Credentials, args: &ServeArgs, directory: &Path) {
     let Ok(wanted) = choose_certificate_names(args) else { return };
     for name in wanted.iter().filter(|name| !credentials.leaf().names.contains(name)) {
@@ -164,7 +166,8 @@ fn warn_of_missing_names(credentials: &Credentials, args: &ServeArgs, directory:
     }
 }
 
-/// Stores the addresses of the controllers after each change, so that the next start finds those that have joined or moved.
+/// Stores the addresses of the controllers after each change, so that the next start finds those that have
+/// joined or moved.
 async fn save_changed_controllers(dialer: Dialer, directory: PathBuf) {
     let mut saved = Vec::new();
     loop {

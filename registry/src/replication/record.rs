@@ -24,8 +24,8 @@ pub(super) struct Record {
 impl Record {
     /// Returns the stored record, or a new record if the store has none from this cluster.
     pub(super) fn load(storage: &Storage, cluster: &Cluster) -> Result<Self> {
-        let (path, cluster) =
-            (storage.find_replica_file()?, cluster.credentials.get().identity().cluster.clone());
+        let path = storage.find_replica_file()?;
+        let cluster = cluster.credentials.get().identity().cluster.clone();
         let describe = || format!("cannot read {}", path.display());
         let bytes = if_exists(std::fs::read(&path)).with_context(describe)?;
         let stored =
@@ -39,7 +39,8 @@ impl Record {
     }
 
     pub(super) async fn save(&self, storage: &Storage) -> Result<()> {
-        let (path, bytes) = (storage.find_replica_file()?, serde_json::to_vec(self)?);
+        let path = storage.find_replica_file()?;
+        let bytes = serde_json::to_vec(self)?;
         let write = move || {
             write_atomically(&path, &bytes, 0o600, Durability::Full)
                 .with_context(|| format!("cannot write {}", path.display()))

@@ -16,7 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Replication {
     pub(super) async fn report_at_intervals(&self) {
-        let (mut connection, mut last_error) = (None, None);
+        let mut connection = None;
+        let mut last_error = None;
         loop {
             let error = self.report(&mut connection).await.err().map(|error| format!("{error:#}"));
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
@@ -29,7 +30,8 @@ impl Replication {
     }
 
     async fn report(&self, connection: &mut Option<Connected>) -> Result<()> {
-        let (asked, request) = (self.now(), self.create_report().await?);
+        let asked = self.now();
+        let request = self.create_report().await?;
         let Some(roles) = report_replica(&self.cluster.dialer, connection, request).await? else {
             return self.continue_alone(asked).await;
         };

@@ -94,7 +94,8 @@ impl Standby<'_> {
 
     async fn list_differences(&self) -> Result<BTreeSet<String>> {
         let mut own = self.own.storage.list_versions().await?;
-        let (mut differences, mut next) = (BTreeSet::new(), Some(String::new()));
+        let mut differences = BTreeSet::new();
+        let mut next = Some(String::new());
         while let Some(after) = next {
             let page: BTreeMap<String, String> =
                 serde_json::from_slice(&self.ask(Query::Versions { after }).await?)?;

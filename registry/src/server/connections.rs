@@ -1,5 +1,5 @@
-//! Open connections. If their maximum number is reached, a new connection replaces the one that has been idle for
-//! longest.
+//! Open connections. If their maximum number is reached, a new connection replaces the one that has been idle
+//! for longest.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ impl Connections {
         Arc::new(Connections { maximum, table: Mutex::default(), changed: Notify::new(), gauge })
     }
 
-    /// Adds a connection. If the maximum number is reached, closes an idle connection, or waits until one is idle. Only
-    /// one task may call this at a time, because the room is not reserved for it.
+    /// Adds a connection. If the maximum number is reached, closes an idle connection, or waits until one is
+    /// idle. Only one task may call this at a time, because the room is not reserved for it.
     pub(super) async fn add(self: &Arc<Self>) -> Connection {
         while !self.make_room() {
             self.changed.notified().await;
@@ -144,7 +144,8 @@ mod tests {
     #[tokio::test]
     async fn a_new_connection_replaces_the_one_that_was_idle_for_longest() {
         let connections = connections();
-        let (first, second) = (connections.add().await, connections.add().await);
+        let first = connections.add().await;
+        let second = connections.add().await;
         drop(first.start_request());
         let third = connections.add().await;
         let closed = [&first, &second, &third].map(|connection| connection.close.is_cancelled());
@@ -154,7 +155,8 @@ mod tests {
     #[tokio::test]
     async fn a_new_connection_waits_while_all_others_are_busy() {
         let connections = connections();
-        let (first, second) = (connections.add().await, connections.add().await);
+        let first = connections.add().await;
+        let second = connections.add().await;
         let requests = (first.start_request(), second.start_request());
         let mut next = Box::pin(connections.add());
         assert!(next.as_mut().now_or_never().is_none());

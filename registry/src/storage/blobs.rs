@@ -36,8 +36,8 @@ impl Storage {
         Ok(self.objects.head(&content).await?.ok_or_else(unknown)?.size)
     }
 
-    /// Returns the size of a blob for a client that relies on the blob, because it is about to push a manifest. Garbage
-    /// collection then keeps the blob for its grace period.
+    /// Returns the size of a blob for a client that relies on the blob, because it is about to push a
+    /// manifest. Garbage collection then keeps the blob for its grace period.
     pub async fn confirm_blob(&self, repo: &RepoName, digest: &Digest) -> Result<u64, StorageError> {
         let unknown = || StorageError::BlobUnknown(*digest);
         let path = layout::blob_link(repo, digest);
@@ -66,8 +66,8 @@ impl Storage {
         self.objects.open_content(&content, range).await?.ok_or_else(unknown)
     }
 
-    /// Adds a blob of the repository `from` to the repository `to`. Returns false if `from` does not contain it,
-    /// or if its content is being deleted.
+    /// Adds a blob of the repository `from` to the repository `to`. Returns false if `from` does not contain
+    /// it, or if its content is being deleted.
     pub async fn mount_blob(
         &self,
         from: &RepoName,
@@ -79,7 +79,8 @@ impl Storage {
         Ok(self.link_blob(to, digest, &content, &[], DeadLink::Keep).await?.is_some())
     }
 
-    /// Removes a blob from a repository. Its content remains for other repositories until the next garbage collection.
+    /// Removes a blob from a repository. Its content remains for other repositories until the next garbage
+    /// collection.
     pub async fn delete_blob(&self, repo: &RepoName, digest: &Digest) -> Result<(), StorageError> {
         let link = layout::blob_link(repo, digest);
         if self.objects.head(&link).await?.is_none() {
@@ -98,13 +99,14 @@ impl Objects {
     ) -> Result<Option<Blob>, StorageError> {
         let options = GetOptions { range: range.map(GetRange::Bounded), ..GetOptions::default() };
         let Some(opened) = self.open(content, options).await? else { return Ok(None) };
-        let (range, size) = (opened.range.clone(), opened.meta.size);
+        let range = opened.range.clone();
+        let size = opened.meta.size;
         Ok(Some(Blob { bytes: open_stream(opened).await?, range, size }))
     }
 }
 
-/// Returns the content of an opened object as a stream. `GetResult::into_stream` reads files in steps of 8 KiB, each on
-/// another thread, so files are read here.
+/// Returns the content of an opened object as a stream. `GetResult::into_stream` reads files in steps of 8
+/// KiB, each on another thread, so files are read here.
 async fn open_stream(result: GetResult) -> Result<ByteStream<'static>, StorageError> {
     let range = result.range;
     match result.payload {

@@ -1,9 +1,11 @@
-//! Records of unfinished uploads. An upload is a list of chunks. For each chunk there is a small object that is named
-//! after its offset and refers to its content. Several chunks can share one content, see `partial_uploads.rs`.
+//! Records of unfinished uploads. An upload is a list of chunks. For each chunk there is a small object that
+//! is named after its offset and refers to its content. Several chunks can share one content, see
+//! `partial_uploads.rs`.
 //!
-//! These objects are only created, never replaced, so parallel requests for one upload cannot mix their data. An upload
-//! is closed by such an object at its end. The request that creates it decides what happens to the content: only the
-//! content of a finished upload can become a blob, and only the content of a removed upload can be deleted at once.
+//! These objects are only created, never replaced, so parallel requests for one upload cannot mix their data.
+//! An upload is closed by such an object at its end. The request that creates it decides what happens to the
+//! content: only the content of a finished upload can become a blob, and only the content of a removed upload
+//! can be deleted at once.
 
 use std::fmt;
 
@@ -71,7 +73,9 @@ impl StoredChunk {
 
     fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split(' ');
-        let (link, size, digest) = (fields.next()?, fields.next()?.parse().ok()?, fields.next()?);
+        let link = fields.next()?;
+        let size = fields.next()?.parse().ok()?;
+        let digest = fields.next()?;
         let digest = digest.parse().ok()?;
         let preceding = fields.next().map_or(Some(0), |preceding| preceding.parse().ok())?;
         Some(StoredChunk { content: layout::find_content(&digest, link), preceding, size, digest })
@@ -149,15 +153,18 @@ impl Storage {
         upload: &Upload,
         chunk: &StoredChunk,
     ) -> Result<bool, StorageError> {
-        let (path, text) = (layout::upload_chunk(id, upload.size), chunk.format());
+        let path = layout::upload_chunk(id, upload.size);
+        let text = chunk.format();
         Ok(self.objects.create_unsynced(&path, text.clone()).await?
-            // The S3 client repeats a request without a response, and then finds the object that it has created.
+            // The S3 client repeats a request without a response, and then finds the object that it has
+            // created.
             || self.objects.get_text(&path).await?.is_some_and(|existing| existing == text))
     }
 
-    /// Closes an upload whose content becomes a blob. Returns the path of the object that closes it, or `None` if
-    /// another request has changed the upload. After a power failure, this object must exist if the blob exists, so the
-    /// caller has to create the blob's link with [`Objects::create_after`](super::objects::Objects::create_after).
+    /// Closes an upload whose content becomes a blob. Returns the path of the object that closes it, or
+    /// `None` if another request has changed the upload. After a power failure, this object must exist if the
+    /// blob exists, so the caller has to create the blob's link with
+    /// [`Objects::create_after`](super::objects::Objects::create_after).
     pub(super) async fn close_finished_upload(
         &self,
         id: UploadId,

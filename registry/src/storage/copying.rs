@@ -63,7 +63,8 @@ impl Storage {
 
     /// Returns the objects that standbys copy, each with a text that changes with it.
     pub(crate) async fn list_versions(&self) -> Result<BTreeMap<String, String>> {
-        let (mut objects, mut versions) = (self.objects.list(&Path::default()), BTreeMap::new());
+        let mut objects = self.objects.list(&Path::default());
+        let mut versions = BTreeMap::new();
         while let Some(object) = objects.try_next().await? {
             let target = match layout::find_copied_kind(object.location.as_ref()) {
                 // A tag can move twice within the resolution of the file system's clock.
@@ -81,7 +82,8 @@ impl Storage {
     pub(crate) async fn read_part(&self, path: &str, offset: u64) -> Result<Option<Part>> {
         let file = self.locate(&Path::parse(path)?)?.1;
         let read = move || -> io::Result<Part> {
-            let (mut file, mut bytes) = (File::open(file)?, Vec::new());
+            let mut file = File::open(file)?;
+            let mut bytes = Vec::new();
             let metadata = file.metadata()?;
             file.seek(SeekFrom::Start(offset.min(metadata.len())))?;
             file.take(PART_BYTES as u64).read_to_end(&mut bytes)?;
@@ -148,7 +150,9 @@ impl Storage {
             return Ok(());
         }
         let file = self.locate(path)?.1;
-        let (target, mut hasher, mut offset) = (file.clone(), digest.hasher(), 0);
+        let target = file.clone();
+        let mut hasher = digest.hasher();
+        let mut offset = 0;
         let mut staged = run_blocking(WRITE, move || StagedFile::create(target)).await?;
         // Content that disappears was garbage.
         while let Some(Part { modified, bytes }) = original.read_part(path.as_ref(), offset).await? {
@@ -197,15 +201,19 @@ fn find_content(kind: CopiedKind, path: &Path, bytes: &[u8]) -> Option<(Path, Di
 
 /// Returns the manifests and links that an object refers to.
 fn list_references(kind: CopiedKind, path: &Path, bytes: &[u8]) -> Option<Vec<Path>> {
-    let (repo, text) = (layout::find_repo(path)?, std::str::from_utf8(bytes).ok()?);
+    let repo = layout::find_repo(path)?;
+    let text = std::str::from_utf8(bytes).ok()?;
     if kind == CopiedKind::Tag {
         return Some(vec![layout::manifest(&repo, &parse_tag(path, text).ok()?)]);
     }
     let (media_type, content) = text.split_once('\n').filter(|_| kind == CopiedKind::Manifest)?;
     let dependencies = Manifest::parse(content.as_bytes(), Some(media_type)).ok()?.dependencies;
-    let paths = dependencies.iter().map(|dependency| match dependency.is_manifest {
-        true => layout::manifest(&repo, &dependency.digest),
-        false => layout::blob_link(&repo, &dependency.digest),
+    let paths = dependencies.iter().map(|dependency| {
+        if dependency.is_manifest {
+            layout::manifest(&repo, &dependency.digest)
+        } else {
+            layout::blob_link(&repo, &dependency.digest)
+        }
     });
     Some(paths.collect())
 }

@@ -1,5 +1,5 @@
-//! Writes content to a file of the store while it arrives, and computes its digest. While one part is hashed and
-//! written, the next one is received.
+//! Writes content to a file of the store while it arrives, and computes its digest. While one part is hashed
+//! and written, the next one is received.
 
 use std::io;
 use std::path::PathBuf;
@@ -65,9 +65,9 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Waits until the content is on the disk, gives a new file its name, and returns the state of the hash. After an
-    /// error, a new file does not exist. The name can still be lost in a power failure: it is synced later, before
-    /// another object refers to the file.
+    /// Waits until the content is on the disk, gives a new file its name, and returns the state of the hash.
+    /// After an error, a new file does not exist. The name can still be lost in a power failure: it is synced
+    /// later, before another object refers to the file.
     pub(super) async fn finish(mut self) -> Result<Hasher, StorageError> {
         let state = self.wait_for_previous_part().await?;
         let finish = move || {

@@ -1,5 +1,5 @@
-//! Files of a store in a directory. A file is written next to its path under a temporary name, and gets its name when
-//! it is complete.
+//! Files of a store in a directory. A file is written next to its path under a temporary name, and gets its
+//! name when it is complete.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -12,7 +12,8 @@ use wharf_files::if_exists;
 
 use super::layout;
 
-/// Number of written bytes after which the disk begins to write them, so that it has little left to do at the end.
+/// Number of written bytes after which the disk begins to write them, so that it has little left to do at the
+/// end.
 const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
 
 /// File that does not have its name yet, and that is deleted if it is dropped, or a file that grows.
@@ -44,7 +45,8 @@ impl StagedFile {
         }
     }
 
-    /// Opens a file that has its name and `size` bytes, to append to it. Dropping it does not delete the file.
+    /// Opens a file that has its name and `size` bytes, to append to it. Dropping it does not delete the
+    /// file.
     pub(super) fn open_end(path: PathBuf, size: u64) -> io::Result<Self> {
         let mut file = OpenOptions::new().write(true).open(&path)?;
         file.seek(SeekFrom::Start(size))?;
@@ -63,8 +65,10 @@ impl StagedFile {
 
     /// Lets the disk begin to write the data. Does not wait for it.
     pub(super) fn start_writeback(&mut self) {
-        let (start, length) = (self.submitted.cast_signed(), (self.size - self.submitted).cast_signed());
-        // SAFETY: the call has no pointers, and the file is open. An error means that the data is written later.
+        let start = self.submitted.cast_signed();
+        let length = (self.size - self.submitted).cast_signed();
+        // SAFETY: the call has no pointers, and the file is open. An error means that the data is written
+        // later.
         unsafe {
             libc::sync_file_range(self.file.as_raw_fd(), start, length, libc::SYNC_FILE_RANGE_WRITE);
         }
@@ -81,8 +85,8 @@ impl StagedFile {
         self.file.sync_all()
     }
 
-    /// Gives the file its name. The name can be lost in a power failure until [`sync_name`] has returned. That happens
-    /// later, before another object refers to the file.
+    /// Gives the file its name. The name can be lost in a power failure until [`sync_name`] has returned.
+    /// That happens later, before another object refers to the file.
     pub(super) fn rename(mut self) -> io::Result<()> {
         if let Some(temporary) = &self.temporary {
             fs::rename(temporary, &self.path)?;
@@ -92,8 +96,8 @@ impl StagedFile {
         Ok(())
     }
 
-    /// Gives the file its name unless another file has it, and waits until this is on the disk. Returns whether it got
-    /// the name.
+    /// Gives the file its name unless another file has it, and waits until this is on the disk. Returns
+    /// whether it got the name.
     pub(super) fn create_name(self) -> io::Result<bool> {
         let Some(temporary) = &self.temporary else { return Ok(false) };
         match fs::hard_link(temporary, &self.path) {
@@ -151,7 +155,8 @@ mod tests {
     fn only_one_of_several_files_gets_a_new_name() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a/b/c");
-        let (first, second) = (stage(&path, b"first"), stage(&path, b"second"));
+        let first = stage(&path, b"first");
+        let second = stage(&path, b"second");
         assert!(!path.exists());
         assert!(first.create_name().unwrap());
         assert!(!second.create_name().unwrap());

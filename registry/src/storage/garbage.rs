@@ -1,5 +1,5 @@
-//! Garbage collection while the registry serves requests. It first deletes expired tags, untagged manifests and links
-//! to unused blobs from each repository, and then the content of blobs that no repository contains.
+//! Garbage collection while the registry serves requests. It first deletes expired tags, untagged manifests
+//! and links to unused blobs from each repository, and then the content of blobs that no repository contains.
 
 mod attachments;
 mod contents;
@@ -25,8 +25,8 @@ use selection::Policy;
 /// Settings of a garbage collection.
 #[derive(Clone, Debug, Default)]
 pub struct GarbageOptions {
-    /// Time after which blobs without a manifest and manifests without a tag are deleted. It starts again when a client
-    /// asks for them, because the client may be about to push an image with them.
+    /// Time after which blobs without a manifest and manifests without a tag are deleted. It starts again
+    /// when a client asks for them, because the client may be about to push an image with them.
     pub grace: Duration,
     /// Only count what would be deleted.
     pub dry_run: bool,
@@ -103,8 +103,8 @@ impl GarbageOptions {
 }
 
 impl Storage {
-    /// Deletes what is no longer needed, also while registries serve the store. Fails if another garbage collection is
-    /// running.
+    /// Deletes what is no longer needed, also while registries serve the store. Fails if another garbage
+    /// collection is running.
     pub async fn collect_garbage(
         &self,
         options: &GarbageOptions,
@@ -132,7 +132,8 @@ impl Storage {
         let ignored = self.sweep_repositories(options, now, &mut stats).await?;
         self.delete_unlinked_content(&ignored, options.dry_run, &mut stats).await?;
         if let Some(root) = self.objects.root().filter(|_| !options.dry_run) {
-            let (root, min_age) = (root.to_owned(), self.limits.upload_ttl);
+            let root = root.to_owned();
+            let min_age = self.limits.upload_ttl;
             let search = move || layout::remove_incomplete_files(&root, min_age, now);
             let removed = tokio::task::spawn_blocking(search).await.unwrap_or_else(|error| Err(error.into()));
             stats.leftovers = removed
@@ -141,16 +142,17 @@ impl Storage {
         Ok(stats)
     }
 
-    /// Deletes what is no longer needed in all repositories, and returns no paths. A dry run deletes nothing, and returns
-    /// the paths of the links and manifests that it would delete, so that the search for unlinked content ignores them.
+    /// Deletes what is no longer needed in all repositories, and returns no paths. A dry run deletes nothing,
+    /// and returns the paths of the links and manifests that it would delete, so that the search for unlinked
+    /// content ignores them.
     async fn sweep_repositories(
         &self,
         options: &GarbageOptions,
         now: SystemTime,
         stats: &mut GarbageStats,
     ) -> Result<HashSet<Path>, StorageError> {
-        // This object was written when the store was upgraded from version 1, which kept untagged images. Grace periods
-        // start at that time or later.
+        // This object was written when the store was upgraded from version 1, which kept untagged images.
+        // Grace periods start at that time or later.
         let upgraded = self.objects.head(&layout::upgrade_mark()).await?;
         let upgraded = upgraded.map(|mark| mark.last_modified.into());
         let mut ignored = HashSet::new();
@@ -158,7 +160,8 @@ impl Storage {
         while let Some(repo) = walk.next(self).await? {
             let policy = Policy {
                 now,
-                // Uses within this interval are recorded only once, so the last one may be later than its record.
+                // Uses within this interval are recorded only once, so the last one may be later than its
+                // record.
                 grace: options.grace.saturating_add(options.grace.min(USE_INTERVAL)),
                 upgraded,
                 keep: options.find_rules(&repo),
@@ -191,7 +194,8 @@ mod tests {
     const REPOSITORY: &str = "app";
 
     async fn push(storage: &Storage, content: &'static [u8]) -> Digest {
-        let (repo, digest) = (REPOSITORY.parse().unwrap(), Digest::of(content));
+        let repo = REPOSITORY.parse().unwrap();
+        let digest = Digest::of(content);
         let upload = storage.start_upload(&repo).await.unwrap();
         let bytes = futures::stream::iter([Ok(Bytes::from_static(content))]).boxed();
         storage.append_and_finish(&repo, upload, Chunk::default(), bytes, &digest).await.unwrap();
@@ -204,7 +208,8 @@ mod tests {
         let location = Location::Directory(dir.path().to_owned());
         let storage = Storage::open(&location, Limits::default()).await.unwrap();
         // Without a grace period, the link to an unused blob is deleted at once.
-        let (options, mut stats) = (GarbageOptions::default(), GarbageStats::default());
+        let options = GarbageOptions::default();
+        let mut stats = GarbageStats::default();
         push(&storage, b"layer").await;
         let ignored = storage.sweep_repositories(&options, SystemTime::now(), &mut stats).await.unwrap();
         assert_eq!(stats.links, 1);

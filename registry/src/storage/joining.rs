@@ -1,6 +1,6 @@
-//! Joins the chunks of an upload to a bucket in the background while further chunks arrive, so that the last request has
-//! little left to copy. The work is lost in a restart, and other replicas do not see it. The last request then joins the
-//! chunks itself.
+//! Joins the chunks of an upload to a bucket in the background while further chunks arrive, so that the last
+//! request has little left to copy. The work is lost in a restart, and other replicas do not see it. The last
+//! request then joins the chunks itself.
 
 use std::collections::{HashMap, HashSet};
 

@@ -22,13 +22,14 @@
 //!                                    or the end of the upload
 //! ```
 //!
-//! `HE` and `NA` stand for the first two characters of `HEX` and `NAME`. Components added by the registry to the names
-//! of repositories begin with `_`, which repository names cannot contain at the beginning of a component.
+//! `HE` and `NA` stand for the first two characters of `HEX` and `NAME`. Components added by the registry to
+//! the names of repositories begin with `_`, which repository names cannot contain at the beginning of a
+//! component.
 //!
-//! Objects appear in an order that avoids dangling references: content before the link from its repository, a manifest
-//! before its tag. Version 1 of this layout stored all blobs and manifests in `blobs/ALG/HE/HEX`. Its links to blobs
-//! are empty, and its manifests in repositories contain only the media type. Both are still read, so that an upgrade
-//! only changes the version.
+//! Objects appear in an order that avoids dangling references: content before the link from its repository, a
+//! manifest before its tag. Version 1 of this layout stored all blobs and manifests in `blobs/ALG/HE/HEX`.
+//! Its links to blobs are empty, and its manifests in repositories contain only the media type. Both are
+//! still read, so that an upgrade only changes the version.
 
 use std::fs::Permissions;
 use std::io;
@@ -49,8 +50,8 @@ use crate::name::{RepoName, Tag};
 pub(super) const STORE_DIR: &str = "store";
 /// File that a running registry locks, in the data directory.
 pub(super) const LOCK_FILE: &str = "lock";
-/// Directories to which only the serving registry writes, and no command such as `gc`. When a registry starts,
-/// incomplete files in them are from a killed registry.
+/// Directories to which only the serving registry writes, and no command such as `gc`. When a registry
+/// starts, incomplete files in them are from a killed registry.
 pub(super) const DIRECTORIES_OF_UPLOADS: [&str; 2] = [UPLOADS, CONTENT];
 
 pub(super) const REPLICA_FILE: &str = "_replica";
@@ -108,8 +109,8 @@ pub(super) fn find_repo(path: &Path) -> Option<RepoName> {
     path.strip_prefix(REPOS)?.strip_prefix('/')?.split_once("/_")?.0.parse().ok()
 }
 
-/// Returns a new path for the content of a blob. The name is never used again, so that content can be deleted although
-/// the same blob is pushed at the same time. It begins with the ID of the upload that writes it.
+/// Returns a new path for the content of a blob. The name is never used again, so that content can be deleted
+/// although the same blob is pushed at the same time. It begins with the ID of the upload that writes it.
 pub(super) fn new_content(upload: UploadId) -> Path {
     named_content(&format!("{}.{}", upload.simple(), Uuid::new_v4().simple()))
 }
@@ -157,8 +158,8 @@ pub(super) fn condemned_marks() -> Path {
     Path::from(CONDEMNED)
 }
 
-/// Returns the path of the object that contains a link to content with a digest. If the same blob is pushed to another
-/// repository, that repository links to this content too.
+/// Returns the path of the object that contains a link to content with a digest. If the same blob is pushed
+/// to another repository, that repository links to this content too.
 pub(super) fn known_link(digest: &Digest) -> Path {
     digest_path_in_two_levels(KNOWN, digest)
 }
@@ -203,7 +204,8 @@ pub(super) fn uses(name: &RepoName) -> Path {
     repos(name.as_str()).join("_used")
 }
 
-/// Returns the path of an empty object that was written when a client was told that a blob or manifest exists.
+/// Returns the path of an empty object that was written when a client was told that a blob or manifest
+/// exists.
 pub(super) fn last_use(name: &RepoName, digest: &Digest) -> Path {
     digest_path(uses(name), digest)
 }
@@ -237,7 +239,8 @@ pub(super) fn referrer(name: &RepoName, subject: &Digest, referrer: &Digest) -> 
     digest_path(referrers(name, subject), referrer)
 }
 
-/// Returns the path of the object that announces a sweep: the deletion of unused links and tags in a repository.
+/// Returns the path of the object that announces a sweep: the deletion of unused links and tags in a
+/// repository.
 pub(super) fn sweep(name: &RepoName) -> Path {
     repos(name.as_str()).join("_sweep")
 }
@@ -304,8 +307,8 @@ fn check_record_name(name: &str) -> Result<&str, StorageError> {
     }
 }
 
-/// Returns the path of an empty object that was written when the store was upgraded from version 1. That version kept
-/// untagged images, so garbage collection needs the time of the upgrade.
+/// Returns the path of an empty object that was written when the store was upgraded from version 1. That
+/// version kept untagged images, so garbage collection needs the time of the upgrade.
 pub(super) fn upgrade_mark() -> Path {
     Path::from(UPGRADE_MARK)
 }
@@ -315,7 +318,8 @@ pub(super) fn is_version_1(root: &FsPath) -> bool {
     std::fs::read_to_string(root.join(VERSION_FILE)).is_ok_and(|version| version == VERSION_1)
 }
 
-/// Writes the layout version to a new store or one of the previous version, and rejects a store with another version.
+/// Writes the layout version to a new store or one of the previous version, and rejects a store with another
+/// version.
 pub(super) async fn check_version(objects: &Objects) -> Result<(), StorageError> {
     let path = Path::from(VERSION_FILE);
     match objects.get_text(&path).await?.as_deref() {
@@ -333,12 +337,13 @@ pub(super) async fn check_version(objects: &Objects) -> Result<(), StorageError>
             objects.create(&path, VERSION).await?;
         }
     }
-    // The object exists now, so it must not be created again. Some S3 servers ignore this condition, and replace it.
+    // The object exists now, so it must not be created again. Some S3 servers ignore this condition, and
+    // replace it.
     if objects.create(&path, VERSION).await? { Err(StorageError::NoConditionalWrites) } else { Ok(()) }
 }
 
-/// Returns the path of an incomplete file that will get the name `path`. `object_store` uses the same form, never lists
-/// such names, and refuses to delete them.
+/// Returns the path of an incomplete file that will get the name `path`. `object_store` uses the same form,
+/// never lists such names, and refuses to delete them.
 pub(super) fn incomplete_path(path: &FsPath, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!("#{number}"));
@@ -351,7 +356,8 @@ pub(super) fn is_incomplete(name: &str) -> bool {
         .is_some_and(|(_, number)| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Deletes the incomplete files below `directory` that were last written `min_age` before `now`. Returns their number.
+/// Deletes the incomplete files below `directory` that were last written `min_age` before `now`. Returns
+/// their number.
 pub(super) fn remove_incomplete_files(
     directory: &FsPath,
     min_age: Duration,

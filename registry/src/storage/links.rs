@@ -1,12 +1,13 @@
 //! Links from repositories to the content of blobs.
 //!
-//! Content has a unique name and never changes. To delete it, a garbage collection first condemns it, then looks for
-//! links, and deletes it only if there are none. A request first writes a link, and then looks whether the content is
-//! condemned. One of the two always sees the other. Content stays condemned until it is deleted, so the order is right
-//! however long one of the two is interrupted. If the same blob is pushed again, it gets new content.
+//! Content has a unique name and never changes. To delete it, a garbage collection first condemns it, then
+//! looks for links, and deletes it only if there are none. A request first writes a link, and then looks
+//! whether the content is condemned. One of the two always sees the other. Content stays condemned until it
+//! is deleted, so the order is right however long one of the two is interrupted. If the same blob is pushed
+//! again, it gets new content.
 //!
-//! A garbage collection deletes links only in a sweep, which it announces (see `sweeps`). A request waits until no sweep
-//! is running. If another one ran while the request wrote, the request starts again.
+//! A garbage collection deletes links only in a sweep, which it announces (see `sweeps`). A request waits
+//! until no sweep is running. If another one ran while the request wrote, the request starts again.
 
 use std::time::{Duration, SystemTime};
 
@@ -39,9 +40,9 @@ impl Storage {
         Ok(link.map(|link| layout::find_content(digest, &link)))
     }
 
-    /// Adds a blob to a repository. If the repository has the blob already, its content stays. Returns the content that
-    /// the repository has now, or `None` if it is being deleted. `unsynced` are objects that must not be lost in a
-    /// power failure if the link exists.
+    /// Adds a blob to a repository. If the repository has the blob already, its content stays. Returns the
+    /// content that the repository has now, or `None` if it is being deleted. `unsynced` are objects that
+    /// must not be lost in a power failure if the link exists.
     pub(super) async fn link_blob(
         &self,
         repo: &RepoName,
@@ -66,14 +67,15 @@ impl Storage {
                     return Ok(None);
                 }
             }
-            // The content may have been condemned in the meantime. If it is that of an existing link, `Replace` replaces the
-            // link in the next round.
+            // The content may have been condemned in the meantime. If it is that of an existing link,
+            // `Replace` replaces the link in the next round.
             let (is_usable, last_sweep) =
                 tokio::try_join!(self.is_usable(&current), self.wait_for_sweep(repo))?;
             if !is_usable && (current == *content || dead_link == DeadLink::Keep) {
                 return Ok(None);
             }
-            // If a garbage collection has deleted at the same time, the link may be missing, so the loop starts again.
+            // If a garbage collection has deleted at the same time, the link may be missing, so the loop
+            // starts again.
             if is_usable && last_sweep == sweep {
                 return Ok(Some(current));
             }
@@ -87,8 +89,9 @@ impl Storage {
         Ok(self.objects.head(&mark).await?.is_none() && self.objects.head(content).await?.is_some())
     }
 
-    /// Starts the grace period of a blob or manifest again, because a client relies on it. `link` is the path of the
-    /// link or manifest, and `written` the time when it was written. Returns false if it was deleted in the meantime.
+    /// Starts the grace period of a blob or manifest again, because a client relies on it. `link` is the path
+    /// of the link or manifest, and `written` the time when it was written. Returns false if it was deleted
+    /// in the meantime.
     pub(super) async fn keep_in_use(
         &self,
         repo: &RepoName,
@@ -111,7 +114,8 @@ impl Storage {
         }
     }
 
-    /// Returns whether a blob or manifest was written or used so recently that its use need not be recorded again.
+    /// Returns whether a blob or manifest was written or used so recently that its use need not be recorded
+    /// again.
     pub(super) async fn was_used_recently(
         &self,
         repo: &RepoName,
@@ -126,8 +130,9 @@ impl Storage {
         Ok(last_use.is_some_and(|object| is_recent(object.last_modified.into())))
     }
 
-    /// Records that a client relies on a blob or manifest. A full disk does not prevent pulls and deletions: without
-    /// the record, garbage collection may only delete the blob or manifest before the end of its grace period.
+    /// Records that a client relies on a blob or manifest. A full disk does not prevent pulls and deletions:
+    /// without the record, garbage collection may only delete the blob or manifest before the end of its
+    /// grace period.
     pub(super) async fn record_use(&self, repo: &RepoName, digest: &Digest) {
         if let Err(error) = self.objects.put_unsynced(&layout::last_use(repo, digest), "").await {
             tracing::warn!(%repo, %digest, %error, "cannot record the use of a blob or manifest");

@@ -59,7 +59,8 @@ impl Storage {
         Ok(Page { names, more: false })
     }
 
-    /// Lists the manifests of a repository that neither have a tag nor belong to a tagged image, sorted by digest.
+    /// Lists the manifests of a repository that neither have a tag nor belong to a tagged image, sorted by
+    /// digest.
     pub async fn untagged(&self, repo: &RepoName) -> Result<Vec<UntaggedManifest>, StorageError> {
         self.check_exists(repo).await?;
         let contents = self.read_contents(repo, &Contents::default()).await?;
@@ -73,14 +74,16 @@ impl Storage {
         Ok(untagged.collect())
     }
 
-    /// Lists at most `limit` digests in the names of objects, after `last`, and returns whether there are more.
+    /// Lists at most `limit` digests in the names of objects, after `last`, and returns whether there are
+    /// more.
     pub(super) async fn list_digests(
         &self,
         directory: &Path,
         last: Option<&Digest>,
         limit: usize,
     ) -> Result<(Vec<Digest>, bool), StorageError> {
-        let (mut digests, mut more) = (Vec::new(), false);
+        let mut digests = Vec::new();
+        let mut more = false;
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
             let after = match last {
                 Some(last) if last.algorithm() > algorithm => continue,
@@ -106,8 +109,8 @@ impl Storage {
     }
 }
 
-/// Iterates over all repositories in byte order, including those without a manifest. Reads only the directories that
-/// can contain the next repository.
+/// Iterates over all repositories in byte order, including those without a manifest. Reads only the
+/// directories that can contain the next repository.
 pub(super) struct RepoWalk<'a> {
     /// Name after which the repositories start.
     after: Option<&'a str>,

@@ -28,8 +28,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 pub enum Location {
     /// Directory `store` in this data directory. One registry can serve it.
     Directory(PathBuf),
-    /// Bucket of an S3 server. Any number of registries can serve it. The server's address and the credentials are in
-    /// the usual variables, such as `AWS_ENDPOINT_URL` and `AWS_ACCESS_KEY_ID`.
+    /// Bucket of an S3 server. Any number of registries can serve it. The server's address and the
+    /// credentials are in the usual variables, such as `AWS_ENDPOINT_URL` and `AWS_ACCESS_KEY_ID`.
     S3 {
         /// Name of the bucket.
         bucket: String,
@@ -72,7 +72,8 @@ impl fmt::Display for Location {
 
 /// Returns a client for a bucket. The settings come from the variables `AWS_*`.
 pub(super) fn open_bucket(bucket: &str, prefix: &str) -> Result<Arc<dyn ObjectStore>, StorageError> {
-    // `object_store` builds its own HTTP client, which uses the provider of the process. An error means that there is one already.
+    // `object_store` builds its own HTTP client, which uses the provider of the process. An error means that
+    // there is one already.
     let _ = Arc::unwrap_or_clone(wharf_tls::crypto_provider()).install_default();
     let builder = AmazonS3Builder::from_env();
     if !has_credentials(&builder) {
@@ -93,8 +94,8 @@ pub(super) fn open_bucket(bucket: &str, prefix: &str) -> Result<Arc<dyn ObjectSt
     Ok(Arc::new(PrefixStore::new(store, prefix)))
 }
 
-/// Returns whether the variables contain credentials, or say where to get them. Without this check, the client would
-/// ask the metadata service of AWS, which other networks don't have.
+/// Returns whether the variables contain credentials, or say where to get them. Without this check, the
+/// client would ask the metadata service of AWS, which other networks don't have.
 fn has_credentials(builder: &AmazonS3Builder) -> bool {
     use AmazonS3ConfigKey as Key;
     let is_set = |key: Key| builder.get_config_value(&key).is_some();

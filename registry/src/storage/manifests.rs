@@ -24,7 +24,8 @@ pub struct StoredManifest {
 }
 
 impl Storage {
-    /// Stores a manifest and sets `tags` to it. Everything that the manifest refers to must exist in the repository.
+    /// Stores a manifest and sets `tags` to it. Everything that the manifest refers to must exist in the
+    /// repository.
     pub async fn put_manifest(
         &self,
         repo: &RepoName,
@@ -36,8 +37,9 @@ impl Storage {
         for tag in tags {
             self.check_mutable(repo, tag, Some(digest)).await?;
         }
-        // Everything is repeated if a sweep, in which a garbage collection deletes from the repository, has run at the same
-        // time (see `sweeps.rs`). `wait_for_sweep` returns the last sweep, so two different results show that one has run.
+        // Everything is repeated if a sweep, in which a garbage collection deletes from the repository, has
+        // run at the same time (see `sweeps.rs`). `wait_for_sweep` returns the last sweep, so two different
+        // results show that one has run.
         loop {
             let sweep = self.wait_for_sweep(repo).await?;
             self.check_dependencies(repo, &manifest.dependencies).await?;
@@ -59,9 +61,9 @@ impl Storage {
         }
     }
 
-    /// Stores a manifest without a tag. Does not check whether the repository contains what the manifest refers to: the
-    /// cache copies the manifest of an image first, and blobs when a client requests them. A push calls this function
-    /// through [`Storage::put_manifest`], which checks that first.
+    /// Stores a manifest without a tag. Does not check whether the repository contains what the manifest
+    /// refers to: the cache copies the manifest of an image first, and blobs when a client requests them. A
+    /// push calls this function through [`Storage::put_manifest`], which checks that first.
     pub async fn put_cached_manifest(
         &self,
         repo: &RepoName,
@@ -78,7 +80,8 @@ impl Storage {
         if self.is_immutable(tag) {
             // If several clients push the tag at the same time, one of them succeeds.
             while !self.objects.create(&path, digest.to_string()).await? {
-                // Without a tag, another registry has deleted it in the meantime, which may have other settings.
+                // Without a tag, another registry has deleted it in the meantime, which may have other
+                // settings.
                 if self.find_tag(repo, tag).await?.is_some() {
                     return self.check_mutable(repo, tag, Some(digest)).await;
                 }
@@ -99,7 +102,8 @@ impl Storage {
         self.limits.immutable_tags.iter().any(|pattern| pattern.matches(tag.as_str()))
     }
 
-    /// Fails if a tag is immutable and exists, unless it already refers to `target`. A deletion has no target.
+    /// Fails if a tag is immutable and exists, unless it already refers to `target`. A deletion has no
+    /// target.
     async fn check_mutable(
         &self,
         repo: &RepoName,
@@ -171,15 +175,16 @@ impl Storage {
         self.read_manifest(repo, &digest).await?.ok_or_else(|| unknown_manifest(reference))
     }
 
-    /// Reads a manifest for a client that may rely on it, for example because it is about to push an index. Garbage
-    /// collection then keeps the manifest for its grace period.
+    /// Reads a manifest for a client that may rely on it, for example because it is about to push an index.
+    /// Garbage collection then keeps the manifest for its grace period.
     pub async fn confirm_manifest(
         &self,
         repo: &RepoName,
         reference: &Reference,
     ) -> Result<StoredManifest, StorageError> {
         let Reference::Digest(digest) = reference else {
-            // An index refers to manifests by digest, so a client that asks for a tag does not push an index with it.
+            // An index refers to manifests by digest, so a client that asks for a tag does not push an index
+            // with it.
             return self.pull_manifest(repo, reference).await;
         };
         let stored = self.manifest(repo, reference).await?;

@@ -1,5 +1,5 @@
-//! Sorted names of the objects in a directory. The names of large directories stay in memory until the directory
-//! changes, so that reading a long list in pages does not read the whole directory for each page.
+//! Sorted names of the objects in a directory. The names of large directories stay in memory until the
+//! directory changes, so that reading a long list in pages does not read the whole directory for each page.
 
 use std::fs;
 use std::io;
@@ -16,8 +16,8 @@ use super::{age, layout};
 const MIN_KEPT_NAMES: usize = 1000;
 /// Maximum number of names in memory. Each uses about 50 bytes.
 const MAX_KEPT_NAMES: usize = 200_000;
-/// Age of a directory's last change from which on its names are kept. File systems round times, so a further change
-/// right after the last one may not change the time of modification.
+/// Age of a directory's last change from which on its names are kept. File systems round times, so a further
+/// change right after the last one may not change the time of modification.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Names of large directories, the latest one last.
@@ -74,7 +74,8 @@ impl Listing {
     }
 }
 
-/// Reads the names of all objects in a directory. Unlike `object_store`, it does not read the metadata of each file.
+/// Reads the names of all objects in a directory. Unlike `object_store`, it does not read the metadata of
+/// each file.
 fn read_names(directory: &Path) -> io::Result<Vec<String>> {
     let Some(entries) = if_exists(fs::read_dir(directory))? else { return Ok(Vec::new()) };
     let mut names = Vec::new();

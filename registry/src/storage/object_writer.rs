@@ -1,5 +1,5 @@
-//! Writes an object in a bucket while its data arrives, and computes its digest. The data is collected in parts; while
-//! one part is hashed and sent, the next one is received.
+//! Writes an object in a bucket while its data arrives, and computes its digest. The data is collected in
+//! parts; while one part is hashed and sent, the next one is received.
 
 use bytes::Bytes;
 use object_store::path::Path;

@@ -1,12 +1,13 @@
-//! Objects in a directory or a bucket. Readers see the previous or the new content of an object, never a part.
+//! Objects in a directory or a bucket. Readers see the previous or the new content of an object, never a
+//! part.
 //!
-//! In a directory, an object is written to a temporary file, synced, and renamed or hard-linked to its path. The
-//! directory is synced too before the call returns. Without the option `with_fsync`, `object_store` renames without
-//! syncing, and a power failure could leave an incomplete object. Deletions are not synced: after a power failure, a
-//! deleted object may exist again, but it is never incomplete.
+//! In a directory, an object is written to a temporary file, synced, and renamed or hard-linked to its path.
+//! The directory is synced too before the call returns. Without the option `with_fsync`, `object_store`
+//! renames without syncing, and a power failure could leave an incomplete object. Deletions are not synced:
+//! after a power failure, a deleted object may exist again, but it is never incomplete.
 //!
-//! Waiting for the disk takes most of the time of a small push. [`Objects::create_after`] therefore waits for several
-//! objects at once.
+//! Waiting for the disk takes most of the time of a small push. [`Objects::create_after`] therefore waits for
+//! several objects at once.
 
 use std::fs::File;
 use std::io;
@@ -32,7 +33,8 @@ use super::journal::Journal;
 use super::names::DirectoryNames;
 use super::{StorageError, files, layout};
 
-/// Delays between attempts of a write that conflicts with others on an S3 server, and the time until it fails.
+/// Delays between attempts of a write that conflicts with others on an S3 server, and the time until it
+/// fails.
 const MIN_CONFLICT_DELAY: Duration = Duration::from_millis(20);
 const MAX_CONFLICT_DELAY: Duration = Duration::from_secs(1);
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,7 +57,8 @@ impl Objects {
     pub(super) fn open_directory(root: PathBuf) -> Result<Self, StorageError> {
         let store = LocalFileSystem::new_with_prefix(&root)?;
         let unsynced = Arc::new(store.clone());
-        let (store, names) = (Arc::new(store.with_fsync(true)), Arc::default());
+        let store = Arc::new(store.with_fsync(true));
+        let names = Arc::default();
         Ok(Objects { store, unsynced, root: Some(root), names, journal: Arc::default() })
     }
 
@@ -104,9 +107,9 @@ impl Objects {
         create(self.store.as_ref(), path, content.into()).await
     }
 
-    /// Creates an object unless it exists, like [`Objects::create`]. The new object needs those in `unsynced`, whose
-    /// names may not be on the disk yet. They are synced first, so that a power failure never leaves the new object
-    /// without them.
+    /// Creates an object unless it exists, like [`Objects::create`]. The new object needs those in
+    /// `unsynced`, whose names may not be on the disk yet. They are synced first, so that a power failure
+    /// never leaves the new object without them.
     pub(super) async fn create_after(
         &self,
         unsynced: &[Path],
@@ -130,7 +133,8 @@ impl Objects {
         run_blocking(WRITE, move || staged.create_name()).await
     }
 
-    /// Creates an object that may be lost in a power failure, unless it exists. Returns whether it was created.
+    /// Creates an object that may be lost in a power failure, unless it exists. Returns whether it was
+    /// created.
     pub(super) async fn create_unsynced(
         &self,
         path: &Path,
@@ -243,8 +247,8 @@ impl Objects {
         .await
     }
 
-    /// Returns the names of at most `limit` objects directly below a path, sorted in byte order, and whether there are
-    /// more. They start after the name `after`. The path must not have subdirectories.
+    /// Returns the names of at most `limit` objects directly below a path, sorted in byte order, and whether
+    /// there are more. They start after the name `after`. The path must not have subdirectories.
     pub(super) async fn list_names(
         &self,
         path: &Path,
@@ -253,7 +257,8 @@ impl Objects {
     ) -> Result<(Vec<String>, bool), StorageError> {
         let mut names = match &self.root {
             Some(root) => {
-                let (directory, after) = (root.join::<&str>(path.as_ref()), after.map(str::to_owned));
+                let directory = root.join::<&str>(path.as_ref());
+                let after = after.map(str::to_owned);
                 let names = Arc::clone(&self.names);
                 let wanted = limit.saturating_add(1);
                 run_blocking(LIST, move || names.read(&directory, after.as_deref(), wanted)).await?
@@ -288,11 +293,12 @@ async fn create(store: &dyn ObjectStore, path: &Path, content: Bytes) -> Result<
     }
 }
 
-/// Returns whether an S3 server has rejected a conditional write with status 409, because another request changes the same
-/// object. The object may exist or not, so the write has to be repeated. Only status 412 means that the object exists.
+/// Returns whether an S3 server has rejected a conditional write with status 409, because another request
+/// changes the same object. The object may exist or not, so the write has to be repeated. Only status 412
+/// means that the object exists.
 ///
-/// `object_store` returns the same error for both. For status 412, it contains another error of `object_store`. For 409, it
-/// contains the error of the request, whose type is private.
+/// `object_store` returns the same error for both. For status 412, it contains another error of
+/// `object_store`. For 409, it contains the error of the request, whose type is private.
 fn is_conflict(error: &object_store::Error) -> bool {
     let object_store::Error::AlreadyExists { source, .. } = error else { return false };
     // In a directory, the source is an error of the operating system.

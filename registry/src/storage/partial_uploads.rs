@@ -1,8 +1,9 @@
-//! Content of unfinished uploads to which the next chunk is appended, so that the last request of an upload need not join
-//! its chunks.
+//! Content of unfinished uploads to which the next chunk is appended, so that the last request of an upload
+//! need not join its chunks.
 //!
-//! This is only possible in a directory. Objects in a bucket never change, see `joining.rs`. The state of the digest is
-//! in memory. After a restart, further chunks get content of their own, and the last request joins them.
+//! This is only possible in a directory. Objects in a bucket never change, see `joining.rs`. The state of the
+//! digest is in memory. After a restart, further chunks get content of their own, and the last request joins
+//! them.
 
 use std::collections::HashMap;
 

@@ -42,9 +42,9 @@ pub(super) struct ExpectedLength {
 }
 
 impl Storage {
-    /// Stores the data of a request, and appends it to the previous content if `previous_size` is the size of an upload
-    /// that allows this. Returns `None` if there is no data. If the stream is interrupted, the data received before is
-    /// kept, so that the client can continue the upload.
+    /// Stores the data of a request, and appends it to the previous content if `previous_size` is the size of
+    /// an upload that allows this. Returns `None` if there is no data. If the stream is interrupted, the data
+    /// received before is kept, so that the client can continue the upload.
     pub(super) async fn receive(
         &self,
         upload: UploadId,
@@ -114,7 +114,8 @@ impl Storage {
         if let Some(partial) = partial
             && let Some(path) = self.objects.file(&partial.content)
         {
-            let (content, preceding) = (partial.content.clone(), partial.size);
+            let content = partial.content.clone();
+            let preceding = partial.size;
             return OpenContent {
                 content,
                 preceding,

@@ -6,7 +6,8 @@ use futures::TryStreamExt;
 use super::{Storage, StorageError, layout};
 
 impl Storage {
-    /// Reads a record. `kind` and `name` consist of lower-case letters, digits and the characters `.`, `_` and `-`.
+    /// Reads a record. `kind` and `name` consist of lower-case letters, digits and the characters `.`, `_`
+    /// and `-`.
     pub async fn record(&self, kind: &str, name: &str) -> Result<Option<Bytes>, StorageError> {
         self.objects.get(&layout::record(kind, name)?).await
     }
@@ -16,8 +17,8 @@ impl Storage {
         self.objects.put(&layout::record(kind, name)?, content).await
     }
 
-    /// Creates a record unless it exists. Returns whether it was created. If several replicas try at the same time, one
-    /// of them succeeds.
+    /// Creates a record unless it exists. Returns whether it was created. If several replicas try at the same
+    /// time, one of them succeeds.
     pub async fn create_record(&self, kind: &str, name: &str, content: Bytes) -> Result<bool, StorageError> {
         self.objects.create(&layout::record(kind, name)?, content).await
     }

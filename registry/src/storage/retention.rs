@@ -8,8 +8,8 @@ use wharf_image::is_shared_repository;
 
 use crate::pattern::Pattern;
 
-/// Rule for the tags of some repositories. Without a rule, all tags are kept. If several rules apply to a repository, a
-/// tag is kept if one of them keeps it.
+/// Rule for the tags of some repositories. Without a rule, all tags are kept. If several rules apply to a
+/// repository, a tag is kept if one of them keeps it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetentionRule {
     /// Repositories to which the rule applies. See [`RetentionRule::applies_to`] for an exception.
@@ -19,9 +19,9 @@ pub struct RetentionRule {
 }
 
 impl RetentionRule {
-    /// Returns whether the rule applies to a repository. Images of the cluster's Docker endpoint need a rule of their
-    /// own, such as `docker/*=30days`: one of their repositories has a tag for each image, so a number in a general
-    /// rule would delete most images.
+    /// Returns whether the rule applies to a repository. Images of the cluster's Docker endpoint need a rule
+    /// of their own, such as `docker/*=30days`: one of their repositories has a tag for each image, so a
+    /// number in a general rule would delete most images.
     pub fn applies_to(&self, repository: &str) -> bool {
         self.repositories.matches(repository)
             && (!is_shared_repository(repository) || is_shared_repository(&self.repositories.to_string()))

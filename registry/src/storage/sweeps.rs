@@ -1,13 +1,14 @@
-//! Coordination between clients that push and a garbage collection that deletes links and tags of a repository.
+//! Coordination between clients that push and a garbage collection that deletes links and tags of a
+//! repository.
 //!
-//! A store has no conditional deletion, so a garbage collection could delete a tag that a client has just pushed again.
-//! It therefore announces a sweep of the repository, lists the repository again, and only then deletes. A request that
-//! writes to the repository compares the announcement before and after. If it is the same, and no sweep is running,
-//! then each sweep either ended before the request, or begins later and finds what the request wrote. Otherwise the
-//! request waits for the end of the sweep and writes again.
+//! A store has no conditional deletion, so a garbage collection could delete a tag that a client has just
+//! pushed again. It therefore announces a sweep of the repository, lists the repository again, and only then
+//! deletes. A request that writes to the repository compares the announcement before and after. If it is the
+//! same, and no sweep is running, then each sweep either ended before the request, or begins later and finds
+//! what the request wrote. Otherwise the request waits for the end of the sweep and writes again.
 //!
-//! Both sides limit their time, so that a killed garbage collection does not block pushes: a sweep stops deleting long
-//! before a request stops waiting.
+//! Both sides limit their time, so that a killed garbage collection does not block pushes: a sweep stops
+//! deleting long before a request stops waiting.
 
 use std::time::{Duration, Instant};
 
@@ -42,14 +43,16 @@ impl Storage {
     /// Waits until no sweep of the repository is running.
     pub(super) async fn wait_for_sweep(&self, repo: &RepoName) -> Result<LastSweep, StorageError> {
         let path = layout::sweep(repo);
-        let (mut running, mut since) = (Bytes::new(), Instant::now());
+        let mut running = Bytes::new();
+        let mut since = Instant::now();
         loop {
             let found = self.objects.get(&path).await?;
             let Some(id) = found.as_ref().and_then(|text| text.strip_prefix(RUNNING)) else {
                 return Ok(LastSweep(found));
             };
             if running != id {
-                (running, since) = (Bytes::copy_from_slice(id), Instant::now());
+                running = Bytes::copy_from_slice(id);
+                since = Instant::now();
             } else if since.elapsed() >= ABANDONED_AFTER {
                 tracing::warn!(%repo, "a garbage collection was interrupted");
                 self.objects.put(&path, [ENDED, id].concat()).await?;

@@ -1,9 +1,9 @@
 //! Uploads of blobs: in one request, in two, or in chunks that can be continued.
 //!
-//! If a request is interrupted, the data received so far becomes a chunk, so that the client can continue after it. The
-//! digest is computed while the data arrives. Most uploads have one chunk, whose content becomes the blob without being
-//! read or copied again. In a directory, this also applies to several chunks (see `partial_uploads.rs`). Otherwise they are joined
-//! (see `joining.rs`).
+//! If a request is interrupted, the data received so far becomes a chunk, so that the client can continue
+//! after it. The digest is computed while the data arrives. Most uploads have one chunk, whose content
+//! becomes the blob without being read or copied again. In a directory, this also applies to several chunks
+//! (see `partial_uploads.rs`). Otherwise they are joined (see `joining.rs`).
 //!
 //! Blobs are shared: each repository that has a blob contains a link to its content (see `links.rs`).
 //!
@@ -54,9 +54,9 @@ impl Storage {
         Ok(self.open_upload(repo, id).await?.size)
     }
 
-    /// Appends a chunk to an upload. Returns the new size of the upload. If the client is interrupted, the data
-    /// received so far is stored, and the error is returned. `algorithm` is that of the blob's digest; with another
-    /// one, the last request has to read the data again.
+    /// Appends a chunk to an upload. Returns the new size of the upload. If the client is interrupted, the
+    /// data received so far is stored, and the error is returned. `algorithm` is that of the blob's digest;
+    /// with another one, the last request has to read the data again.
     pub async fn append(
         &self,
         repo: &RepoName,
@@ -117,8 +117,8 @@ impl Storage {
         upload: &Upload,
         digest: &Digest,
     ) -> Result<(), StorageError> {
-        // If the content of the last chunk contains all chunks, it becomes the blob, unless its digest has another
-        // algorithm.
+        // If the content of the last chunk contains all chunks, it becomes the blob, unless its digest has
+        // another algorithm.
         let mut is_whole = false;
         if let Some(&last) = upload.offsets.last() {
             let chunk = self.read_chunk(id, last).await?;
@@ -142,16 +142,16 @@ impl Storage {
             return Err(self.out_of_order(repo, id).await);
         };
         self.publish_new(repo, &joined.content, Some(end), digest).await?;
-        // Content with the entire upload was only joined for a digest with another algorithm, or because a request may
-        // still write to it. It may be a blob already, so only garbage collection can delete it.
+        // Content with the entire upload was only joined for a digest with another algorithm, or because a
+        // request may still write to it. It may be a blob already, so only garbage collection can delete it.
         if !is_whole {
             self.delete_chunks(id, upload).await?;
         }
         self.delete_upload_records(id).await
     }
 
-    /// Returns whether some content has this size. In a directory, it is larger if a request was interrupted while it
-    /// appended to the content.
+    /// Returns whether some content has this size. In a directory, it is larger if a request was interrupted
+    /// while it appended to the content.
     async fn has_size(&self, content: &Path, size: u64) -> Result<bool, StorageError> {
         if self.objects.root().is_none() {
             return Ok(true);
@@ -175,8 +175,8 @@ impl Storage {
         let Some(end) = self.close_finished_upload(id, upload).await? else {
             return Err(self.out_of_order(repo, id).await);
         };
-        // If the store already has the same content, garbage collection deletes that of the chunk: an earlier attempt
-        // of this request may have linked it.
+        // If the store already has the same content, garbage collection deletes that of the chunk: an earlier
+        // attempt of this request may have linked it.
         self.publish(repo, &chunk.content, Some(end), digest).await?;
         // The records are deleted last, so that a client can repeat the request if it receives no response.
         self.delete_upload_records(id).await
@@ -198,7 +198,8 @@ impl Storage {
         Err(digest_mismatch(digest, &actual))
     }
 
-    /// Adds content that only this request knows to a repository. Deletes it if the store already has the same content.
+    /// Adds content that only this request knows to a repository. Deletes it if the store already has the
+    /// same content.
     async fn publish_new(
         &self,
         repo: &RepoName,
@@ -210,9 +211,9 @@ impl Storage {
         if is_linked { Ok(()) } else { self.objects.delete(content).await }
     }
 
-    /// Adds content to a repository as the blob `digest`. Returns false if the store already had the same content: the
-    /// repository then links to that, and nothing links to `content`. `end_of_upload` is the object that closes the
-    /// upload, if it was closed.
+    /// Adds content to a repository as the blob `digest`. Returns false if the store already had the same
+    /// content: the repository then links to that, and nothing links to `content`. `end_of_upload` is the
+    /// object that closes the upload, if it was closed.
     async fn publish(
         &self,
         repo: &RepoName,
@@ -221,8 +222,9 @@ impl Storage {
         digest: &Digest,
     ) -> Result<bool, StorageError> {
         let mut unsynced: Vec<_> = end_of_upload.into_iter().collect();
-        // The known link leads to content that an earlier push has stored for this digest. If that is being deleted,
-        // the new content is used. `DeadLink` decides about an existing link of the repository to deleted content.
+        // The known link leads to content that an earlier push has stored for this digest. If that is being
+        // deleted, the new content is used. `DeadLink` decides about an existing link of the repository to
+        // deleted content.
         let path = layout::known_link(digest);
         if let Some(link) = self.objects.get_text(&path).await? {
             let known = layout::find_content(digest, &link);
@@ -330,7 +332,8 @@ impl Storage {
         id: UploadId,
         upload: &Upload,
     ) -> Result<ChunkContents, StorageError> {
-        let (mut contents, mut end) = (Vec::new(), upload.size);
+        let mut contents = Vec::new();
+        let mut end = upload.size;
         for &offset in upload.offsets.iter().rev() {
             if offset < end {
                 let chunk = self.read_chunk(id, offset).await?;

@@ -38,8 +38,8 @@ impl ProtectedRegistry {
     }
 
     async fn start_in(dir: TempDir, extra_args: &[&str]) -> Self {
-        let (path, extra_args) =
-            (dir.path().to_owned(), extra_args.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let path = dir.path().to_owned();
+        let extra_args = extra_args.iter().map(ToString::to_string).collect::<Vec<_>>();
         let start = move || {
             Process::start_with_access_control(
                 &path,
@@ -319,7 +319,8 @@ async fn logs_who_pushes_and_deletes() {
 
 #[test]
 fn skopeo_logs_in_with_an_account() {
-    let (dir, image) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let image = TempDir::new().unwrap();
     let registry = Process::start_with_access_control(dir.path(), &[]);
     let credentials =
         |name: &str, grants: &[&str]| format!("{name}:{}", add_account(dir.path(), name, grants));

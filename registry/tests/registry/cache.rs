@@ -188,7 +188,8 @@ async fn copies_are_used_if_a_registry_limits_the_rate_but_not_if_an_image_was_d
 
 #[tokio::test]
 async fn only_configured_registries_are_asked_with_their_own_credentials() {
-    let (upstream, other) = (Upstream::start().await, Upstream::start().await);
+    let upstream = Upstream::start().await;
+    let other = Upstream::start().await;
     let image = upstream.publish(REPOSITORY, "latest", 7);
     other.publish(REPOSITORY, "latest", 8);
     upstream.require_password("ann", "secret");
@@ -224,7 +225,8 @@ async fn images_are_deleted_when_they_are_not_used_any_more() {
     let image = upstream.publish(REPOSITORY, "latest", 9);
     let registry = start_cache(&upstream).await;
     pull(&registry, &upstream, "latest", &image).await;
-    let (unused_for, now) = (Duration::from_secs(30 * 24 * 3600), SystemTime::now());
+    let unused_for = Duration::from_secs(30 * 24 * 3600);
+    let now = SystemTime::now();
     // From now on, only copies in the cache can be read.
     upstream.set_fault(Some(Fault::Status(StatusCode::SERVICE_UNAVAILABLE)));
 

@@ -1,6 +1,6 @@
-//! Tests of the registry as a member of a cluster: the registry joins, presents the cluster's certificate, and
-//! identifies clients by their certificates. The controller in these tests is a small server that signs with a real
-//! certificate authority.
+//! Tests of the registry as a member of a cluster: the registry joins, presents the cluster's certificate,
+//! and identifies clients by their certificates. The controller in these tests is a small server that signs
+//! with a real certificate authority.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -153,15 +153,17 @@ async fn the_controllers_decide_who_is_a_member_and_what_nodes_push() {
     let registry = Registry::start_with(dir, settings.clone()).await;
     let client =
         |role, id: &str| cluster_client(&authority, Some(&issue_credentials(&authority, role, id, &[])));
-    let (first, second) = (client(Role::Agent, "n1"), client(Role::Agent, "n2"));
-    let (current_controller, removed_controller) =
-        (client(Role::Controller, "1"), client(Role::Controller, "2"));
+    let first = client(Role::Agent, "n1");
+    let second = client(Role::Agent, "n2");
+    let current_controller = client(Role::Controller, "1");
+    let removed_controller = client(Role::Controller, "2");
     let pull = async |client: &Client, registry: &Registry| {
         let blob = format!("{}/v2/app/blobs/{}", registry.url, sha256(b"content"));
         client.get(blob).send().await.unwrap().status()
     };
 
-    // A node pushes to the repository of the image that it builds, from the moment at which the leader requests this.
+    // A node pushes to the repository of the image that it builds, from the moment at which the leader
+    // requests this.
     assert_error(push(&first, &registry.url).await, StatusCode::UNAUTHORIZED, "UNAUTHORIZED").await;
     *current.lock() = members(&[node("n1", &["reg.lan:5000/other:1"])]);
     assert_eq!(push(&first, &registry.url).await.status(), StatusCode::UNAUTHORIZED);
@@ -210,8 +212,10 @@ async fn members_never_get_another_image_than_that_of_the_requested_registry() {
 #[tokio::test]
 async fn garbage_is_only_collected_by_members_of_the_cluster_that_uses_the_images() {
     let controller = Controller::start().await;
-    let (dir, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let (token, address) = (controller.token.to_string(), controller.address.to_string());
+    let dir = TempDir::new().unwrap();
+    let elsewhere = TempDir::new().unwrap();
+    let token = controller.token.to_string();
+    let address = controller.address.to_string();
     let registry =
         start_process(dir.path(), &["--join", &address, "--token", &token, "--advertise", "127.0.0.1"]).await;
     // This machine has access to the store, but it cannot ask the controllers which images are in use.
@@ -241,10 +245,12 @@ async fn start_revoking_controller(authority: &Authority, admin: &str) -> (contr
     (answers, address)
 }
 
-/// Waits until the registry refuses an admin, which shows that it has reached the controller that has revoked the certificate.
+/// Waits until the registry refuses an admin, which shows that it has reached the controller that has revoked
+/// the certificate.
 async fn wait_for_refusal(registry: &Process, authority: &Authority, admin: &str) {
     let client = cluster_client(authority, Some(&issue_credentials(authority, Role::Admin, admin, &[])));
-    let (url, start) = (format!("https://{}/v2/", registry.addr), Instant::now());
+    let url = format!("https://{}/v2/", registry.addr);
+    let start = Instant::now();
     while client.get(&url).send().await.unwrap().status() != StatusCode::UNAUTHORIZED {
         assert!(start.elapsed() < DEADLINE, "{admin} still has access");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -255,7 +261,8 @@ async fn wait_for_refusal(registry: &Process, authority: &Authority, admin: &str
 async fn a_registry_finds_controllers_that_have_joined_or_moved() {
     let first = Controller::start().await;
     let (second, second_address) = start_revoking_controller(&first.authority, "a2").await;
-    let (token, address) = (first.token.to_string(), first.address.to_string());
+    let token = first.token.to_string();
+    let address = first.address.to_string();
     let controller_addresses = vec![address.clone(), second_address.clone()];
     *first.answers.members.lock() = Some(Members { controller_addresses, ..Members::default() });
     let dir = TempDir::new().unwrap();
@@ -299,8 +306,8 @@ fn a_registry_with_an_expired_certificate_does_not_leave_its_cluster() {
 #[tokio::test]
 async fn admins_manage_accounts() {
     let authority = Authority::create("c1", SystemTime::now()).unwrap();
-    // With `Everything`, clients without an identity can push and delete images. They still cannot create accounts, which
-    // would remain after a trial.
+    // With `Everything`, clients without an identity can push and delete images. They still cannot create
+    // accounts, which would remain after a trial.
     let registry = start_member(&authority, AnonymousAccess::Everything).await;
     let accounts = format!("{}/wharf/v1/accounts", registry.url);
     let new = json!({"name": "ci", "grants": {"push": ["shop/*"]}});
@@ -350,7 +357,8 @@ async fn admins_manage_accounts() {
 async fn joins_once_and_keeps_its_identity() {
     let controller = Controller::start().await;
     let dir = TempDir::new().unwrap();
-    let (token, address) = (controller.token.to_string(), controller.address.to_string());
+    let token = controller.token.to_string();
+    let address = controller.address.to_string();
     let names = "127.0.0.1,reg.example.org:5000";
     let args = ["--join", &address, "--token", &token, "--advertise", names, "--require-client-cert"];
     let registry = start_process(dir.path(), &args).await;
@@ -382,7 +390,8 @@ async fn joins_once_and_keeps_its_identity() {
 
     // With another certificate, the registry still identifies members of the cluster.
     let own = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
-    let (cert, key) = (dir.path().join("own.crt"), dir.path().join("own.key"));
+    let cert = dir.path().join("own.crt");
+    let key = dir.path().join("own.key");
     std::fs::write(&cert, own.cert.pem()).unwrap();
     std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
     let args = ["--tls-cert", cert.to_str().unwrap(), "--tls-key", key.to_str().unwrap()];
@@ -396,7 +405,8 @@ async fn joins_once_and_keeps_its_identity() {
     registry.kill();
 
     let other = Controller::start().await;
-    let (address, token) = (other.address.to_string(), other.token.to_string());
+    let address = other.address.to_string();
+    let token = other.token.to_string();
     // Without an answer, the token may be that of a rotation which has begun meanwhile.
     start_process(dir.path(), &["--join", "127.0.0.1:1", "--token", &token]).await.kill();
     let message = start_and_fail(dir.path(), &["--join", &address, "--token", &token]).await;
@@ -417,7 +427,8 @@ async fn reports_why_a_token_is_rejected() {
 }
 
 async fn start_process(dir: &Path, args: &[&str]) -> Process {
-    let (dir, args) = (dir.to_owned(), args.iter().map(ToString::to_string).collect::<Vec<_>>());
+    let dir = dir.to_owned();
+    let args = args.iter().map(ToString::to_string).collect::<Vec<_>>();
     let run = move || {
         Process::start_with_access_control(&dir, &args.iter().map(String::as_str).collect::<Vec<_>>())
     };

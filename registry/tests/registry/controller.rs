@@ -26,7 +26,8 @@ pub struct Controller {
     pub images: Vec<String>,
     /// `None` while the controller does not respond.
     pub members: Arc<Mutex<Option<Members>>>,
-    /// Ids of the accounts by the id itself and by their tokens. An account may write the repository whose name is its id.
+    /// Ids of the accounts by the id itself and by their tokens. An account may write the repository whose
+    /// name is its id.
     pub users: Arc<Mutex<HashMap<String, String>>>,
 }
 

@@ -29,7 +29,8 @@ async fn a_killed_registry_leaves_no_incomplete_blob() {
     let first = client.patch(url(&registry, &upload)).body(content[..2_000_000].to_vec());
     assert_eq!(first.send().await.unwrap().status(), StatusCode::ACCEPTED);
 
-    // Send half of the second chunk, which is appended to the first one, and half of the first chunk of another upload.
+    // Send half of the second chunk, which is appended to the first one, and half of the first chunk of
+    // another upload.
     let response = client.post(url(&registry, "/v2/app/blobs/uploads/")).send().await.unwrap();
     let connections = [&upload, &header(&response, "location")].map(|upload| {
         let mut connection = TcpStream::connect(registry.addr).unwrap();

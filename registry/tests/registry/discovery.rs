@@ -7,7 +7,8 @@ use crate::support::{OCI_IMAGE, OCI_INDEX, Registry, assert_error, header, sha25
 
 /// Follows the Link headers from `path` on and returns the value of `key` in each page.
 async fn fetch_pages(registry: &Registry, path: &str, key: &str) -> Vec<Value> {
-    let (mut pages, mut next) = (Vec::new(), Some(path.to_owned()));
+    let mut pages = Vec::new();
+    let mut next = Some(path.to_owned());
     while let Some(path) = next {
         let response = registry.get(&path).send().await.unwrap();
         assert_eq!(response.status(), StatusCode::OK, "{path}");
@@ -110,7 +111,8 @@ async fn lists_referrers_by_subject_and_type() {
     assert_eq!(response.status(), StatusCode::CREATED);
     assert_eq!(header(&response, "oci-subject"), subject);
 
-    // Without an artifact type, an image has the media type of its configuration. An index can also refer to a subject.
+    // Without an artifact type, an image has the media type of its configuration. An index can also refer to
+    // a subject.
     let mut plain = image.clone();
     plain["subject"] = subject_descriptor.clone();
     assert_eq!(registry.put_manifest("app", "plain", OCI_IMAGE, &plain).await.status(), StatusCode::CREATED);

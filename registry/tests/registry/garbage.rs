@@ -123,7 +123,8 @@ async fn deletes_expired_and_untagged_images_unless_they_are_in_use() {
 
 #[tokio::test]
 async fn the_images_of_an_expired_preview_are_deleted() {
-    let (registry, preview) = (Registry::start().await, "shop-preview-x");
+    let registry = Registry::start().await;
+    let preview = "shop-preview-x";
     let images = [
         ("shop-preview-x-web", preview, StatusCode::NOT_FOUND),
         ("shop/web", preview, StatusCode::NOT_FOUND),
@@ -202,8 +203,8 @@ async fn pulls_need_neither_the_end_of_garbage_collection_nor_disk_space() {
     let repository = registry.dir.path().join("store/repos/app");
     // The registry records no use of a new manifest, so this one must be older.
     set_age(&repository.join("_manifests/sha256").join(&digest[7..]), HOUR);
-    // A garbage collection was killed, and a directory in place of a file prevents that the use of the image is
-    // recorded.
+    // A garbage collection was killed, and a directory in place of a file prevents that the use of the image
+    // is recorded.
     std::fs::write(repository.join("_sweep"), "running 1").unwrap();
     std::fs::create_dir_all(repository.join("_used/sha256").join(&digest[7..])).unwrap();
     for reference in ["v1", &digest] {
@@ -212,8 +213,8 @@ async fn pulls_need_neither_the_end_of_garbage_collection_nor_disk_space() {
     }
 }
 
-/// Pushes an image until the registry accepts it. Garbage collection without a grace period deletes blobs before the
-/// manifest arrives, so this can take several attempts.
+/// Pushes an image until the registry accepts it. Garbage collection without a grace period deletes blobs
+/// before the manifest arrives, so this can take several attempts.
 async fn push_until_accepted(registry: &Registry, repo: &str, seed: u8) -> (Value, String) {
     let layer = random_bytes(1000, seed);
     let manifest = json!({
@@ -239,7 +240,8 @@ async fn push_until_accepted(registry: &Registry, repo: &str, seed: u8) -> (Valu
 async fn accepted_images_are_complete_during_garbage_collection() {
     let registry = Registry::start().await;
     let storage = open_store(&registry).await;
-    let (registry, is_done) = (&registry, &AtomicBool::new(false));
+    let registry = &registry;
+    let is_done = &AtomicBool::new(false);
     let push = |client: u8| async move {
         // One client deletes its images again. All clients push the same layers.
         let (repo, deletes) = if client == 0 { ("own", true) } else { ("shared", false) };

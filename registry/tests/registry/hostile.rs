@@ -108,8 +108,8 @@ async fn rejects_unsupported_methods() {
 #[tokio::test]
 async fn a_client_receives_an_error_while_it_is_sending() {
     let registry = Registry::start().await;
-    // After an error, the registry reads up to 8 MiB more, so that the client can finish sending and then read the response.
-    // A manifest may have 4 MiB.
+    // After an error, the registry reads up to 8 MiB more, so that the client can finish sending and then
+    // read the response. A manifest may have 4 MiB.
     let body = vec![b' '; 7 * 1024 * 1024];
     let put = registry.put("/v2/a/manifests/x").header("content-type", "application/json").body(body.clone());
     assert_error(put.send().await.unwrap(), StatusCode::PAYLOAD_TOO_LARGE, "MANIFEST_INVALID").await;
@@ -125,7 +125,8 @@ async fn slow_clients_without_an_identity_are_stopped() {
         let mut connection = TcpStream::connect(addr).unwrap();
         connection.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
         connection.write_all(b"POST /v2/token HTTP/1.1\r\nhost: x\r\ncontent-length: 16000\r\n\r\n").unwrap();
-        let (deadline, mut answer) = (Instant::now() + DEADLINE, [0; 1000]);
+        let deadline = Instant::now() + DEADLINE;
+        let mut answer = [0; 1000];
         // The client continues to send single bytes until it receives a response.
         loop {
             if let Ok(length) = connection.read(&mut answer) {

@@ -1,4 +1,5 @@
-//! Tests of the deletion of tags, manifests and blobs. The last argument of `push_image` selects the content of the image.
+//! Tests of the deletion of tags, manifests and blobs. The last argument of `push_image` selects the content
+//! of the image.
 
 use reqwest::StatusCode;
 use serde_json::json;

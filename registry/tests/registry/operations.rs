@@ -1,4 +1,5 @@
-//! Tests of what operators rely on: metrics, health, certificates, connections and garbage collection at intervals.
+//! Tests of what operators rely on: metrics, health, certificates, connections and garbage collection at
+//! intervals.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -48,7 +49,8 @@ async fn metrics_count_requests_and_bytes() {
     assert!(read_metric(&text, "wharf_registry_sent_bytes_total") >= 30_000.0);
     assert_eq!(read_metric(&text, "wharf_registry_storage_errors_total"), 0.0);
     assert!(read_metric(&text, "wharf_registry_connections") >= 1.0);
-    // The measurement of a request ends when its response was sent, which can be after the client has received it.
+    // The measurement of a request ends when its response was sent, which can be after the client has
+    // received it.
     let count = r#"wharf_registry_request_duration_seconds_count{method="GET",resource="blob"}"#;
     let deadline = Instant::now() + DEADLINE;
     while read_metric(&fetch_metrics(&registry).await, count) != 3.0 {
@@ -84,8 +86,10 @@ fn write_certificate(certificate: &Path, key: &Path) -> Client {
 
 #[tokio::test]
 async fn reads_a_changed_certificate() {
-    let (dir, pki) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let (certificate, key) = (pki.path().join("reg.crt"), pki.path().join("reg.key"));
+    let dir = TempDir::new().unwrap();
+    let pki = TempDir::new().unwrap();
+    let certificate = pki.path().join("reg.crt");
+    let key = pki.path().join("reg.key");
     let first = write_certificate(&certificate, &key);
     let args = ["--tls-cert", certificate.to_str().unwrap(), "--tls-key", key.to_str().unwrap()];
     let registry = Process::start(dir.path(), &args);

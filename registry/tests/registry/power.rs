@@ -1,5 +1,6 @@
-//! Test that acknowledged blobs survive a power failure. The registry's data is on a file system in a file. A copy of
-//! this file contains what a disk would have after a power failure: everything that was synced, and nothing else.
+//! Test that acknowledged blobs survive a power failure. The registry's data is on a file system in a file. A
+//! copy of this file contains what a disk would have after a power failure: everything that was synced, and
+//! nothing else.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -22,15 +23,16 @@ async fn push(client: &Client, registry: &Process, data_dir: &Path, content: &[u
     let url = |path: &str| format!("http://{}{path}", registry.addr);
     let response = client.post(url("/v2/app/blobs/uploads/")).send().await.unwrap();
     let upload = header(&response, "location");
-    let (mut rest, digest) = (content, sha256(content));
+    let mut rest = content;
+    let digest = sha256(content);
     for (index, &length) in requests.iter().enumerate() {
         let (chunk, remaining) = rest.split_at(length);
         rest = remaining;
         let (request, expected) = if index + 1 < requests.len() {
             (client.patch(url(&upload)), StatusCode::ACCEPTED)
         } else {
-            // A disk may write the records of an upload before its end. The copy then contains them, and the registry
-            // must remove them without deleting the blob.
+            // A disk may write the records of an upload before its end. The copy then contains them, and the
+            // registry must remove them without deleting the blob.
             nix::unistd::syncfs(registry.open_directory(data_dir)).unwrap();
             (client.put(url(&format!("{upload}?digest={digest}"))), StatusCode::CREATED)
         };

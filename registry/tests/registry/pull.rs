@@ -1,4 +1,5 @@
-//! Tests of pulls of blobs and manifests. The last arguments of `random_bytes` and `push_image` are seeds of the content.
+//! Tests of pulls of blobs and manifests. The last arguments of `random_bytes` and `push_image` are seeds of
+//! the content.
 
 use reqwest::StatusCode;
 

@@ -113,7 +113,8 @@ async fn pushes_an_empty_blob() {
 #[tokio::test]
 async fn a_wrong_digest_leaves_no_data() {
     let registry = Registry::start().await;
-    let (content, wrong) = (random_bytes(10_000, 5), sha256(b"something else"));
+    let content = random_bytes(10_000, 5);
+    let wrong = sha256(b"something else");
     let upload = registry.start_upload("app").await;
     let put = registry.put(&format!("{upload}?digest={wrong}")).body(content.clone());
     assert_error(put.send().await.unwrap(), StatusCode::BAD_REQUEST, "DIGEST_INVALID").await;
@@ -195,7 +196,8 @@ async fn mounts_a_blob_from_another_repository() {
 async fn one_of_two_parallel_chunks_is_stored() {
     let registry = Registry::start().await;
     let upload = registry.start_upload("app").await;
-    let (a, b) = (random_bytes(400_000, 7), random_bytes(400_000, 8));
+    let a = random_bytes(400_000, 7);
+    let b = random_bytes(400_000, 8);
     let (first, second) = tokio::join!(
         registry.patch(&upload).body(a.clone()).send(),
         registry.patch(&upload).body(b.clone()).send()
@@ -242,7 +244,9 @@ async fn resumes_after_an_interrupted_request() {
         (format!("PATCH {upload}"), 1000..2_000_000),
         (format!("PUT {upload}?digest={digest}"), 2_000_000..2_500_000),
     ] {
-        let (addr, end, part) = (registry.addr, sent.end, content[sent].to_vec());
+        let addr = registry.addr;
+        let end = sent.end;
+        let part = content[sent].to_vec();
         // The request ends before the announced length.
         let head = format!("{request} HTTP/1.1\r\nhost: {addr}\r\ncontent-length: 9000000\r\n\r\n");
         tokio::task::spawn_blocking(move || {

@@ -179,7 +179,8 @@ async fn a_slow_or_killed_server_loses_nothing() {
     // Requests wait for a server that is off for some time. Ten attempts would take less than this time.
     server.lock().unwrap().kill_gateway();
     let path = |digest: &str| format!("/v2/app/blobs/{digest}");
-    let (first, later) = (path(&digests[0].0), sha256(b"later"));
+    let first = path(&digests[0].0);
+    let later = sha256(b"later");
     let restart = tokio::task::spawn_blocking(move || {
         std::thread::sleep(Duration::from_secs(15));
         server.lock().unwrap().start_gateway();

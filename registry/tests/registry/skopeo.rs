@@ -68,7 +68,8 @@ pub fn write_layout(directory: &Path) -> Value {
 
 /// Pushes and pulls an image, uncompressed so that its digests are preserved, and compares all files.
 fn push_and_pull(image: &str, push: &[&str], pull: &[&str], inspect: &[&str]) {
-    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let from = TempDir::new().unwrap();
+    let to = TempDir::new().unwrap();
     let manifest = write_layout(from.path());
     let source = format!("oci:{}:v1", from.path().display());
     let target = format!("oci:{}:v1", to.path().display());
@@ -110,10 +111,12 @@ fn pushes_and_pulls_over_http() {
 
 #[test]
 fn pushes_and_pulls_over_tls() {
-    let (dir, pki) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let pki = TempDir::new().unwrap();
     let names = vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
     let generated = rcgen::generate_simple_self_signed(names).unwrap();
-    let (cert, key) = (pki.path().join("ca.crt"), pki.path().join("server.key.pem"));
+    let cert = pki.path().join("ca.crt");
+    let key = pki.path().join("server.key.pem");
     std::fs::write(&cert, generated.cert.pem()).unwrap();
     std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
     let args = ["--tls-cert", cert.to_str().unwrap(), "--tls-key", key.to_str().unwrap()];

@@ -25,7 +25,8 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// Returns a data directory with a copy of `tests/formats/fixtures/store-LAYOUT`, which contains the image `tiny:1`.
+/// Returns a data directory with a copy of `tests/formats/fixtures/store-LAYOUT`, which contains the image
+/// `tiny:1`.
 fn copy_store(layout: u8) -> TempDir {
     let dir = TempDir::new().unwrap();
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/store-{layout}"));
@@ -33,7 +34,8 @@ fn copy_store(layout: u8) -> TempDir {
     dir
 }
 
-/// Opens the store as a command such as `gc` does, which also works while a registry of this version is running.
+/// Opens the store as a command such as `gc` does, which also works while a registry of this version is
+/// running.
 async fn open_store(dir: &TempDir) -> Result<Storage, StorageError> {
     Storage::open_shared(&Location::Directory(dir.path().to_owned()), Limits::default()).await
 }
@@ -87,7 +89,8 @@ async fn untagged_images_are_kept_for_the_grace_period_after_an_upgrade() {
     let dir = copy_store(1);
     let store = dir.path().join("store");
     fs::remove_file(store.join("repos/tiny/_tags/1")).unwrap();
-    let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
+    let now = SystemTime::now();
+    let hour = Duration::from_secs(3600);
     for name in list_files(&store) {
         let file = fs::File::options().write(true).open(store.join(name)).unwrap();
         file.set_modified(now - 24 * hour).unwrap();

@@ -166,8 +166,8 @@ impl Registry {
         self.put(&path).header("content-type", media_type).body(body).send().await.unwrap()
     }
 
-    /// Pushes an image with one layer. Returns its manifest and the manifest's digest. Images with the same `seed` have
-    /// the same content and digest.
+    /// Pushes an image with one layer. Returns its manifest and the manifest's digest. Images with the same
+    /// `seed` have the same content and digest.
     pub async fn push_image(&self, repo: &str, tag: &str, seed: u8) -> (Value, String) {
         let config = json!({"architecture": "amd64", "os": "linux", "seed": seed}).to_string().into_bytes();
         let layer = random_bytes(1000, seed);
@@ -264,8 +264,8 @@ impl Process {
         Self::start_on_mount(data_dir, &format!("-t tmpfs -o size={size} tmpfs"), &[])
     }
 
-    /// Starts the registry with its data on a file system in a separate mount namespace. `mount` contains the arguments
-    /// for `mount` without the directory.
+    /// Starts the registry with its data on a file system in a separate mount namespace. `mount` contains the
+    /// arguments for `mount` without the directory.
     pub fn start_on_mount(data_dir: &Path, mount: &str, extra_args: &[&str]) -> Self {
         assert!(nix::unistd::geteuid().is_root(), "this test requires root, because it mounts a file system");
         let mut command = Command::new("unshare");

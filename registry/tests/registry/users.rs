@@ -1,4 +1,5 @@
-//! Users of the cluster in its registry, with certificates, tokens of the cluster and passwords for certificates.
+//! Users of the cluster in its registry, with certificates, tokens of the cluster and passwords for
+//! certificates.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -62,7 +63,8 @@ impl Setup {
         self.post(login, &path).body("content").send().await.unwrap()
     }
 
-    /// Returns the holder of a certificate with the password that it gets, and the token that `docker` gets for this.
+    /// Returns the holder of a certificate with the password that it gets, and the token that `docker` gets
+    /// for this.
     async fn log_in(&self, role: Role, id: &str) -> [Login; 3] {
         let credentials = issue_credentials(&self.authority, role, id, &[]);
         let certificate = Login::Certificate(cluster_client(&self.authority, Some(&credentials)));
@@ -146,7 +148,8 @@ async fn revoked_certificates_and_their_passwords_are_refused() {
     for login in &logins {
         assert_eq!(setup.push(login, "shop").await.status(), StatusCode::CREATED, "{login:?}");
     }
-    let (revoked_admins, revoked_registries) = (vec!["a1".to_owned()], vec!["r2".to_owned()]);
+    let revoked_admins = vec!["a1".to_owned()];
+    let revoked_registries = vec!["r2".to_owned()];
     *setup.controller.members.lock() =
         Some(Members { revoked_admins, revoked_registries, ..Members::default() });
     for login in logins {

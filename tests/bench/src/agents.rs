@@ -1,4 +1,5 @@
-//! Time until a global service runs on many real agents, and the cost of one restarted task for the other nodes.
+//! Time until a global service runs on many real agents, and the cost of one restarted task for the other
+//! nodes.
 
 use crate::{
     report::Report,
@@ -43,7 +44,8 @@ const SETTLING_TIME: Duration = Duration::from_secs(6);
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
     ensure!(args.no_network || args.restarts < args.agents, "--restarts must be less than --agents");
-    let (agents, restarts) = (usize::from(args.agents), usize::from(args.restarts));
+    let agents = usize::from(args.agents);
+    let restarts = usize::from(args.restarts);
     let cluster = Cluster::start_with(Options { agents: args.agents, ..Options::default() });
     fix_neighbours(&cluster, agents)?;
     for controller in
@@ -65,14 +67,16 @@ pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
 
     sleep(SETTLING_TIME * 2);
     let others: Vec<u32> = (restarts..agents).filter_map(|index| Some(cluster.agent(index)?.pid())).collect();
-    let (before, start) = (TreeUsage::read(&others), Instant::now());
+    let before = TreeUsage::read(&others);
+    let start = Instant::now();
     for node in 1..=restarts {
         let task = tasks.iter().find(|task| task.node == format!("a{node}")).context("a node has no task")?;
         kill(Pid::from_raw(task.pid.context("a task has no process")?.cast_signed()), Signal::SIGKILL)?;
         wait_for_tasks(&cluster, agents, &task.id)?;
     }
     sleep(SETTLING_TIME);
-    let (after, duration) = (TreeUsage::read(&others), start.elapsed());
+    let after = TreeUsage::read(&others);
+    let duration = start.elapsed();
     sleep(duration);
     let idle = TreeUsage::read(&others).cpu_time.saturating_sub(after.cpu_time).as_secs_f64();
     let busy = after.cpu_time.saturating_sub(before.cpu_time).as_secs_f64();
@@ -124,10 +128,11 @@ fn wait_for_tasks(cluster: &Cluster, count: usize, ended: &str) -> anyhow::Resul
     }
 }
 
-/// Tells each node the hardware addresses of the others. All network namespaces of a machine share one table for the
-/// addresses that they learn, and it has only 1,024 entries.
+/// Tells each node the hardware addresses of the others. All network namespaces of a machine share one table
+/// for the addresses that they learn, and it has only 1,024 entries.
 fn fix_neighbours(cluster: &Cluster, agents: usize) -> anyhow::Result<()> {
-    let (mut commands, file) = (String::new(), cluster.path("neighbours"));
+    let mut commands = String::new();
+    let file = cluster.path("neighbours");
     for host in (0..agents).map(|index| cluster.agent_host(index)) {
         let link = host.command("ip").args(["-brief", "link", "show", "eth0"]).output()?.stdout;
         let link = String::from_utf8_lossy(&link);

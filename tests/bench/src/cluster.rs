@@ -1,4 +1,5 @@
-//! The whole way in a large cluster: three real controllers, the real `wharf`, and nodes that start no containers.
+//! The whole way in a large cluster: three real controllers, the real `wharf`, and nodes that start no
+//! containers.
 //!
 //! * `rows`: what happens in each measurement; `client`: runs `wharf`
 //! * `node`: the session and the tasks of one node; `nodes`: joins them; `counters`: what they receive
@@ -166,8 +167,10 @@ impl Bench<'_> {
             // The controllers may still be writing snapshots.
             sleep(Duration::from_secs(self.args.idle_seconds) / 2).await;
         }
-        let (traffic, term) = (self.counters.read_traffic(), self.counters.term.load(Relaxed));
-        let (pids, own_time) = (self.controllers.pids(), own_cpu_time());
+        let traffic = self.counters.read_traffic();
+        let term = self.counters.term.load(Relaxed);
+        let pids = self.controllers.pids();
+        let own_time = own_cpu_time();
         let times: Vec<Duration> = pids.iter().map(|pid| cpu_time(&[*pid])).collect();
         self.started = Instant::now();
         self.run_row(row).await?;
@@ -200,7 +203,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Waits until the nodes have had two heartbeats each without another message. Returns when the last one was seen.
+    /// Waits until the nodes have had two heartbeats each without another message. Returns when the last one
+    /// was seen.
     async fn wait_until_quiet(&self) -> Instant {
         let read = || (self.counters.read_traffic(), self.counters.heartbeats.load(Relaxed), Instant::now());
         let mut last = read();

@@ -1,13 +1,13 @@
-//! Ports and targets for benchmarks of three Wharf controllers or three members of etcd. All run on this machine and
-//! listen on the loopback interface.
+//! Ports and targets for benchmarks of three Wharf controllers or three members of etcd. All run on this
+//! machine and listen on the loopback interface.
 
 use std::{
     net::TcpListener,
     sync::atomic::{AtomicU32, Ordering},
 };
 
-/// Returns a free port from 10000 to 29999. The kernel uses higher ports for outgoing connections, so a member that is
-/// restarted finds its port still free.
+/// Returns a free port from 10000 to 29999. The kernel uses higher ports for outgoing connections, so a
+/// member that is restarted finds its port still free.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {

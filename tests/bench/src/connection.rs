@@ -1,5 +1,5 @@
-//! Read and write operations on Wharf and etcd through one type of client. Wharf stores a value as a label of a node,
-//! etcd under a key. Each client has its own node or key.
+//! Read and write operations on Wharf and etcd through one type of client. Wharf stores a value as a label of
+//! a node, etcd under a key. Each client has its own node or key.
 
 use crate::etcd::v3::{PutRequest, RangeRequest, kv_client::KvClient};
 use bytes::Bytes;
@@ -28,8 +28,8 @@ pub enum Connection {
 }
 
 impl Connection {
-    /// Performs one operation on the node or key of the client with the number `client`. `count` makes each written
-    /// value different.
+    /// Performs one operation on the node or key of the client with the number `client`. `count` makes each
+    /// written value different.
     pub async fn call(&mut self, operation: Operation, client: usize, count: u64) -> Result<(), Status> {
         match operation {
             Operation::Write => self.write(client, count).await,

@@ -139,8 +139,8 @@ impl Controllers {
         .await
     }
 
-    /// Waits until all three controllers are reachable voters. A controller that has just joined is a learner, which
-    /// does not vote yet.
+    /// Waits until all three controllers are reachable voters. A controller that has just joined is a
+    /// learner, which does not vote yet.
     pub async fn wait_until_healthy(&self) -> anyhow::Result<()> {
         retry_until_ok("three voters", async || {
             let all = self.list().await?;
@@ -188,8 +188,8 @@ impl Controllers {
     }
 }
 
-/// Starts a controller. The first one creates the cluster, and the others join it with a token. Controllers with data
-/// continue from there and need no token.
+/// Starts a controller. The first one creates the cluster, and the others join it with a token. Controllers
+/// with data continue from there and need no token.
 fn start_process(directory: &Path, addresses: &[String], index: usize, token: Option<&str>) -> Process {
     let name = format!("c{}", index + 1);
     let data_dir: PathBuf = directory.join(&name);

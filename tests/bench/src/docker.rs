@@ -1,4 +1,5 @@
-//! Runs a separate dockerd, with which the benchmarks compare Wharf. It does not change the machine's network.
+//! Runs a separate dockerd, with which the benchmarks compare Wharf. It does not change the machine's
+//! network.
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
@@ -114,7 +115,8 @@ impl Docker {
         let run = RunDirectory::create();
         command.arg("--data-root").arg(directory.join("data")).arg("--exec-root").arg(run.path());
         command.arg("--pidfile").arg(directory.join("pid")).arg("--log-level=error");
-        // Otherwise dockerd silently takes a much slower driver on a file system that does not support this one.
+        // Otherwise dockerd silently takes a much slower driver on a file system that does not support this
+        // one.
         command.arg("--storage-driver=overlay2");
         let client = DockerClient::new(socket);
         command.arg("--host").arg(client.url());

@@ -1,4 +1,5 @@
-//! Speed of Docker's commands at a node's socket, compared with dockerd. Both use the same `docker`, docker-py and image.
+//! Speed of Docker's commands at a node's socket, compared with dockerd. Both use the same `docker`,
+//! docker-py and image.
 
 use crate::{
     docker::{Docker, DockerClient},
@@ -99,8 +100,8 @@ pub fn measure(args: &DockerArgs, dir: &Path, report: &mut Report) -> anyhow::Re
     servers.iter().try_for_each(|server| server.client.remove_containers())
 }
 
-/// Measures the memory of an idle agent that has run containers for `wharf`, and then for `docker`. A client stays
-/// connected to the socket.
+/// Measures the memory of an idle agent that has run containers for `wharf`, and then for `docker`. A client
+/// stays connected to the socket.
 fn measure_memory(
     cluster: &Cluster,
     socket: &DockerClient,
@@ -182,8 +183,8 @@ fn measure_python(servers: &[Server<'_>; 2], containers: usize, report: &mut Rep
     Ok(())
 }
 
-/// Measures how long several clients take to create, start and remove containers at the same time. Nothing may be left
-/// behind.
+/// Measures how long several clients take to create, start and remove containers at the same time. Nothing
+/// may be left behind.
 fn measure_parallel_clients(
     servers: &[Server<'_>; 2],
     containers: usize,
@@ -267,7 +268,9 @@ fn read_output(mut command: Command, expected: usize) -> anyhow::Result<f64> {
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot run docker")?;
     let mut output = child.stdout.take().context("docker has no output")?;
-    let (mut buffer, mut size, mut started) = (vec![0; 1 << 20], 0, None);
+    let mut buffer = vec![0; 1 << 20];
+    let mut size = 0;
+    let mut started = None;
     loop {
         let length = output.read(&mut buffer)?;
         if length == 0 {
@@ -289,8 +292,8 @@ fn report_speed(report: &mut Report, what: &str, ratio: f64) {
 }
 
 impl Server<'_> {
-    /// Runs the program with docker-py, and returns the seconds of its steps. With "keep" in `more`, it only creates the
-    /// containers.
+    /// Runs the program with docker-py, and returns the seconds of its steps. With "keep" in `more`, it only
+    /// creates the containers.
     fn run_python(&self, containers: usize, more: &[&str]) -> anyhow::Result<BTreeMap<String, f64>> {
         let mut command = Command::new(self.python);
         command.args(["-c", PROGRAM, IMAGE, &containers.to_string()]).args(more);

@@ -1,6 +1,6 @@
-//! Cluster of three etcd 3.5 members on the loopback interface, from the `etcd` in PATH. Its TLS is equivalent
-//! to Wharf's: certificates from the same authority code, the same type of keys, and client certificates for
-//! clients and peers.
+//! Cluster of three etcd 3.5 members on the loopback interface, from the `etcd` in PATH. Its TLS is
+//! equivalent to Wharf's: certificates from the same authority code, the same type of keys, and client
+//! certificates for clients and peers.
 
 use crate::{
     clusters::{Target, free_port},
@@ -64,7 +64,8 @@ impl Etcd {
             let mut command = Command::new("etcd");
             command.args(["--name", &name, "--initial-cluster", &all.join(",")]);
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-            // If HTTP shares the port, etcd serves gRPC with TLS through Go's HTTP server, which is much slower.
+            // If HTTP shares the port, etcd serves gRPC with TLS through Go's HTTP server, which is much
+            // slower.
             command.args(["--listen-client-http-urls", &format!("{scheme}://{}", address())]);
             command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
             command.args(["--logger", "zap", "--log-level", "error", "--data-dir"]);

@@ -50,7 +50,8 @@ impl Client {
 
     fn measure_rate(&self, seconds: u64) -> Result<f64> {
         let count = || fs::read_to_string(&self.log).map(|text| text.lines().count());
-        let (before, start) = (count()?, Instant::now());
+        let before = count()?;
+        let start = Instant::now();
         kill(self.pid, Signal::SIGCONT)?;
         sleep(Duration::from_secs(seconds));
         kill(self.pid, Signal::SIGSTOP)?;

@@ -37,7 +37,8 @@ pub fn measure(dir: &Path, report: &mut Report) -> anyhow::Result<()> {
     }
     times.sort();
     let micros = |time: Duration| time.as_secs_f64() * 1e6;
-    let (p50, p99) = (micros(times[times.len() / 2]), micros(times[times.len() * 99 / 100]));
+    let p50 = micros(times[times.len() / 2]);
+    let p99 = micros(times[times.len() * 99 / 100]);
     println!("disk: write of a page with fdatasync: p50 {p50:.0} us, p99 {p99:.0} us");
     report.add("fdatasync", &json!({ "p50_us": p50, "p99_us": p99 }));
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))

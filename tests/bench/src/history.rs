@@ -1,4 +1,5 @@
-//! Cost of the history of measurements for a node with 100 containers. Each is a service of its own, which needs the most space.
+//! Cost of the history of measurements for a node with 100 containers. Each is a service of its own, which
+//! needs the most space.
 
 use crate::{report::Report, usage::cpu_time};
 use std::{
@@ -20,20 +21,23 @@ pub fn measure(report: &mut Report) {
         format!("{{image: {}, command: [sleep, 1h], stop_signal: SIGKILL}}", import_busybox(&cluster, "1"));
     let services: String = (0..CONTAINERS).map(|number| format!("  sleeper-{number}: {service}\n")).collect();
     cluster.apply(&format!("name: history\nservices:\n{services}"));
-    let (agent, directory) =
-        (Vec::from_iter(cluster.agent(0).map(Process::pid)), cluster.agent_dirs(0).1.join("history/1m"));
+    let agent = Vec::from_iter(cluster.agent(0).map(Process::pid));
+    let directory = cluster.agent_dirs(0).1.join("history/1m");
     let read_size = || -> u64 {
         let files = fs::read_dir(&directory).into_iter().flatten().flatten();
         files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     };
     // Returns the CPU time of the agent until this second of a minute.
     let measure_until = |second: u32| {
-        let (before, now) = (cpu_time(&agent), UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64());
+        let before = cpu_time(&agent);
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         std::thread::sleep(Duration::from_secs_f64((f64::from(second) - now).rem_euclid(60.0)));
         cpu_time(&agent).saturating_sub(before)
     };
     measure_until(SAMPLE_SECONDS);
-    let (size_before, mut idle, mut sampling) = (read_size(), Duration::ZERO, Duration::ZERO);
+    let size_before = read_size();
+    let mut idle = Duration::ZERO;
+    let mut sampling = Duration::ZERO;
     for _ in 0..MINUTES {
         idle += measure_until(0);
         sampling += measure_until(SAMPLE_SECONDS);

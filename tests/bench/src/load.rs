@@ -75,7 +75,8 @@ pub async fn run(connections: &[Connection], load: Load, pids: &[u32]) -> anyhow
     if all.is_empty() {
         bail!("no operation succeeded within {} s", load.time.as_secs());
     }
-    let (servers, own) = (after.0.saturating_sub(before.0), after.1.saturating_sub(before.1));
+    let servers = after.0.saturating_sub(before.0);
+    let own = after.1.saturating_sub(before.1);
     let operations = float(all.len());
     Ok(LoadResult {
         rate: operations / load.time.as_secs_f64(),
@@ -96,8 +97,8 @@ async fn run_client(
     until: Instant,
 ) -> anyhow::Result<Histogram<u64>> {
     let mut times = histogram()?;
-    // A write without a change is cheaper. So each run starts at a random multiple of 2^20, and writes other values
-    // than earlier runs.
+    // A write without a change is cheaper. So each run starts at a random multiple of 2^20, and writes other
+    // values than earlier runs.
     let first = fastrand::u64(0..u64::from(u32::MAX)) << 20;
     for count in first.. {
         let start = Instant::now();

@@ -62,8 +62,8 @@ enum Benchmark {
     /// Start and remove 50 replicas on one node, with the memory usage of controllers, agent and shims, then
     /// start 500 replicas and measure 100 idle ones
     Node,
-    /// Time until a global service with a published port runs on many real agents, and the CPU time and processes that
-    /// the restart of one task costs the other nodes
+    /// Time until a global service with a published port runs on many real agents, and the CPU time and
+    /// processes that the restart of one task costs the other nodes
     Agents(agents::AgentsArgs),
     /// CPU time that a scrape of the metrics costs an agent with 100 containers, and its controller
     Scrape,
@@ -78,8 +78,9 @@ enum Benchmark {
     /// Linearizable reads per second, compared with etcd 3.5. Wharf reads one node by name (Get), etcd one
     /// key (Range); otherwise like `writes`
     Reads(rates::RateArgs),
-    /// Three controllers with 5,000 nodes and a million tasks: the start, the idle leader, reads, a killed leader, lost nodes,
-    /// and a service with a network. The nodes have the agent's session, but start no containers
+    /// Three controllers with 5,000 nodes and a million tasks: the start, the idle leader, reads, a killed
+    /// leader, lost nodes, and a service with a network. The nodes have the agent's session, but start no
+    /// containers
     Cluster(cluster::ClusterArgs),
     /// Time until a change reaches each of 1,000 watchers on three controllers
     Watch(watch::WatchArgs),
@@ -88,28 +89,31 @@ enum Benchmark {
     /// Time until the tasks of a lost node run elsewhere. The node is disconnected or killed with its
     /// containers
     NodeLost(node_lost::NodeLostArgs),
-    /// Rate of PostgreSQL and SQLite on a volume with a standby, compared with a plain volume. Then the outage
-    /// and the lost writes when their node loses its power
+    /// Rate of PostgreSQL and SQLite on a volume with a standby, compared with a plain volume. Then the
+    /// outage and the lost writes when their node loses its power
     Failover(failover::FailoverArgs),
-    /// Pause of a program that writes 10 MB per second to random places of its volume, while the volume is moved to
-    /// another node, and while a snapshot is made. Then the pause of Redis while it is moved with its memory
+    /// Pause of a program that writes 10 MB per second to random places of its volume, while the volume is
+    /// moved to another node, and while a snapshot is made. Then the pause of Redis while it is moved with
+    /// its memory
     Move(volume_move::MoveArgs),
     /// Time to pull and unpack an image of 300 MB in 8 layers, compared with a separate dockerd and the same
     /// local registry
     Pull(pull::PullArgs),
-    /// Downloads from the registry, and time until all tasks run, when 50 real agents start a new image together
+    /// Downloads from the registry, and time until all tasks run, when 50 real agents start a new image
+    /// together
     Spread(spread::SpreadArgs),
     /// Time of `wharf run --rm IMAGE true` with the image on the node, with three controllers and one agent,
     /// compared with `docker run --rm` of a separate dockerd
     Run(run::RunArgs),
-    /// Speed of `docker run`, `docker ps`, docker-py, and the output of containers at a node's Docker socket, compared
-    /// with a separate dockerd, and the memory that the socket needs
+    /// Speed of `docker run`, `docker ps`, docker-py, and the output of containers at a node's Docker socket,
+    /// compared with a separate dockerd, and the memory that the socket needs
     Docker(docker_socket::DockerArgs),
     /// Bits, requests and new connections per second between containers on one node and on two nodes, by a
     /// task's address and by a service's address, compared with Docker's bridge and overlay networks and
     /// direct links
     Network(network::NetworkArgs),
-    /// Requests and new TLS connections per second of the proxy for routes, and its memory, compared with nginx, HAProxy and Caddy
+    /// Requests and new TLS connections per second of the proxy for routes, and its memory, compared with
+    /// nginx, HAProxy and Caddy
     Proxy(proxy::ProxyArgs),
     /// Time of pushes to the registry and of lists of its tags, compared with Docker's registry
     Registry(registry::RegistryArgs),

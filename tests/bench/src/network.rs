@@ -1,6 +1,6 @@
 //! Network throughput between containers on one node and on two nodes, by a task's address and by a service's
-//! address, compared with Docker's networks and direct links. The nodes are network namespaces on this machine, and the
-//! clients and servers are the program `tests/guest/traffic.rs`.
+//! address, compared with Docker's networks and direct links. The nodes are network namespaces on this
+//! machine, and the clients and servers are the program `tests/guest/traffic.rs`.
 
 use crate::{
     docker::Docker,
@@ -82,9 +82,10 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     let direct = DirectLinks::new(&traffic, directory.path())?;
     let switch = Switch::new();
     let hosts = [1, 2].map(|last| switch.add_host(&format!("d{last}"), last));
-    let docker = match args.without_docker {
-        true => None,
-        false => Some(Swarm::new(&hosts, directory.path(), root.path(), args.backends)?),
+    let docker = if args.without_docker {
+        None
+    } else {
+        Some(Swarm::new(&hosts, directory.path(), root.path(), args.backends)?)
     };
     let mut paths = direct.paths();
     paths.extend(start_wharf_services(&cluster, &image, args.backends)?);
@@ -212,8 +213,8 @@ struct Swarm {
 const IMAGE: &str = "bench:1";
 
 impl Swarm {
-    /// Starts a Docker daemon on each host, and the containers of the client and the servers. `root` contains the
-    /// files of the image, and `backends` is the number of containers of the larger service.
+    /// Starts a Docker daemon on each host, and the containers of the client and the servers. `root` contains
+    /// the files of the image, and `backends` is the number of containers of the larger service.
     fn new(hosts: &[Host; 2], directory: &Path, root: &Path, backends: u32) -> anyhow::Result<Self> {
         let start = |index: usize| -> anyhow::Result<Docker> {
             let docker = Docker::start_on(&hosts[index], &directory.join(index.to_string()))?;
@@ -280,7 +281,8 @@ impl Swarm {
             NetworkPath::new("Docker, one node, bridge", task_address(one, "here", "near")?, client),
             NetworkPath::new("Docker, two nodes, overlay", task_address(two, "there", "far")?, client),
         ];
-        // dockerd has loaded this part of the kernel if it exists. Without it, the addresses of services have no route.
+        // dockerd has loaded this part of the kernel if it exists. Without it, the addresses of services have
+        // no route.
         if Path::new("/proc/net/ip_vs").exists() {
             paths.push(NetworkPath::new("Docker, a service of 2", virtual_ip("two")?, client));
             paths.push(NetworkPath::new("Docker, the large service", virtual_ip("many")?, client));

@@ -96,7 +96,8 @@ fn measure_many(cluster: &Cluster, image: &str, report: &mut Report) {
     let pids: Vec<u32> = shims.into_iter().chain(cluster.agent(0).map(Process::pid)).collect();
     // Wait until the work after the starts is finished.
     std::thread::sleep(IDLE_TIME);
-    let (start, before) = (Instant::now(), cpu_time(&pids));
+    let start = Instant::now();
+    let before = cpu_time(&pids);
     std::thread::sleep(IDLE_TIME);
     let share = (cpu_time(&pids) - before).as_secs_f64() / start.elapsed().as_secs_f64() * 100.0;
     print_memory(cluster, &format!("with {IDLE_REPLICAS} idle containers"));

@@ -31,7 +31,8 @@ const SERVICE: &str = "idle/sleeper";
 const TIMEOUT_SECONDS: u64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
-/// Type of failure. A machine without power looks like a disconnected one. After a kill, its kernel still answers.
+/// Type of failure. A machine without power looks like a disconnected one. After a kill, its kernel still
+/// answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     Disconnected,
@@ -43,7 +44,8 @@ pub fn measure(args: &NodeLostArgs, report: &mut Report) {
     let mut cluster = Cluster::start_with(Options::default());
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, args.tasks));
-    let (mut disconnected, mut killed) = (Vec::new(), Vec::new());
+    let mut disconnected = Vec::new();
+    let mut killed = Vec::new();
     for round in 0..args.rounds {
         let loss = if round % 2 == 0 { Loss::Disconnected } else { Loss::Killed };
         let tasks = cluster.wait_for_running(SERVICE, args.tasks as usize, TIMEOUT_SECONDS);
@@ -52,7 +54,8 @@ pub fn measure(args: &NodeLostArgs, report: &mut Report) {
         let name = format!("a{}", index + 1);
         let tasks_on_node: Vec<&TaskView> = tasks.iter().filter(|task| task.node == name).collect();
         if tasks_on_node.is_empty() {
-            // No task has moved to the node since it was lost in an earlier round, so there is nothing to measure.
+            // No task has moved to the node since it was lost in an earlier round, so there is nothing to
+            // measure.
             cluster.run_ok(&["rollout", "restart", SERVICE]);
             continue;
         }

@@ -1,5 +1,6 @@
-//! The proxy for routes, compared with nginx, HAProxy and Caddy. All run on the same node, have the same 1,000 routes and the same
-//! kind of key, and pass requests to the same task. Clients, proxy and task share the processors of this machine.
+//! The proxy for routes, compared with nginx, HAProxy and Caddy. All run on the same node, have the same
+//! 1,000 routes and the same kind of key, and pass requests to the same task. Clients, proxy and task share
+//! the processors of this machine.
 
 mod clients;
 mod peers;
@@ -14,7 +15,8 @@ use peers::{Peers, ROUTES};
 use std::collections::BTreeMap;
 use wharf_tests::{Cluster, Options};
 
-/// Variable that makes OpenSSL use its defaults. A machine's settings may choose a slower key exchange than browsers do.
+/// Variable that makes OpenSSL use its defaults. A machine's settings may choose a slower key exchange than
+/// browsers do.
 const OPENSSL_DEFAULTS: [(&str, &str); 1] = [("OPENSSL_CONF", "/dev/null")];
 
 /// Options of the benchmark.
@@ -48,7 +50,8 @@ pub fn measure(args: &ProxyArgs, report: &mut Report) -> anyhow::Result<()> {
     cluster.run_ok(&["certificate", "add", "--cert", &cluster.path("site.pem")]);
     cluster.run_ok(&["proxy", "set", "--access-log", "off"]);
     cluster.wait_for_route(0, "https://h0.site.test/", &["--cacert", &cluster.path("site.pem")]);
-    // Memory comes first, and each kind of connection gets new processes, because programs keep what they once needed.
+    // Memory comes first, and each kind of connection gets new processes, because programs keep what they
+    // once needed.
     let kinds = [(false, "MiB with 3,000 idle connections"), (true, "MiB with 3,000 idle TLS connections")];
     for (is_tls, what) in kinds.into_iter().filter(|_| !args.no_memory) {
         let candidates = peers.restart(&cluster)?;
@@ -90,7 +93,8 @@ fn start_task(cluster: &Cluster) -> anyhow::Result<String> {
     let settings = "daemon off; user root; pid /tmp/pid; error_log stderr; worker_rlimit_nofile 16000; events { worker_connections 15000; } \
         http { access_log off; keepalive_requests 100000000; client_body_temp_path /tmp; proxy_temp_path /tmp; fastcgi_temp_path /tmp; \
         uwsgi_temp_path /tmp; scgi_temp_path /tmp; server { listen 80; return 200 'hello from $server_addr'; } }";
-    let (image, file) = (cluster.import_server("web"), cluster.write_file("task.conf", settings));
+    let image = cluster.import_server("web");
+    let file = cluster.write_file("task.conf", settings);
     let routes: String = (0..ROUTES)
         .map(|index| format!("      traefik.http.routers.r{index}.rule: Host(`h{index}.site.test`)\n"))
         .collect();

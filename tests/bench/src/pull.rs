@@ -68,7 +68,8 @@ pub async fn measure(args: &PullArgs, dir: &Path, report: &mut Report) -> anyhow
     );
     let docker =
         if args.without_docker { None } else { Some(Docker::without_network(&address, directory.path())?) };
-    let (mut wharf_times, mut docker_times) = (Times::default(), Times::default());
+    let mut wharf_times = Times::default();
+    let mut docker_times = Times::default();
     for round in 1..=args.rounds {
         wharf_times.push(pull(&name, &directory.path().join("images")).await?);
         if let Some(docker) = &docker {
@@ -153,7 +154,9 @@ fn write_archive(path: &Path, size: u64) -> anyhow::Result<usize> {
     fastrand::Rng::with_seed(1).shuffle(&mut paths);
     let mut paths = paths.into_iter();
     let mut archive = tar::Builder::new(File::create(path)?);
-    let (mut diff_ids, mut layers, mut count) = (Vec::new(), Vec::new(), 0);
+    let mut diff_ids = Vec::new();
+    let mut layers = Vec::new();
+    let mut count = 0;
     for (index, share) in LAYER_PERCENTAGES.iter().enumerate() {
         let mut layer = tar::Builder::new(Vec::new());
         layer.follow_symlinks(false);
@@ -215,7 +218,8 @@ async fn pull(name: &ImageName, root: &Path) -> anyhow::Result<PullTime> {
     nix::unistd::sync();
     let options = ImagesOptions::for_agent(root);
     let images = tokio::task::spawn_blocking(move || Images::open(options)).await??;
-    let (start, used) = (Instant::now(), own_cpu_time());
+    let start = Instant::now();
+    let used = own_cpu_time();
     images.pull(name, &Platform::host(), &PullOptions::default()).await?;
     Ok(PullTime { wall: start.elapsed(), cpu: own_cpu_time() - used })
 }
@@ -226,7 +230,8 @@ fn pull_with(docker: &Docker, name: &ImageName) -> anyhow::Result<PullTime> {
     // This fails in the first round, when there is no image yet.
     let _ = docker.run(&["image", "rm", "--force", &name]);
     nix::unistd::sync();
-    let (start, used) = (Instant::now(), tree_cpu_time(docker.pid()));
+    let start = Instant::now();
+    let used = tree_cpu_time(docker.pid());
     docker.run(&["pull", "--quiet", &name])?;
     Ok(PullTime { wall: start.elapsed(), cpu: tree_cpu_time(docker.pid()).saturating_sub(used) })
 }

@@ -128,7 +128,8 @@ struct Results<'a> {
 }
 
 impl Results<'_> {
-    /// Measures one case with one system. `number` is the index of the case, `pids` are the processes of the system.
+    /// Measures one case with one system. `number` is the index of the case, `pids` are the processes of the
+    /// system.
     async fn measure(
         &mut self,
         round: u32,
@@ -186,7 +187,8 @@ impl Results<'_> {
                     picked.sort_unstable();
                     picked[(picked.len() - 1) / 2]
                 };
-                let (p50, p99) = (median(|result| result.p50_us), median(|result| result.p99_us));
+                let p50 = median(|result| result.p50_us);
+                let p99 = median(|result| result.p99_us);
                 println!(
                     "  {}, {system}: {:.0}/s ({:.0} to {:.0}), p50 {p50} us, p99 {p99} us",
                     case.description(),

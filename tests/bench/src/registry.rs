@@ -1,5 +1,5 @@
-//! Speed of pushes to the registry, compared with Docker's registry from Debian's package. Both serve plain HTTP on the
-//! loopback interface and store files on the same disk. Clients send what `docker push` sends.
+//! Speed of pushes to the registry, compared with Docker's registry from Debian's package. Both serve plain
+//! HTTP on the loopback interface and store files on the same disk. Clients send what `docker push` sends.
 
 use crate::{
     clusters::free_port,
@@ -58,7 +58,8 @@ const MANIFEST_TYPE: &str = "application/vnd.docker.distribution.manifest.v2+jso
 pub fn measure(args: &RegistryArgs, dir: &Path, report: &mut Report) -> anyhow::Result<()> {
     let directory = tempfile::tempdir_in(dir).context("cannot create a directory for the registries")?;
     let registries = [start_wharf(directory.path())?, start_docker_registry(directory.path())?];
-    let (mut random, megabyte) = (fastrand::Rng::new(), 1_000_000);
+    let mut random = fastrand::Rng::new();
+    let megabyte = 1_000_000;
     // Number of clients, blobs of each client, and bytes of each blob.
     for (what, clients, blobs, size) in [
         (format!("push of {} MB", args.large), 1, 1, args.large * megabyte),
@@ -75,12 +76,14 @@ pub fn measure(args: &RegistryArgs, dir: &Path, report: &mut Report) -> anyhow::
             1000,
         ),
     ] {
-        let (mut results, mut last_requests) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+        let mut results = [Vec::new(), Vec::new()];
+        let mut last_requests = [Vec::new(), Vec::new()];
         for _ in 0..args.rounds {
             for ((registry, results), last_requests) in
                 registries.iter().zip(&mut results).zip(&mut last_requests)
             {
-                // Each push needs new content, because registries do not store a blob again that they already have.
+                // Each push needs new content, because registries do not store a blob again that they already
+                // have.
                 let mut content = || Blob::random(&mut random, size);
                 let blobs: Vec<Vec<_>> =
                     (0..clients).map(|_| (0..blobs).map(|_| content()).collect()).collect();
@@ -157,8 +160,8 @@ impl Registry {
         Ok(Registry { name, address, _process: process })
     }
 
-    /// Pushes the blobs of each client, one after the other. Returns the time until all clients have finished, and the
-    /// longest time of a blob's last request, which finishes its upload.
+    /// Pushes the blobs of each client, one after the other. Returns the time until all clients have
+    /// finished, and the longest time of a blob's last request, which finishes its upload.
     fn push(&self, clients: &[Vec<Blob>]) -> anyhow::Result<(Duration, Duration)> {
         let started = Instant::now();
         let last_requests = run_clients(clients.len(), |client| {
@@ -213,7 +216,9 @@ impl Registry {
     /// Lists all tags and returns the time.
     fn list_tags(&self, expected: usize) -> anyhow::Result<Duration> {
         let mut client = RegistryClient::connect(&self.address)?;
-        let (mut found, mut last, started) = (0, String::new(), Instant::now());
+        let mut found = 0;
+        let mut last = String::new();
+        let started = Instant::now();
         loop {
             // The first `tags` is the name of the repository.
             let path = format!("/v2/tags/tags/list?n=100&last={last}");

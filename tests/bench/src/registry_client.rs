@@ -1,4 +1,5 @@
-//! Client of a registry that uses as little CPU time as possible, because it shares the machine with the measured server.
+//! Client of a registry that uses as little CPU time as possible, because it shares the machine with the
+//! measured server.
 
 use anyhow::{Context, bail, ensure};
 use std::{
@@ -31,7 +32,8 @@ impl RegistryClient {
         Ok(RegistryClient { stream: BufReader::new(stream), address: address.to_owned() })
     }
 
-    /// Pushes a blob with the same requests as Docker. Returns the time of the last one, which finishes the upload.
+    /// Pushes a blob with the same requests as Docker. Returns the time of the last one, which finishes the
+    /// upload.
     pub fn push(&mut self, repository: &str, content: &[u8], digest: &str) -> anyhow::Result<Duration> {
         let start = self.send("POST", &format!("/v2/{repository}/blobs/uploads/"), &[], &[])?;
         let upload = start.location.context("the registry does not start an upload")?;
@@ -66,7 +68,9 @@ impl RegistryClient {
         let status_line = self.read_line()?;
         let status = status_line.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.with_context(|| format!("unexpected response {status_line:?}"))?;
-        let (mut location, mut length, mut is_chunked) = (None, 0, false);
+        let mut location = None;
+        let mut length = 0;
+        let mut is_chunked = false;
         loop {
             let line = self.read_line()?;
             let Some((name, value)) = line.split_once(": ") else { break };

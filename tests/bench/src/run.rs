@@ -45,8 +45,8 @@ pub fn measure(args: &RunArgs, dir: &Path, report: &mut Report) -> anyhow::Resul
     let directory = tempfile::tempdir_in(dir).context("cannot create a directory for Docker")?;
     let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::default() });
     let image = import_busybox(&cluster, "1");
-    // Docker runs on a simulated host of its own, so that its bridge and firewall rules do not affect the cluster.
-    // The host's address ends with 2.
+    // Docker runs on a simulated host of its own, so that its bridge and firewall rules do not affect the
+    // cluster. The host's address ends with 2.
     let switch = Switch::new();
     let host = switch.add_host("docker", 2);
     let docker = if args.without_docker { None } else { Some(Docker::start_on(&host, directory.path())?) };

@@ -21,7 +21,9 @@ pub fn measure(report: &mut Report) {
     let token = cluster.run_ok(&["auth", "token", "add", "scraper", "--role", "view:*"]);
     let programs = [("agent", cluster.agent(0)), ("controller", cluster.controller(0))];
     let read_times = || programs.map(|(_, process)| cpu_time(&Vec::from_iter(process.map(Process::pid))));
-    let (before, mut durations, mut size) = (read_times(), Vec::new(), 0);
+    let before = read_times();
+    let mut durations = Vec::new();
+    let mut size = 0;
     for _ in 0..SCRAPES {
         std::thread::sleep(PAUSE);
         let start = Instant::now();

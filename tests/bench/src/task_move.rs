@@ -8,7 +8,8 @@ const TIMEOUT_SECONDS: u64 = 300;
 /// Bytes of each value.
 const VALUE_SIZE: u64 = 1000;
 
-/// Returns a stack whose client asks for the server's time a hundred times a second, through a single connection.
+/// Returns a stack whose client asks for the server's time a hundred times a second, through a single
+/// connection.
 fn create_stack(image: &str) -> String {
     format!(
         r#"name: bench
@@ -37,10 +38,12 @@ pub fn measure(rounds: u32, size: u32, report: &mut Report) {
     let keys = ((u64::from(size) << 20) / 1024).to_string();
     redis(&["debug", "populate", &keys, "key", &VALUE_SIZE.to_string()]);
     let digest = redis(&["debug", "digest"]);
-    let (mut moves, mut pauses) = (Vec::new(), Vec::new());
+    let mut moves = Vec::new();
+    let mut pauses = Vec::new();
     for _ in 0..rounds {
         let node = &cluster.wait_for_running("bench/cache", 1, TIMEOUT_SECONDS)[0].node;
-        let (before, start) = (wait_for_answers(&cluster).len(), Instant::now());
+        let before = wait_for_answers(&cluster).len();
+        let start = Instant::now();
         let moved = cluster.run(&["move", "bench/cache", "--to", if node == "a1" { "a2" } else { "a1" }]);
         assert!(moved.status.success(), "{}", String::from_utf8_lossy(&moved.stderr));
         moves.push(start.elapsed());

@@ -75,8 +75,8 @@ impl Stat {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The name in parentheses can contain any character.
         let (_, rest) = stat.rsplit_once(')')?;
-        // Fields are counted from 0 after the name: 1 is the parent, 8 the faults of children, 11 and 12 are the own
-        // times, 13 and 14 those of children.
+        // Fields are counted from 0 after the name: 1 is the parent, 8 the faults of children, 11 and 12 are
+        // the own times, 13 and 14 those of children.
         let fields: Vec<&str> = rest.split_whitespace().collect();
         // User and system time are adjacent fields.
         let time = |index: usize| -> Option<u64> {

@@ -24,7 +24,8 @@ pub struct MoveArgs {
 const SERVICE: &str = "bench/writer";
 const TIMEOUT_SECONDS: u64 = 300;
 
-/// Returns a stack whose program overwrites 1 MiB every tenth of a second, and notes the time in hundredths of a second.
+/// Returns a stack whose program overwrites 1 MiB every tenth of a second, and notes the time in hundredths
+/// of a second.
 fn create_stack(image: &str, size: u32) -> String {
     format!(
         r#"name: bench

@@ -65,8 +65,8 @@ pub async fn measure(args: &WatchArgs, dir: &Path, report: &mut Report) -> anyho
             receive_changes(stream, last, ready).await
         });
     }
-    // Now only watchers that are not ready hold senders. If one of them fails, `recv` returns `None` after the others are
-    // ready.
+    // Now only watchers that are not ready hold senders. If one of them fails, `recv` returns `None` after
+    // the others are ready.
     drop(ready);
     for _ in 0..args.watchers {
         ready_signals.recv().await.context("a watcher cannot start")?;
@@ -134,7 +134,8 @@ fn print_results(
     sent: &[(Instant, Instant)],
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let (mut from_send, mut from_ack) = (histogram()?, histogram()?);
+    let mut from_send = histogram()?;
+    let mut from_ack = histogram()?;
     for (number, at) in all.iter().flatten() {
         let (sent_at, acknowledged) = sent[*number];
         from_send.record(micros(*at - sent_at)).context("a time is out of bounds")?;

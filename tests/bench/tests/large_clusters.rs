@@ -1,4 +1,5 @@
-//! A small run of `wharf-bench cluster`. It checks what the leader sends, because that does not depend on the machine's speed.
+//! A small run of `wharf-bench cluster`. It checks what the leader sends, because that does not depend on the
+//! machine's speed.
 
 use serde_json::Value;
 use wharf_tests::Switch;
@@ -9,8 +10,10 @@ const NETWORK_TASKS: u64 = 24;
 
 #[test]
 fn the_messages_for_a_change_do_not_grow_with_the_cluster() {
-    let (switch, directory) = (Switch::new(), tempfile::tempdir().unwrap());
-    let (host, file) = (switch.add_host("bench", 2), directory.path().join("results.json"));
+    let switch = Switch::new();
+    let directory = tempfile::tempdir().unwrap();
+    let host = switch.add_host("bench", 2);
+    let file = directory.path().join("results.json");
     let args = format!(
         "cluster --nodes {NODES} --tasks {TASKS} --service-size 100 --network-tasks {NETWORK_TASKS} --idle-seconds 1 --limit 180 \
          --short-services 5 --rounds 4"
@@ -33,8 +36,9 @@ fn the_messages_for_a_change_do_not_grow_with_the_cluster() {
 
     assert_eq!(find_row("leader-kill")["figures"]["nodes declared down or unknown"], 0.0);
     assert!(find_row("memory")["figures"]["at the end"].as_f64().unwrap() > 0.0);
-    // A task in an assignment has less than 400 bytes, and one in a network less than 100. The list of a network's nodes
-    // has more than 700. An election only lowers these numbers, because new sessions begin with full messages.
+    // A task in an assignment has less than 400 bytes, and one in a network less than 100. The list of a
+    // network's nodes has more than 700. An election only lowers these numbers, because new sessions begin
+    // with full messages.
     let replaced = find_row("nodes-lost")["figures"]["replaced tasks"].as_f64().unwrap() as u64;
     assert!(replaced > 0);
     let limits = [

@@ -1,6 +1,7 @@
-//! Simulated database of an agent. It contains the assignment, which is the list of tasks that the controllers have
-//! given to the node, and the statuses of these tasks. Each change of the assignment has a greater generation than
-//! the previous one. A crash can lose writes that were not flushed: those after a random point.
+//! Simulated database of an agent. It contains the assignment, which is the list of tasks that the
+//! controllers have given to the node, and the statuses of these tasks. Each change of the assignment has a
+//! greater generation than the previous one. A crash can lose writes that were not flushed: those after a
+//! random point.
 
 use super::rng::Rng;
 use std::collections::BTreeMap;

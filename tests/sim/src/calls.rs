@@ -109,7 +109,8 @@ impl World {
                 process.core.transfer_leader(to, Box::new(reply));
             }
             call => {
-                // Followers forward a call to the leader, but only once. Without a leader, they try again later.
+                // Followers forward a call to the leader, but only once. Without a leader, they try again
+                // later.
                 let leader = leadership.leader.filter(|leader| *leader != own_id && !pending.forwarded);
                 if let Some(leader) = leader {
                     pending.forwarded_in = Some(leadership);
@@ -205,8 +206,8 @@ impl World {
         }
     }
 
-    /// Responds to a request for a leadership transfer. The client only needs to know that the transfer has ended, so
-    /// the content of the response does not matter.
+    /// Responds to a request for a leadership transfer. The client only needs to know that the transfer has
+    /// ended, so the content of the response does not matter.
     pub fn complete_transfer(&mut self, controller: usize, call_id: u64, result: &Result<(), TransferError>) {
         let response = match result {
             Ok(()) => Response::Value { index: 0, version: 0 },

@@ -1,7 +1,7 @@
 //! Rules that must hold after every event of a simulated cluster. The checks see all machines at once.
 //!
-//! [`ExpectedHistory`] executes each command once, when the first replica applies it. All replicas are compared
-//! with it, and so is everything that clients and agents receive.
+//! [`ExpectedHistory`] executes each command once, when the first replica applies it. All replicas are
+//! compared with it, and so is everything that clients and agents receive.
 
 mod agents;
 mod directories;
@@ -94,7 +94,8 @@ pub enum Check {
     DeploymentRepeated,
     /// A commit of a source has no result, has failed although it works, or is not what its stack has.
     DeploymentLost,
-    /// A rebalancing moved a task to a place that is no better, or stopped it before its successor could take over.
+    /// A rebalancing moved a task to a place that is no better, or stopped it before its successor could take
+    /// over.
     MovedInVain,
     /// Scaling, rebalancing or displacing go on although nothing changes any more.
     NoRest,

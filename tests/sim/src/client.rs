@@ -1,5 +1,5 @@
-//! Simulated clients. Each client performs one operation after another. For an operation, it sends requests with
-//! the same request id to random controllers, until it receives a result or the operation times out.
+//! Simulated clients. Each client performs one operation after another. For an operation, it sends requests
+//! with the same request id to random controllers, until it receives a result or the operation times out.
 
 use super::{
     checks::Check,
@@ -47,7 +47,8 @@ struct PendingOperation {
     /// Number of the attempt that waits for a response, or `None` before the next attempt.
     attempt: Option<u64>,
     started: Micros,
-    /// Smallest log index that a read may return: the last one that any client had seen when the operation started.
+    /// Smallest log index that a read may return: the last one that any client had seen when the operation
+    /// started.
     min_read_index: u64,
     retry_delay: Micros,
 }
@@ -55,8 +56,8 @@ struct PendingOperation {
 /// Simulated client.
 #[derive(Debug, Default)]
 pub struct Client {
-    /// True if the client operates the cluster. It only performs queued operations, and retries them forever, except
-    /// leadership transfers.
+    /// True if the client operates the cluster. It only performs queued operations, and retries them forever,
+    /// except leadership transfers.
     pub is_operator: bool,
     /// Operations to perform next.
     pub queued_operations: VecDeque<Operation>,
@@ -112,7 +113,8 @@ impl World {
             None => self.choose_operation(),
         };
         let join_key = match &operation {
-            // A node that crashes while it joins repeats the request with the key on its disk, and gets the same id.
+            // A node that crashes while it joins repeats the request with the key on its disk, and gets the
+            // same id.
             Operation::JoinNode(node) => self.nodes.get(*node).map(|node| node.join_key),
             _ => None,
         };
@@ -210,14 +212,16 @@ impl World {
             Response::Unavailable | Response::Overloaded => return self.schedule_attempt(client),
             Response::Value { index, version } => {
                 if let Call::Read(stack) = &pending.call {
-                    let (history, responses) = (&self.checks.history, &mut self.checks.responses);
+                    let history = &self.checks.history;
+                    let responses = &mut self.checks.responses;
                     let checked =
                         responses.check_read(history, pending.min_read_index, stack, index, version);
                     self.record_check(checked);
                 }
             }
             Response::Committed { index, reply } => {
-                let (history, responses) = (&mut self.checks.history, &mut self.checks.responses);
+                let history = &mut self.checks.history;
+                let responses = &mut self.checks.responses;
                 let checked = responses.check_committed(history, request_id, index, reply);
                 self.record_check(checked);
                 self.complete_join(client, reply);

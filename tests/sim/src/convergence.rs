@@ -1,6 +1,6 @@
-//! Expected state after the faults have ended: there is one leader, all replicas are equal, nodes run exactly the
-//! desired tasks, and each task that does not run has an explanation. A slot is a position of a service, such as its
-//! second replica. The tasks of a slot replace one another.
+//! Expected state after the faults have ended: there is one leader, all replicas are equal, nodes run exactly
+//! the desired tasks, and each task that does not run has an explanation. A slot is a position of a service,
+//! such as its second replica. The tasks of a slot replace one another.
 
 use super::{client::Client, moves::list_moves, workload::is_moved_volume, world::World};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,9 +41,8 @@ impl World {
         let changes = reconcile(&state, &Scope::All, now, &limits);
         let describe = |detail: &dyn std::fmt::Debug| format!("the leader has pending work: {detail:?}");
         ensure(changes.commands.is_empty(), || describe(&changes.commands))?;
-        // Work that is due in more than an hour does not count, such as giving up the tasks of a lost node after
-        // a day.
-        // The next run of a job is always due soon.
+        // Work that is due in more than an hour does not count, such as giving up the tasks of a lost node
+        // after a day. The next run of a job is always due soon.
         let is_scheduled = |id| state.service(id).is_some_and(|service| service.spec.schedule.is_some());
         let mut later = changes.later_reconciliations.iter();
         let has_work_soon =
@@ -85,7 +84,8 @@ impl World {
         Ok((*view.state).clone())
     }
 
-    /// Checks that all moves have ended, and that only the node of a volume has its data, which is the latest.
+    /// Checks that all moves have ended, and that only the node of a volume has its data, which is the
+    /// latest.
     fn check_volumes(&self, state: &State) -> CheckResult {
         let unfinished = list_moves(state).next();
         ensure(unfinished.is_none(), || format!("a move has not ended: {unfinished:?}"))?;
@@ -94,9 +94,10 @@ impl World {
             for machine in &self.nodes {
                 let has_volume = machine.id.is_some_and(|id| volume.nodes.contains_key(&id));
                 let copy = machine.volumes.get(name);
-                let is_right = match has_volume {
-                    true => self.checks.volumes.is_latest(name, &copy.copied().unwrap_or_default()),
-                    false => copy.is_none(),
+                let is_right = if has_volume {
+                    self.checks.volumes.is_latest(name, &copy.copied().unwrap_or_default())
+                } else {
+                    copy.is_none()
                 };
                 ensure(is_right, || {
                     format!("{name} is on {:?}, and {:?} has {copy:?}", volume.nodes, machine.id)
@@ -186,9 +187,9 @@ fn check_task(state: &State, service: &Service, task: &Task) -> CheckResult {
     };
     let node = state.node(node).ok_or_else(|| format!("task {id} is on a missing node"))?;
     let candidate = Candidate { template, service: service.id, slot: task.slot };
-    // A task may stay on an unsuitable node in three cases. Some tasks of the service have no node, so its rollout waits.
-    // The task has an older template, but its node meets the current one. Or the service is a job, whose tasks may stay
-    // when the labels of a node change.
+    // A task may stay on an unsuitable node in three cases. Some tasks of the service have no node, so its
+    // rollout waits. The task has an older template, but its node meets the current one. Or the service is a
+    // job, whose tasks may stay when the labels of a node change.
     let is_kept = !service.unplaced.is_empty()
         || CurrentTasks::new(state, service).contains(task)
         || service.spec.mode.is_job();

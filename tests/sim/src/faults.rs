@@ -232,7 +232,8 @@ impl World {
             }
             FaultKind::Partition => self.partition(),
             FaultKind::CutOneDirection => {
-                let (from, to) = (self.choose_controller(), self.choose_controller());
+                let from = self.choose_controller();
+                let to = self.choose_controller();
                 self.disconnect_links(
                     vec![(Machine::Controller(from), Machine::Controller(to))],
                     "one direction disconnected",
@@ -244,7 +245,8 @@ impl World {
                     return self.disconnect_from_peers(controller);
                 }
                 // At least one direction is disconnected.
-                let (outbound, inbound) = (self.rng.chance(0.7), self.rng.chance(0.7));
+                let outbound = self.rng.chance(0.7);
+                let inbound = self.rng.chance(0.7);
                 self.isolate(
                     Machine::Controller(controller),
                     outbound,
@@ -255,7 +257,8 @@ impl World {
             FaultKind::IsolateNode => {
                 let node = self.rng.index(self.nodes.len());
                 // At least one direction is disconnected.
-                let (outbound, inbound) = (self.rng.chance(0.7), self.rng.chance(0.7));
+                let outbound = self.rng.chance(0.7);
+                let inbound = self.rng.chance(0.7);
                 self.isolate(Machine::Node(node), outbound, inbound || !outbound, "node disconnected");
             }
             FaultKind::CrashAgent => {

@@ -1,10 +1,12 @@
 //! Runs all features at once, and checks what users see.
 //!
-//! Users deploy random stacks and change them while faults happen. Then everything that can work has to work, and the rest has to
-//! be in the list of problems. After the users have repaired what they can, the list may only contain what still does not work.
-//! At last, a plan is compared with its effects. A healthy cluster has neither faults nor bad releases, and must get no message.
+//! Users deploy random stacks and change them while faults happen. Then everything that can work has to work,
+//! and the rest has to be in the list of problems. After the users have repaired what they can, the list may
+//! only contain what still does not work. At last, a plan is compared with its effects. A healthy cluster has
+//! neither faults nor bad releases, and must get no message.
 //!
-//! * [`stacks`], [`release`]: generated stacks and their images; `projects`, `users`, `visitors`: the world around the cluster
+//! * [`stacks`], [`release`]: generated stacks and their images; `projects`, `users`, `visitors`: the world
+//!   around the cluster
 //! * [`platform`]: the cluster; `loops`: the leader's loops for the features
 //! * `observer`, `troubles`, `plans`, `needs`: the checks; `report`: their results
 
@@ -49,7 +51,8 @@ use wharf_notify::{Reporter, Situation};
 use wharf_proto::v1::Problem;
 
 const PROJECTS: [&str; 2] = ["shop", "blog"];
-/// Seconds without a change after which the cluster rests, and the longest wait for that. Programs may crash for ever.
+/// Seconds without a change after which the cluster rests, and the longest wait for that. Programs may crash
+/// for ever.
 const REST_TIME: u64 = 20;
 const MAX_REST_WAIT: u64 = 150;
 /// Seconds in which something has to work, or to be listed as a problem.
@@ -58,7 +61,8 @@ const VERDICT_TIMEOUT: u64 = 240;
 /// Conditions of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Climate {
-    /// No faults, no bad releases and no settings that keep a service from running. Things happen at the pace of real life.
+    /// No faults, no bad releases and no settings that keep a service from running. Things happen at the pace
+    /// of real life.
     Healthy,
     /// All of these.
     Troubled,
@@ -195,7 +199,8 @@ impl Scenario {
     }
 
     fn run_healthy(&mut self, hours: u64) -> Checked {
-        let (mut reporter, target) = (Reporter::default(), NotifyTarget::default());
+        let mut reporter = Reporter::default();
+        let target = NotifyTarget::default();
         let mut next_change = 0;
         while self.platform.now() < hours * 3_600 * SECOND {
             self.step()?;
@@ -204,7 +209,8 @@ impl Scenario {
                 self.act();
                 next_change = self.platform.now() + self.rng.exponential(self.climate.stretch(24) * SECOND);
             }
-            let (state, problems) = (&*self.state, self.problems());
+            let state = &*self.state;
+            let problems = self.problems();
             let situation =
                 Situation { state, rights: &Rights::ADMIN, problems, has_ended: &|_| false, now: self.time };
             if let Some(message) = reporter.decide(&target, situation).and_then(|update| update.message) {
@@ -239,7 +245,8 @@ impl Scenario {
         let checked = self.platform.advance(if is_busy { SECOND } else { idle_time * SECOND });
         let (state, commands) = self.platform.read_state();
         self.print_history(&state);
-        (self.state, self.findings.state) = (state.clone(), state.clone());
+        self.state = state.clone();
+        self.findings.state = state.clone();
         checked?;
         if std::mem::replace(&mut self.commands, commands) != commands {
             self.observer.observe(&*self.platform, &state, &self.projects, &mut self.findings);
@@ -311,8 +318,8 @@ impl Scenario {
         self.findings.count(kind);
     }
 
-    /// Runs until all commands of users have their results and nothing is amiss. Records the complaints that remain after
-    /// `seconds`.
+    /// Runs until all commands of users have their results and nothing is amiss. Records the complaints that
+    /// remain after `seconds`.
     fn expect(
         &mut self,
         seconds: u64,
@@ -341,7 +348,8 @@ impl Scenario {
     fn wait_until_rest(&mut self, mut attend: impl FnMut(&mut Self)) -> Checked {
         self.visitors.rates.clear();
         let start = self.platform.now();
-        let (mut latest, mut since): (_, Micros) = (Vec::new(), start);
+        let mut latest = Vec::new();
+        let mut since: Micros = start;
         while self.platform.now() < (since + REST_TIME * SECOND).min(start + MAX_REST_WAIT * SECOND) {
             self.step()?;
             attend(self);
@@ -355,7 +363,8 @@ impl Scenario {
                 (service.template_version, rollout, newest)
             }));
             if progress != latest || !self.platform.has_answered() {
-                (latest, since) = (progress, self.platform.now());
+                latest = progress;
+                since = self.platform.now();
             }
         }
         self.calm_since = self.time;

@@ -1,8 +1,8 @@
-//! Leadership of a simulated controller: starts and ends the leader's loops. The real code makes all decisions, and
-//! these modules call it in the same way as the controller.
+//! Leadership of a simulated controller: starts and ends the leader's loops. The real code makes all
+//! decisions, and these modules call it in the same way as the controller.
 //!
-//! The orchestrators create and stop tasks, the scheduler selects their nodes, the dispatcher talks to the agents and
-//! detects lost nodes, and another loop changes the members of the Raft group.
+//! The orchestrators create and stop tasks, the scheduler selects their nodes, the dispatcher talks to the
+//! agents and detects lost nodes, and another loop changes the members of the Raft group.
 
 mod agent_sessions;
 mod loops;
@@ -73,9 +73,9 @@ pub struct LeaderState {
 }
 
 impl LeaderState {
-    /// `redirected_agents` contains for each other controller the agents that have tried to connect to it. Returns the
-    /// number of agents that respond to this leader, and for each other controller the number of its redirected agents
-    /// that do not.
+    /// `redirected_agents` contains for each other controller the agents that have tried to connect to it.
+    /// Returns the number of agents that respond to this leader, and for each other controller the number of
+    /// its redirected agents that do not.
     #[must_use]
     pub fn compare_reachability(
         &self,
@@ -156,7 +156,8 @@ impl World {
         self.start_leadership(controller);
         self.retry_forwarded_calls(controller);
         let own_id = self.controllers[controller].id;
-        // A new leader that has not caught up yet can neither accept sessions nor redirect them, so they keep waiting.
+        // A new leader that has not caught up yet can neither accept sessions nor redirect them, so they keep
+        // waiting.
         if leadership.leading || leadership.leader.is_some_and(|leader| leader != own_id) {
             let Some(process) = self.controllers[controller].process.as_mut() else { return };
             for (stream, hello) in mem::take(&mut process.waiting_sessions) {
@@ -167,7 +168,8 @@ impl World {
 
     /// Starts the loops if this controller is the leader and they do not run.
     pub fn start_leadership(&mut self, controller: usize) {
-        let (start, local_time) = (self.now, self.controllers[controller].clock.local_time(self.now));
+        let start = self.now;
+        let local_time = self.controllers[controller].clock.local_time(self.now);
         let number = self.next_number();
         let Some(process) = self.controllers[controller].process.as_mut() else { return };
         let leadership = process.leadership;
@@ -245,8 +247,8 @@ impl World {
         self.schedule_controller_event(controller, RESTART_DELAY, ControllerEvent::RestartLeader);
     }
 
-    /// Returns whether a leader has recently received a message from a node. Operators see this before they declare
-    /// a node down.
+    /// Returns whether a leader has recently received a message from a node. Operators see this before they
+    /// declare a node down.
     #[must_use]
     pub fn is_responding(&self, controller: usize, node: NodeId) -> bool {
         let local_time = self.controllers[controller].clock.local_time(self.now);

@@ -1,6 +1,7 @@
 //! Deterministic simulation of the control plane in one thread: the real Raft core, state machine, leader
-//! decisions and steps of agents run on simulated clocks, disks, networks and containers. A seed determines all
-//! faults and the whole run. Most modules add methods to [`world::World`], which holds the state of a run.
+//! decisions and steps of agents run on simulated clocks, disks, networks and containers. A seed determines
+//! all faults and the whole run. Most modules add methods to [`world::World`], which holds the state of a
+//! run.
 //!
 //! * [`run`]: one run of a seed; [`scenario`]: runs with chosen faults; [`checks`]: rules that hold after
 //!   every event; [`convergence`]: the expected state after the faults
@@ -10,7 +11,8 @@
 //! * [`net`], [`packets`], [`stream`], [`agent_disk`]: connections and disks that can lose data
 //! * [`controller`], [`observed_replica`], [`calls`], [`leader`], [`status_exchange`]: a controller;
 //!   [`node`], [`node_task`], [`session`]: an agent; [`program`]: what containers do
-//! * [`client`], [`workload`]: requests of clients; [`faults`]: faults; [`volumes`], [`moves`]: data of volumes, and moves of volumes and tasks
+//! * [`client`], [`workload`]: requests of clients; [`faults`]: faults; [`volumes`], [`moves`]: data of
+//!   volumes, and moves of volumes and tasks
 
 pub mod agent_disk;
 pub mod calls;

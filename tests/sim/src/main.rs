@@ -67,7 +67,8 @@ fn simulate_features(cli: &Cli, features: Features) -> ExitCode {
         Features::Healthy => Variant::Healthy(24),
     };
     let first = cli.seed.or(cli.first).unwrap_or_else(|| fastrand::u32(..).into());
-    let (start, trace) = (Instant::now(), if cli.trace { TraceMode::Print } else { TraceMode::Off });
+    let start = Instant::now();
+    let trace = if cli.trace { TraceMode::Print } else { TraceMode::Off };
     let mut counts = BTreeMap::from([("seeds", 0), ("failed seeds", 0)]);
     for (done, seed) in (first..=u64::MAX).enumerate() {
         let is_finished = match cli.seed.map(|_| 1).or(cli.seeds) {
@@ -115,9 +116,12 @@ fn main() -> ExitCode {
     let threads = cli.threads.max(1);
     let workers: Vec<_> = (0..threads)
         .map(|worker| {
-            let (minutes, seeds, keep_going) = (cli.minutes, cli.seeds, cli.keep_going);
+            let minutes = cli.minutes;
+            let seeds = cli.seeds;
+            let keep_going = cli.keep_going;
             std::thread::spawn(move || {
-                let (mut stats, mut failures) = (Stats::default(), Vec::new());
+                let mut stats = Stats::default();
+                let mut failures = Vec::new();
                 // With n threads, each thread runs every nth seed.
                 let mut count = worker;
                 loop {
@@ -140,7 +144,8 @@ fn main() -> ExitCode {
             })
         })
         .collect();
-    let (mut stats, mut failures) = (Stats::default(), Vec::new());
+    let mut stats = Stats::default();
+    let mut failures = Vec::new();
     for worker in workers {
         match worker.join() {
             Ok((worker_stats, failed)) => {

@@ -1,5 +1,6 @@
-//! Moves of volumes, and of tasks with their memory. The state machine and the dispatcher are the real ones. The steps follow
-//! `controller/src/features/volume_jobs`, which needs real streams. They only contain the last round of a copy.
+//! Moves of volumes, and of tasks with their memory. The state machine and the dispatcher are the real ones.
+//! The steps follow `controller/src/features/volume_jobs`, which needs real streams. They only contain the
+//! last round of a copy.
 
 use super::{
     controller::Proposer,
@@ -76,7 +77,8 @@ impl World {
 
     /// Takes the next step of a move.
     pub fn continue_move(&mut self, mut mover: Box<Mover>) {
-        let (controller, mut delay) = (mover.controller, POLL_INTERVAL);
+        let controller = mover.controller;
+        let mut delay = POLL_INTERVAL;
         match (mover.step, self.find_leader_state(&mover)) {
             // Data that is on its way also arrives if the leader has failed.
             (Step::Store { writes, source, target }, _) => {
@@ -108,7 +110,8 @@ impl World {
                 self.propose_commands(controller, Proposer::Other, vec![end]);
                 self.process_effects(controller);
                 // The complete move of a task may be rejected.
-                (mover.step, delay) = (FAILED, SECOND);
+                mover.step = FAILED;
+                delay = SECOND;
             }
         }
         self.schedule(delay, Event::Move(mover));
@@ -136,7 +139,8 @@ impl World {
             && !self.net.is_disconnected(Machine::Node(node), Machine::Controller(controller))
     }
 
-    /// Reads the data of a move, as soon as its task is frozen, or no task uses its volume. Returns the next step.
+    /// Reads the data of a move, as soon as its task is frozen, or no task uses its volume. Returns the next
+    /// step.
     fn read(&mut self, mover: &Mover, state: &State) -> Step {
         let Move { route, task, volume } = &mover.what;
         let find = |id| self.find_participant(mover.controller, state, id);
@@ -170,9 +174,11 @@ impl World {
         }
     }
 
-    /// Stores the volume and restores the task of a move. Returns whether the leader learns that the move can be completed.
+    /// Stores the volume and restores the task of a move. Returns whether the leader learns that the move can
+    /// be completed.
     fn store(&mut self, mover: &Mover, writes: u64, source: Participant, target: Participant) -> bool {
-        let (Move { route, task, volume }, node) = (&mover.what, target.0);
+        let Move { route, task, volume } = &mover.what;
+        let node = target.0;
         self.nodes[node].incarnation == target.1
             && volume.as_ref().is_none_or(|name| self.store_copy(node, name, route.number, writes))
             && task.is_none_or(|task| {

@@ -121,7 +121,8 @@ impl NetworkQuality {
     };
 }
 
-/// Returns the shortest round trip between the machines of a run. In every fifth run, they are far from each other.
+/// Returns the shortest round trip between the machines of a run. In every fifth run, they are far from each
+/// other.
 #[must_use]
 pub fn choose_round_trip(seed: u64) -> Micros {
     match seed % 15 {

@@ -1,5 +1,5 @@
-//! Simulated node. Its containers survive a restart of the agent, but not one of the machine. As in the real agent,
-//! `wharf_agent::tasks::next_step` decides on the next step of each task.
+//! Simulated node. Its containers survive a restart of the agent, but not one of the machine. As in the real
+//! agent, `wharf_agent::tasks::next_step` decides on the next step of each task.
 
 mod database;
 
@@ -141,8 +141,8 @@ pub struct NodeMachine {
     pub prepared: BTreeSet<TaskId>,
     /// Data of the volumes that move, by name.
     pub volumes: BTreeMap<String, VolumeCopy>,
-    /// True after a restart of the machine until the agent gets its assignment. It starts no container until then,
-    /// because other nodes may have its tasks by now.
+    /// True after a restart of the machine until the agent gets its assignment. It starts no container until
+    /// then, because other nodes may have its tasks by now.
     pub awaits_assignment: bool,
     /// Events that wait while the machine is paused, or `None` if it is not paused.
     pub paused_events: Option<Vec<Event>>,
@@ -154,8 +154,8 @@ impl NodeMachine {
         self.containers.iter().filter(|(_, container)| container.exit_code.is_none()).map(|(id, _)| *id)
     }
 
-    /// Returns what a starting agent finds for `next_step`: stored tasks and statuses, containers, and prepared
-    /// resources.
+    /// Returns what a starting agent finds for `next_step`: stored tasks and statuses, containers, and
+    /// prepared resources.
     fn observe_tasks(&self) -> BTreeMap<TaskId, Observed> {
         let data = self.disk.load();
         let mut observed: BTreeMap<TaskId, Observed> = BTreeMap::new();
@@ -176,7 +176,8 @@ impl NodeMachine {
         }
         for id in &self.prepared {
             let task = observed.entry(*id).or_insert(Observed::EMPTY);
-            (task.has_leftovers, task.is_prepared) = (true, true);
+            task.has_leftovers = true;
+            task.is_prepared = true;
         }
         observed
     }
@@ -314,7 +315,8 @@ impl World {
         self.report_status(node, task, Status { exit, ..Status::new(state, "") });
     }
 
-    /// Stores a new status of a task and adds it to the reports for the controller, with the time of the machine.
+    /// Stores a new status of a task and adds it to the reports for the controller, with the time of the
+    /// machine.
     pub fn report_status(&mut self, node: usize, task: TaskId, status: Status) {
         let state = status.state;
         let at = self.nodes[node].clock.wall_time(self.now).0;

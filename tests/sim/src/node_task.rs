@@ -69,7 +69,8 @@ impl NodeTask {
         self.has_volume(name) && self.desired() <= Some(DesiredState::Running)
     }
 
-    /// Returns whether the task has not ended and may use a volume. The volumes of a task that is not assigned are unknown.
+    /// Returns whether the task has not ended and may use a volume. The volumes of a task that is not
+    /// assigned are unknown.
     #[must_use]
     pub fn may_use_volume(&self, name: &str) -> bool {
         (self.assignment.is_none() || self.has_volume(name))
@@ -91,8 +92,8 @@ impl World {
         }
     }
 
-    /// Returns whether the agent takes a step now. It starts nothing while its machine shuts down, nor before it gets its
-    /// assignment after that, nor a task that may run on its new node already.
+    /// Returns whether the agent takes a step now. It starts nothing while its machine shuts down, nor before
+    /// it gets its assignment after that, nor a task that may run on its new node already.
     fn may_take(&self, node: usize, step: Step, is_moving: bool) -> bool {
         let machine = &self.nodes[node];
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
@@ -284,7 +285,8 @@ impl World {
         }
     }
 
-    /// Simulates that the program of the container with this number exits. The agent notices it a little later.
+    /// Simulates that the program of the container with this number exits. The agent notices it a little
+    /// later.
     pub fn exit_container(&mut self, node: usize, task: TaskId, number: u64, exit_code: i32) {
         let container = self.nodes[node].containers.get(&task);
         if container.is_some_and(|container| container.number == number && container.standstill.is_none()) {

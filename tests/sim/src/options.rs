@@ -73,8 +73,8 @@ impl Options {
         let message_bytes = choose(rng, &[200, 4_000, 256_000]);
         let cache_bytes = choose(rng, &[500, 20_000, 4 << 20]);
         let level = if rng.chance(0.7) { Level::NEWEST } else { Level::FIRST };
-        // Results of requests are kept for a limited time. Only the newest level tolerates clocks that differ by more
-        // than this time.
+        // Results of requests are kept for a limited time. Only the newest level tolerates clocks that differ
+        // by more than this time.
         let max_clock_offsets = if level == Level::NEWEST {
             &[0, 100, 5_000, 120_000, 1_200_000][..]
         } else {

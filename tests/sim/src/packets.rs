@@ -1,4 +1,5 @@
-//! Packets between machines: sends them over the simulated network, delivers them, and describes them in the trace.
+//! Packets between machines: sends them over the simulated network, delivers them, and describes them in the
+//! trace.
 
 use super::{
     net::{Call, Machine, Packet},

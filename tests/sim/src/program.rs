@@ -7,7 +7,8 @@ use super::{
 };
 use wharf_cluster::model::ContainerSpec;
 
-/// First word of the command of a container that completes. The second word of each command is the service's name.
+/// First word of the command of a container that completes. The second word of each command is the service's
+/// name.
 pub const JOB_COMMAND: &str = "work";
 
 /// Program of a container.

@@ -1,5 +1,5 @@
-//! Simulates a cluster with the random numbers of one seed: first with faults, then without. At the end, the cluster
-//! must have converged.
+//! Simulates a cluster with the random numbers of one seed: first with faults, then without. At the end, the
+//! cluster must have converged.
 
 use super::{
     checks::{Check, Violation},

@@ -61,7 +61,8 @@ fn run_for(world: &mut World, seconds: u64) {
 }
 
 /// Lets a node join while the leader is paused, and then connect to that leader first, which does not know
-/// yet that it was replaced. This leader must not reject the node as removed. Returns the violated rule, if any.
+/// yet that it was replaced. This leader must not reject the node as removed. Returns the violated rule, if
+/// any.
 ///
 /// # Panics
 /// If the situation does not arise.
@@ -69,7 +70,8 @@ fn run_for(world: &mut World, seconds: u64) {
 pub fn run_deposed_leader_scenario() -> Option<Violation> {
     let mut world = start_cluster(2);
     let deposed = world.leader()?;
-    let (deposed_machine, newcomer) = (Machine::Controller(deposed), world.new_node());
+    let deposed_machine = Machine::Controller(deposed);
+    let newcomer = world.new_node();
     // The leader and the new node reach each other, but not the other two controllers.
     for other in (0..3).filter(|other| *other != deposed).map(Machine::Controller) {
         for machine in [deposed_machine, Machine::Node(newcomer)] {
@@ -77,15 +79,16 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
             world.net.disconnect(other, machine);
         }
     }
-    // While the previous leader is paused, the other controllers elect a leader, which registers the node. A client sends
-    // the join request, because the node cannot reach the new leader.
+    // While the previous leader is paused, the other controllers elect a leader, which registers the node. A
+    // client sends the join request, because the node cannot reach the new leader.
     world.controllers[deposed].paused_events = Some(Vec::new());
     world.queue_operation(Operation::JoinNode(newcomer));
     run_for(&mut world, 60);
     let address = world.controllers[deposed].address.clone();
     let agent = world.nodes[newcomer].agent.as_mut().expect("the node has joined");
     agent.addresses = [address].into();
-    // Wait until the current session ends and the next one starts. Its first message waits at the paused leader.
+    // Wait until the current session ends and the next one starts. Its first message waits at the paused
+    // leader.
     let has_session =
         |world: &World| world.nodes[newcomer].agent.as_ref().is_some_and(|agent| agent.session.is_some());
     while has_session(&world) {
@@ -100,7 +103,8 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
     world.violation
 }
 
-/// Starts the leader's loops again twice in one term, as failed proposals do. Returns the violated rule, if any.
+/// Starts the leader's loops again twice in one term, as failed proposals do. Returns the violated rule, if
+/// any.
 ///
 /// # Panics
 /// If the cluster has no leader.

@@ -1,6 +1,7 @@
-//! Session of a simulated agent over a simulated stream. It uses the real messages and the real order of assignments.
-//! The assignment is the list of tasks that the controllers have given to the node. Each version of the assignment has a
-//! generation: the term of the leader, the number of the session and the sequence number of the change.
+//! Session of a simulated agent over a simulated stream. It uses the real messages and the real order of
+//! assignments. The assignment is the list of tasks that the controllers have given to the node. Each version
+//! of the assignment has a generation: the term of the leader, the number of the session and the sequence
+//! number of the change.
 
 mod assignment;
 
@@ -59,8 +60,8 @@ pub struct Session {
 enum SessionEnd {
     /// Connect to the leader at this address, or to the next known controller if it is empty.
     Redirected(String),
-    /// Reconnect to the same controller: a change of the assignment did not follow the previous one. A new session starts
-    /// with the full assignment.
+    /// Reconnect to the same controller: a change of the assignment did not follow the previous one. A new
+    /// session starts with the full assignment.
     Retry,
     /// The node was removed from the cluster.
     Removed,
@@ -105,7 +106,8 @@ impl World {
         self.send_in_session(node, agent_message::Message::Description(description));
     }
 
-    /// Sends a message in the session of an agent. Without one, the next session begins with the current state.
+    /// Sends a message in the session of an agent. Without one, the next session begins with the current
+    /// state.
     pub fn send_in_session(&mut self, node: usize, message: agent_message::Message) {
         let session = self.nodes[node].agent.as_ref().and_then(|agent| agent.session.as_ref());
         if let Some(stream) =
@@ -167,7 +169,8 @@ impl World {
 
     /// Sends a heartbeat. Ends the session if the controller has not sent anything for too long.
     pub fn send_heartbeat(&mut self, node: usize, stream: u64) {
-        let (now, clock) = (self.now, self.nodes[node].clock);
+        let now = self.now;
+        let clock = self.nodes[node].clock;
         let Some(agent) = self.nodes[node].agent.as_mut() else { return };
         let Some(session) = agent.session.as_mut().filter(|session| session.stream == stream) else { return };
         // While a change is being stored, received frames are not handled.
@@ -238,12 +241,14 @@ impl World {
             Message::Welcome(_) => Err(SessionEnd::Failed),
             // Simulated agents have no kernel to update, so they acknowledge the network update at once.
             Message::NetworkNews(news) => {
-                let (stream, sequence) = (session.stream, news.sequence);
+                let stream = session.stream;
+                let sequence = news.sequence;
                 let followed = agent_message::Message::NetworkNewsFollowed(NetworkNewsFollowed { sequence });
                 self.send_to_controller(stream, followed);
                 Ok(())
             }
-            // Simulated agents stop tasks at once, instead of waiting until no node sends them new connections.
+            // Simulated agents stop tasks at once, instead of waiting until no node sends them new
+            // connections.
             Message::TasksReleased(_) => Ok(()),
             Message::RemoveVolumes(request) => {
                 self.remove_volumes(node, request);
@@ -266,7 +271,8 @@ impl World {
         let position =
             Position::start(welcome.term, welcome.session, &agent.held).map_err(|_| SessionEnd::Failed)?;
         agent.reports.mark_all_unsent();
-        (agent.failed_sessions, agent.redirects) = (0, 0);
+        agent.failed_sessions = 0;
+        agent.redirects = 0;
         let Some(session) = agent.session.as_mut() else { return Ok(()) };
         session.position = Some(position);
         // The real agent has the same lower limits.
@@ -295,7 +301,8 @@ impl World {
         }
     }
 
-    /// Ends the session and schedules the next one. The machine of a removed node joins again as a new node instead.
+    /// Ends the session and schedules the next one. The machine of a removed node joins again as a new node
+    /// instead.
     fn end_session(&mut self, node: usize, end: &SessionEnd) {
         trace!(self, "agent {node}: the session ends: {end:?}");
         let Some(agent) = self.nodes[node].agent.as_mut() else { return };

@@ -27,7 +27,8 @@ use wharf_testkit::MemStore;
 const FIRST_CONTROLLER_ID: u64 = 1;
 
 impl World {
-    /// Creates the machines and queues their join requests. The first client, the operator, sends these requests.
+    /// Creates the machines and queues their join requests. The first client, the operator, sends these
+    /// requests.
     pub fn set_up(&mut self) {
         self.clients.push(Client::new_operator());
         for client in 1..=self.options.clients {

@@ -1,6 +1,6 @@
 //! Status exchange between controllers, about once per second. Controllers compare their clocks, and report
-//! agents that were redirected to the leader although the leader receives no messages from these agents. The real
-//! code makes all decisions.
+//! agents that were redirected to the leader although the leader receives no messages from these agents. The
+//! real code makes all decisions.
 
 use super::{
     controller::ControllerEvent,
@@ -16,7 +16,8 @@ impl World {
     pub fn exchange_status(&mut self, controller: usize) {
         let now = self.epoch + Duration::from_micros(self.now);
         for other in 0..self.controllers.len() {
-            let (own_machine, peer) = (Machine::Controller(controller), Machine::Controller(other));
+            let own_machine = Machine::Controller(controller);
+            let peer = Machine::Controller(other);
             let machine = &self.controllers[other];
             let is_responding_peer = other != controller && machine.paused_events.is_none();
             if !is_responding_peer

@@ -1,6 +1,7 @@
 //! Streams of agents' sessions. Each has two lanes that deliver frames in order. Frames wait while the
-//! network is disconnected or loses them, until a timeout breaks the stream. So an agent can receive old messages of a
-//! controller. Frames are sent again as Linux does it, and the kernel of a paused machine acknowledges them.
+//! network is disconnected or loses them, until a timeout breaks the stream. So an agent can receive old
+//! messages of a controller. Frames are sent again as Linux does it, and the kernel of a paused machine
+//! acknowledges them.
 
 use super::{
     controller::ControllerEvent,
@@ -69,7 +70,8 @@ pub struct Stream {
     pub identity: NodeId,
     /// Index of the controller's machine.
     pub controller: usize,
-    /// Incarnation of the agent that opened the stream: a number that changes whenever the agent starts or stops.
+    /// Incarnation of the agent that opened the stream: a number that changes whenever the agent starts or
+    /// stops.
     pub node_incarnation: u64,
     /// Incarnation of the controller that accepted it, or `None` before the first frame.
     pub controller_incarnation: Option<u64>,
@@ -101,7 +103,8 @@ impl Stream {
     /// Returns the sender and the receiver of a lane.
     #[must_use]
     pub fn ends(&self, lane: Lane) -> (Machine, Machine) {
-        let (controller, node) = (Machine::Controller(self.controller), Machine::Node(self.node));
+        let controller = Machine::Controller(self.controller);
+        let node = Machine::Node(self.node);
         match lane {
             Lane::ToController => (node, controller),
             Lane::ToNode => (controller, node),
@@ -168,10 +171,12 @@ impl World {
         self.transmit_frames(number, lane);
     }
 
-    /// Delivers the waiting frames of a lane, or schedules the next attempt. Breaks the stream after its timeout.
+    /// Delivers the waiting frames of a lane, or schedules the next attempt. Breaks the stream after its
+    /// timeout.
     fn transmit_frames(&mut self, number: u64, lane: Lane) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
-        let ((from, to), timeout) = (stream.ends(lane), stream.timeout);
+        let (from, to) = stream.ends(lane);
+        let timeout = stream.timeout;
         // Either a message to an agent or its acknowledgement can be lost.
         let packets = if lane == Lane::ToNode { 2 } else { 1 };
         let is_lost = (0..packets).any(|_| self.rng.chance(self.net.quality.loss_probability));
@@ -196,8 +201,10 @@ impl World {
     /// Removes a stream. Both ends notice this after a while.
     fn break_stream(&mut self, number: u64) {
         let Some(stream) = self.streams.remove(&number) else { return };
-        let (controller, node) = (stream.controller, stream.node);
-        let (incarnation, node_incarnation) = (stream.controller_incarnation, stream.node_incarnation);
+        let controller = stream.controller;
+        let node = stream.node;
+        let incarnation = stream.controller_incarnation;
+        let node_incarnation = stream.node_incarnation;
         // A controller that has received no frame does not know the stream.
         if let Some(incarnation) = incarnation.filter(|_| stream.controller_open) {
             let time = self.now + self.rng.exponential(500 * MILLI);
@@ -211,11 +218,12 @@ impl World {
         }
     }
 
-    /// Gives a frame to its receiver. If the process that opened or accepted the stream has stopped, the sender notices
-    /// this instead.
+    /// Gives a frame to its receiver. If the process that opened or accepted the stream has stopped, the
+    /// sender notices this instead.
     pub(super) fn deliver_frame(&mut self, number: u64, lane: Lane, frame: Frame) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
-        let (controller, node) = (stream.controller, stream.node);
+        let controller = stream.controller;
+        let node = stream.node;
         match lane {
             Lane::ToController => {
                 let is_running = self.controllers[controller].process.is_some();

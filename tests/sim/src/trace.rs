@@ -1,5 +1,5 @@
-//! Trace of a simulated run: a line for each message, decision and fault. The trace does not affect the run, so a
-//! failed seed can be repeated to record it.
+//! Trace of a simulated run: a line for each message, decision and fault. The trace does not affect the run,
+//! so a failed seed can be repeated to record it.
 
 use super::time::{MILLI, Micros, SECOND};
 use std::{collections::VecDeque, fmt::Arguments};
@@ -41,7 +41,9 @@ impl Trace {
         if !self.is_on() {
             return;
         }
-        let (seconds, millis, micros) = (now / SECOND, now / MILLI % 1000, now % MILLI);
+        let seconds = now / SECOND;
+        let millis = now / MILLI % 1000;
+        let micros = now % MILLI;
         let line = format!("{seconds:>4}.{millis:03}.{micros:03} #{event} {message}");
         match self.mode {
             TraceMode::Off => {}

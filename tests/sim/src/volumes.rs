@@ -51,7 +51,8 @@ impl World {
         for (name, number) in request.names.into_iter().map(|name| (name, None)).chain(of_moves) {
             let machine = &mut self.nodes[node];
             if let Some(agent) = &mut machine.agent {
-                // As the real agent, this one keeps the volumes of tasks that are to run, and does not confirm them.
+                // As the real agent, this one keeps the volumes of tasks that are to run, and does not
+                // confirm them.
                 if agent.tasks.values().any(|task| task.wants_volume(&name)) {
                     continue;
                 }

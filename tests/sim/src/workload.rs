@@ -73,8 +73,9 @@ pub(super) fn declare_volumes(stack: &str) -> BTreeMap<String, VolumeSpec> {
     BTreeMap::from([(format!("{stack}_{SHARED_VOLUME}"), shared)])
 }
 
-/// Draws the settings of the service with this index in [`SERVICES`]. Values that are listed several times are more
-/// likely. Containers with an image `bad…` fail, those with `job…` complete, and all others keep running.
+/// Draws the settings of the service with this index in [`SERVICES`]. Values that are listed several times
+/// are more likely. Containers with an image `bad…` fail, those with `job…` complete, and all others keep
+/// running.
 fn choose_service_spec(rng: &mut Rng, stack: &str, service: usize) -> ServiceSpec {
     let images: &[&str] =
         if service < 3 { &["web:1", "web:2", "web:3", "web:4", "bad:1"] } else { &["job:1", "job:2"] };
@@ -150,7 +151,8 @@ fn add_schedule_or_volume(rng: &mut Rng, stack: &str, name: &str, spec: &mut Ser
     if name == "api" {
         let kind =
             MountKind::Volume { name: Some(format!("{stack}{MOVED_VOLUME}")), nocopy: false, subpath: None };
-        // Other data would keep the tasks on the old node, and a move is refused for tasks that are not restarted.
+        // Other data would keep the tasks on the old node, and a move is refused for tasks that are not
+        // restarted.
         template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
         template.restart.condition = RestartCondition::Any;
     }
@@ -222,8 +224,8 @@ impl World {
         Operation::Command(Box::new(command))
     }
 
-    /// Returns a command that moves a random task to another node, usually with its memory. Without a task that can move, it
-    /// applies a stack.
+    /// Returns a command that moves a random task to another node, usually with its memory. Without a task
+    /// that can move, it applies a stack.
     fn choose_task_move(&mut self, stack: &str) -> Command {
         let state = self.checks.history.latest_state().cloned().unwrap_or_default();
         let running = state.tasks().filter(|task| task.status.state == TaskState::Running);

@@ -1,5 +1,5 @@
-//! State of a simulated cluster: all machines, packets in transit and pending events. A run handles one event after the
-//! other.
+//! State of a simulated cluster: all machines, packets in transit and pending events. A run handles one event
+//! after the other.
 
 use super::{
     checks::{Check, Checked, Checks, Violation},

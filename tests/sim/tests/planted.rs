@@ -56,8 +56,8 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
     }
 }
 
-/// Returns the seed with which the search starts. After changes of the simulation, another seed may find the bug
-/// sooner. `WHARF_SIM_FIRST` replaces this seed, to look for a better one.
+/// Returns the seed with which the search starts. After changes of the simulation, another seed may find the
+/// bug sooner. `WHARF_SIM_FIRST` replaces this seed, to look for a better one.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::StoppedWithoutReplacement | Bug::RequestsForgotten => 4,

@@ -15,8 +15,8 @@ impl Cluster {
         self.spawn_agent_with_options(index, "", &self.controller_addresses(), options);
     }
 
-    /// Starts an agent with these addresses of controllers. `token` is its join token, or empty if it has joined
-    /// before.
+    /// Starts an agent with these addresses of controllers. `token` is its join token, or empty if it has
+    /// joined before.
     fn spawn_agent(&mut self, index: usize, token: &str, controllers: &[String]) {
         let address = self.agents[index].host.address.clone();
         self.spawn_agent_with_options(index, token, controllers, &["--advertise", &address]);

@@ -1,11 +1,12 @@
-//! End of a test cluster: stops the programs and deletes everything that they have created. If the test has failed, the
-//! end of each log is printed first.
+//! End of a test cluster: stops the programs and deletes everything that they have created. If the test has
+//! failed, the end of each log is printed first.
 
 use super::{Cluster, Member};
 use nix::mount::{MntFlags, umount2};
 use std::process::{Child, Stdio};
 
-/// Number of lines that a failed test prints of each log, unless `WHARF_TEST_LOG_LINES` contains another number.
+/// Number of lines that a failed test prints of each log, unless `WHARF_TEST_LOG_LINES` contains another
+/// number.
 const DEFAULT_LOG_LINES: usize = 25;
 
 impl Drop for Cluster {
@@ -63,7 +64,8 @@ impl Cluster {
 
     /// Unmounts the separate disks of the members.
     fn unmount_disks(&self) {
-        let (controllers, agents) = (self.options.controller_disk_size, self.options.agent_disk_size);
+        let controllers = self.options.controller_disk_size;
+        let agents = self.options.agent_disk_size;
         let disks = [(&self.controllers, controllers), (&self.agents, agents)];
         for (members, _) in disks.iter().filter(|(_, size)| size.is_some()) {
             for path in members.iter().map(|member| self.path(&member.name)) {

@@ -28,8 +28,8 @@ impl Cluster {
         command
     }
 
-    /// Returns a command that runs a script in the directory `tests` on the client's host, with the Python that has Playwright and the
-    /// messages of OpenTelemetry. The script finds the client in `WHARF`.
+    /// Returns a command that runs a script in the directory `tests` on the client's host, with the Python
+    /// that has Playwright and the messages of OpenTelemetry. The script finds the client in `WHARF`.
     ///
     /// # Panics
     /// If that Python is not installed.

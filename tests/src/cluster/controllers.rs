@@ -9,8 +9,8 @@ use std::{
 };
 
 impl Cluster {
-    /// Starts a controller. `mode_args` are the arguments that create a cluster or join one, `env` are additional
-    /// environment variables.
+    /// Starts a controller. `mode_args` are the arguments that create a cluster or join one, `env` are
+    /// additional environment variables.
     pub(crate) fn spawn_controller(&mut self, index: usize, mode_args: &[String], env: &[(&str, &str)]) {
         let member = &self.controllers[index];
         let mut args = mode_args.to_vec();
@@ -35,8 +35,8 @@ impl Cluster {
         self.controllers[index].process = Some(process);
     }
 
-    /// Starts a controller that has run before, with the arguments of its first start. It continues with its data and
-    /// ignores `--bootstrap` and `--join`.
+    /// Starts a controller that has run before, with the arguments of its first start. It continues with its
+    /// data and ignores `--bootstrap` and `--join`.
     pub fn start_controller(&mut self, index: usize) {
         self.start_controller_with_env(index, &[]);
     }
@@ -107,8 +107,8 @@ impl Cluster {
         syscall: &str,
         nth: usize,
     ) -> Output {
-        let (trace, kill) =
-            (format!("--trace={syscall}"), format!("--inject={syscall}:signal=SIGKILL:when={nth}"));
+        let trace = format!("--trace={syscall}");
+        let kill = format!("--inject={syscall}:signal=SIGKILL:when={nth}");
         let strace = ["strace", "--follow-forks", "--output=/dev/null", &trace, &kill];
         self.run_recovery(&strace, index, args)
     }
@@ -187,7 +187,8 @@ impl Cluster {
         &self.controllers[index].host
     }
 
-    /// Requests a path at a controller's port for metrics, with a token unless it is empty. Returns the status and the body.
+    /// Requests a path at a controller's port for metrics, with a token unless it is empty. Returns the
+    /// status and the body.
     ///
     /// # Panics
     /// If curl cannot be run.

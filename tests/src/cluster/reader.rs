@@ -1,5 +1,5 @@
-//! Reads objects through an open connection. Tests poll tasks and nodes very often, and a start of `wharf` for each poll would need as
-//! much processor time as the cluster under test.
+//! Reads objects through an open connection. Tests poll tasks and nodes very often, and a start of `wharf`
+//! for each poll would need as much processor time as the cluster under test.
 
 use std::{
     path::PathBuf,
@@ -17,8 +17,8 @@ use crate::host::Host;
 /// Longest wait for an answer. `wharf` then takes over, with its own timeouts and messages.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connection with the current context of the client. It is opened at the first read, and again after a failure or a change of the
-/// context.
+/// Connection with the current context of the client. It is opened at the first read, and again after a
+/// failure or a change of the context.
 #[derive(Default)]
 pub(crate) struct Reader(Mutex<Option<Connection>>);
 

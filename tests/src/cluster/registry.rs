@@ -5,15 +5,16 @@ use crate::{host::Host, process::Process, wait::wait_for};
 use std::fs;
 
 impl Cluster {
-    /// Starts the registry with a join token, and waits until it responds. It logs every request, because tests read
-    /// them.
+    /// Starts the registry with a join token, and waits until it responds. It logs every request, because
+    /// tests read them.
     pub(super) fn start_registry(&mut self, token: &str) {
         let process = self.run_registry(&self.registry.host, "registry", token, &[]);
         self.registry.process = Some(process);
         wait_for("the registry responds", 30, || self.run(&["image", "ls"]).status.success().then_some(()));
     }
 
-    /// Starts an empty registry on a host with this last number of its address. It has its own log and data, by its name.
+    /// Starts an empty registry on a host with this last number of its address. It has its own log and data,
+    /// by its name.
     #[must_use]
     pub fn start_other_registry(&self, name: &str, last: u8) -> (Host, Process) {
         let host = self.add_host(name, last);

@@ -1,5 +1,6 @@
-//! Checks histories for linearizability. A history contains the operations of test clients on registers, which are objects
-//! of a cluster. Registers are checked separately, because a history is linearizable if the history of every register is.
+//! Checks histories for linearizability. A history contains the operations of test clients on registers,
+//! which are objects of a cluster. Registers are checked separately, because a history is linearizable if the
+//! history of every register is.
 
 mod prepare;
 
@@ -34,8 +35,8 @@ pub enum Verdict {
 
 impl PreparedHistory {
     fn check(&self) -> Verdict {
-        // The first search assumes that writes without a known result did not happen. A second search considers
-        // them if the first one finds no order.
+        // The first search assumes that writes without a known result did not happen. A second search
+        // considers them if the first one finds no order.
         match search_order(&self.completed, &[]) {
             Verdict::Violated(_) if !self.uncertain_writes.is_empty() => {
                 search_order(&self.completed, &self.uncertain_writes)
@@ -119,8 +120,8 @@ enum Edge {
     Return,
 }
 
-/// Creates stateright's tester from calls and returns, ordered by time. With each operation comes the version that it
-/// created, if a client has seen that version.
+/// Creates stateright's tester from calls and returns, ordered by time. With each operation comes the version
+/// that it created, if a client has seen that version.
 fn create_tester(
     completed: &[ObservedOperation],
     uncertain_writes: &[ObservedOperation],
@@ -137,8 +138,8 @@ fn create_tester(
     // concurrent, which allows more orders.
     edges.sort_unstable();
     let mut tester = LinearizabilityTester::new(Register::new(MAX_STEPS));
-    // `prepare_history` can set the end of an uncertain write to a time at which its client had already continued. So
-    // operations get new thread numbers.
+    // `prepare_history` can set the end of an uncertain write to a time at which its client had already
+    // continued. So operations get new thread numbers.
     let mut threads: BTreeMap<usize, usize> = BTreeMap::new();
     let mut idle: Vec<usize> = Vec::new();
     let mut next = 0;
@@ -152,7 +153,8 @@ fn create_tester(
                 threads.insert(id, thread);
                 let (operation, version) =
                     completed.get(id).unwrap_or_else(|| &uncertain_writes[id - completed.len()]);
-                let (call, version) = (operation.call, *version);
+                let call = operation.call;
+                let version = *version;
                 tester.on_invoke(thread, Step { id, call, version }).expect("a thread calls when it is idle");
             }
             Edge::Return => {

@@ -1,5 +1,5 @@
-//! Client of the linearizability tests. It uses each stack as a register: a variable that clients read, write, or replace
-//! if it still has an expected version.
+//! Client of the linearizability tests. It uses each stack as a register: a variable that clients read,
+//! write, or replace if it still has an expected version.
 
 use super::history::{Call, Outcome};
 use std::{collections::BTreeMap, time::Duration};
@@ -158,8 +158,8 @@ impl Client {
     }
 }
 
-/// Returns whether an attempt certainly changed nothing: it was rejected before anything was proposed, or it was
-/// never sent, because no connection could be opened or a certificate was rejected.
+/// Returns whether an attempt certainly changed nothing: it was rejected before anything was proposed, or it
+/// was never sent, because no connection could be opened or a certificate was rejected.
 fn has_changed_nothing(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted || explain(status).is_some()
 }

@@ -65,8 +65,8 @@ impl Fault {
             Fault::SlowDisk(index) | Fault::FailDisk(index) => Some(*index),
             _ => None,
         };
-        // Replacing a controller needs the others. A demotion cannot be the second fault: the second one ends while the
-        // first is still active, and then waits for a promotion, which the first could prevent.
+        // Replacing a controller needs the others. A demotion cannot be the second fault: the second one ends
+        // while the first is still active, and then waits for a promotion, which the first could prevent.
         let is_exclusive = |fault: &Fault| matches!(fault, Fault::Replace(_));
         if is_exclusive(self) || is_exclusive(other) || matches!(self, Fault::Demote(_)) {
             return true;
@@ -142,7 +142,8 @@ impl Fault {
             }
             Fault::DisconnectHost(index) => cluster.controller_host(*index).reconnect(),
             Fault::Demote(index) => cluster.promote_controller(*index),
-            // The first two end when their `ActiveFault` is dropped. The others are complete when `start` returns.
+            // The first two end when their `ActiveFault` is dropped. The others are complete when `start`
+            // returns.
             Fault::LimitCpu(_) | Fault::SlowDisk(_) | Fault::Transfer(_) | Fault::Replace(_) => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Generator of faults for a test, which is usually called a nemesis. A seed selects the faults, one after another
-//! and sometimes two at the same time.
+//! Generator of faults for a test, which is usually called a nemesis. A seed selects the faults, one after
+//! another and sometimes two at the same time.
 
 use super::fault::Fault;
 use crate::{Cluster, Direction};
@@ -65,8 +65,10 @@ impl Nemesis {
         let second = (self.random.u8(..3) == 0)
             .then(|| self.next_fault(leader))
             .filter(|second| !second.excludes(&first));
-        let (between, duration) = (self.random_duration(50, 1500), self.random_duration(300, 3500));
-        // Dropping one of these values detaches strace or removes a CPU limit. `Fault::end` ends everything else.
+        let between = self.random_duration(50, 1500);
+        let duration = self.random_duration(300, 3500);
+        // Dropping one of these values detaches strace or removes a CPU limit. `Fault::end` ends everything
+        // else.
         let mut active = vec![first.start(cluster)];
         if let Some(second) = &second {
             sleep(between);

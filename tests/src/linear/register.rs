@@ -1,5 +1,5 @@
-//! Specification of a register: its behaviour when operations happen one after another. The library stateright
-//! searches for an order of the concurrent operations in a recorded history that agrees with it.
+//! Specification of a register: its behaviour when operations happen one after another. The library
+//! stateright searches for an order of the concurrent operations in a recorded history that agrees with it.
 
 use stateright::semantics::SequentialSpec;
 use std::{
@@ -59,7 +59,8 @@ impl Value {
     }
 }
 
-/// Panic payload that ends a search at its maximum number of steps. stateright has no other way to stop a search.
+/// Panic payload that ends a search at its maximum number of steps. stateright has no other way to stop a
+/// search.
 pub(super) struct StepLimitReached;
 
 /// State shared by all branches of the search.
@@ -139,16 +140,16 @@ impl SequentialSpec for Register {
             },
             Call::Cas { expected, .. } if self.value.version != Some(expected) => Outcome::Conflict,
             Call::Write { value } | Call::Cas { value, .. } => {
-                // This fails if a later version was observed before. Then no read can find the version of this operation any
-                // more, and the search rejects the order when it gets to such a read.
+                // This fails if a later version was observed before. Then no read can find the version of
+                // this operation any more, and the search rejects the order when it gets to such a read.
                 self.value.set(value, step.version);
                 Outcome::Unknown
             }
         }
     }
 
-    /// Applies an operation with a known result. Returns false if it cannot have this result now, or if the search
-    /// has reached the same configuration before.
+    /// Applies an operation with a known result. Returns false if it cannot have this result now, or if the
+    /// search has reached the same configuration before.
     fn is_valid_step(&mut self, step: &Step, outcome: &Outcome) -> bool {
         self.count_step();
         if !self.value.apply(step, outcome) {

@@ -1,5 +1,5 @@
-//! Concurrent clients that read and write registers until they are stopped. They run on the cluster's client host. A
-//! register is a stack with one volume, whose label is the register's value.
+//! Concurrent clients that read and write registers until they are stopped. They run on the cluster's client
+//! host. A register is a stack with one volume, whose label is the register's value.
 
 use super::{
     client::{Client, Consistency, Route},
@@ -158,7 +158,8 @@ async fn run_client(shared: &Shared, mut client: Client) {
     while !shared.stop.load(Ordering::Relaxed) {
         let now = shared.operation_count.fetch_add(1, Ordering::Relaxed) / OPERATIONS_PER_KEY;
         if now != key {
-            (key, last_version) = (now, 0);
+            key = now;
+            last_version = 0;
         }
         let value = || shared.next_value.fetch_add(1, Ordering::Relaxed);
         let call = match fastrand::u8(..100) {
@@ -169,8 +170,8 @@ async fn run_client(shared: &Shared, mut client: Client) {
         let outcome = shared.operate(&mut client, number, shared.key(key), call).await;
         match outcome {
             Outcome::Read { version, .. } | Outcome::Done { version } => last_version = version,
-            // The cluster may still execute the operation. A client must not have two operations in progress, so this
-            // one continues under another number.
+            // The cluster may still execute the operation. A client must not have two operations in progress,
+            // so this one continues under another number.
             Outcome::Unknown => number = shared.next_client.fetch_add(1, Ordering::Relaxed),
             Outcome::Conflict | Outcome::Failed => {}
         }

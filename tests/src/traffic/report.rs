@@ -7,8 +7,9 @@ use std::{
     io::Write as _,
 };
 
-/// Longest time in milliseconds for an error that the client gets at once. A packet that meets a change of the rules is repeated
-/// after a second, and a busy machine adds two more. An application that gets no answer waits for at least five seconds.
+/// Longest time in milliseconds for an error that the client gets at once. A packet that meets a change of
+/// the rules is repeated after a second, and a busy machine adds two more. An application that gets no answer
+/// waits for at least five seconds.
 const AT_ONCE: u64 = 4_500;
 
 /// Period in which requests may fail, and why.
@@ -89,13 +90,14 @@ pub fn print_report(scenarios: &[Scenario], requests: &[Request]) -> Vec<Request
     unexplained
 }
 
-/// Returns the outage that explains a failed request. The request may have started just before the scenario of this outage.
+/// Returns the outage that explains a failed request. The request may have started just before the scenario
+/// of this outage.
 fn find_outage<'a>(scenarios: &'a [Scenario], request: &Request) -> Option<&'a Outage> {
     scenarios.iter().flat_map(|scenario| &scenario.outages).find(|outage| outage.explains(request))
 }
 
-/// Returns the longest time in milliseconds that a client waited for its next successful request. Nodes that were off do not
-/// count.
+/// Returns the longest time in milliseconds that a client waited for its next successful request. Nodes that
+/// were off do not count.
 fn find_longest_pause(scenario: &Scenario, requests: &[&Request], kind: Kind) -> u64 {
     let nodes_off: BTreeSet<usize> = scenario.outages.iter().filter_map(|outage| outage.node).collect();
     let mut last_success: BTreeMap<usize, u64> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Users with roles on a real cluster: every call with every role, what they see, their containers' sockets, and their removal.
+//! Users with roles on a real cluster: every call with every role, what they see, their containers' sockets,
+//! and their removal.
 
 #![allow(clippy::unwrap_used, reason = "the whole file is a test; clippy only sees that of test functions")]
 
@@ -134,10 +135,8 @@ fn check_visibility(cluster: &Cluster) {
 
 /// Containers have the rights of their creator, unless a label reduces them.
 fn check_sockets(cluster: &Cluster, user: &Docker<'_>, image: &str) {
-    let (admin, socket) = (
-        cluster.docker(),
-        "-v /var/run/docker.sock:/var/run/docker.sock --stop-signal KILL --entrypoint sleep",
-    );
+    let admin = cluster.docker();
+    let socket = "-v /var/run/docker.sock:/var/run/docker.sock --stop-signal KILL --entrypoint sleep";
     admin.run_ok(&split(&format!("run -d --name full -l wharf.stack=shop {socket} {image} 1h")));
     admin.run_ok(&split(&format!("run -d --name proxy -l wharf.role=view {socket} {image} 1h")));
     user.run_ok(&split(&format!("run -d --name runner {socket} {image} 1h")));
@@ -205,7 +204,8 @@ fn check_quota(cluster: &Cluster) {
     cluster.run_ok(&split("quota rm team"));
 }
 
-/// The streams of a removed user end, at a follower too, and a new user of this name does not accept the old certificate.
+/// The streams of a removed user end, at a follower too, and a new user of this name does not accept the old
+/// certificate.
 fn check_removal(cluster: &Cluster) {
     add_user(cluster, "ann", &["operate:shop"]);
     let follower = cluster.controller_addresses().remove(1 - cluster.leader());

@@ -1,6 +1,6 @@
-//! Kills and restarts agents. Their containers keep running. A container that ends while its agent is not running is
-//! replaced, and a hung shim affects no other container. Agents stop their containers only when the machine shuts down.
-//! Other nodes then take over the tasks at once.
+//! Kills and restarts agents. Their containers keep running. A container that ends while its agent is not
+//! running is replaced, and a hung shim affects no other container. Agents stop their containers only when
+//! the machine shuts down. Other nodes then take over the tasks at once.
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -23,7 +23,8 @@ fn find_parent(pid: u32) -> Pid {
 fn containers_survive_their_agent() {
     // This program replaces systemctl, which agents use to detect a shutdown.
     let programs = tempfile::tempdir().expect("create a directory");
-    let (systemctl, state) = (programs.path().join("systemctl"), programs.path().join("state"));
+    let systemctl = programs.path().join("systemctl");
+    let state = programs.path().join("state");
     fs::write(&systemctl, format!("#!/bin/sh\ncat {}\n", state.display())).expect("write a file");
     fs::set_permissions(&systemctl, fs::Permissions::from_mode(0o755)).expect("make the program executable");
     let path = std::env::var("PATH").unwrap_or_default();
@@ -126,7 +127,8 @@ fn containers_survive_their_agent() {
                 lines.iter().rposition(|line| words.iter().all(|word| line.contains(word)))
             };
             assert!(find_last(["a1", "its machine shuts down"]).is_some(), "{events}");
-            // Without the report of the shutdown, a1 would have to miss several heartbeats before its tasks move.
+            // Without the report of the shutdown, a1 would have to miss several heartbeats before its tasks
+            // move.
             let down = find_last(["a1", "its machine was shut down"]).unwrap_or(usize::MAX);
             assert!(find_last(["idle/sleeper", "running"]).is_some_and(|last| last < down), "{events}");
         }

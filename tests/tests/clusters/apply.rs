@@ -1,5 +1,5 @@
-//! Tests the results and messages of `wharf apply`, `wharf plan` and `wharf rm`. `wait_for_running` gets the number of tasks
-//! and a timeout in seconds.
+//! Tests the results and messages of `wharf apply`, `wharf plan` and `wharf rm`. `wait_for_running` gets the
+//! number of tasks and a timeout in seconds.
 
 use std::{
     fs,
@@ -131,8 +131,8 @@ fn plans_list_changes_in_the_terms_of_the_file() {
     assert!(code == 1 && output.contains("exit code 5"), "{output}");
 }
 
-/// Returns a stack in which `app` requests the file `/bin/sh` from `db` when it is stopped. If `db` responds, `app`
-/// creates a file in the directory `notes`.
+/// Returns a stack in which `app` requests the file `/bin/sh` from `db` when it is stopped. If `db` responds,
+/// `app` creates a file in the directory `notes`.
 fn stack_with_shutdown_request(name: &str, image: &str, notes: &str) -> String {
     let on_stop = format!("wget -q -O /dev/null http://db/sh && echo saved > /notes/{name}; exit");
     format!(

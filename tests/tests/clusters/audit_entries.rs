@@ -25,7 +25,8 @@ pub(crate) fn check_audit_commands(cluster: &Cluster) {
         assert_eq!(cluster.run_ok(&["audit", "-o", "json", filter[0], filter[1]]), "", "{filter:?}");
     }
     // Nothing listens at this port of the controller's host.
-    let (url, header) = ("http://127.0.0.1:1/log", cluster.write_file("header", "Bearer hunter2\n"));
+    let url = "http://127.0.0.1:1/log";
+    let header = cluster.write_file("header", "Bearer hunter2\n");
     cluster.run_ok(&["audit", "server", url, "--authorization-file", &header]);
     let status = wait_until(
         "the server's problem is shown",

@@ -1,4 +1,5 @@
-//! Backups on bad days, with the real restic: a lost node, a missing or damaged repository, a silent server, and other users.
+//! Backups on bad days, with the real restic: a lost node, a missing or damaged repository, a silent server,
+//! and other users.
 
 use serde_json::Value;
 use std::{
@@ -47,7 +48,8 @@ fn lose_node(cluster: &mut Cluster, agent: usize) {
 #[test]
 fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::default() });
-    let (image, repository) = (import_busybox(&cluster, "1"), create_repository(&cluster));
+    let image = import_busybox(&cluster, "1");
+    let repository = create_repository(&cluster);
     cluster.run_line("volume create shop_data --node a1");
     apply(&cluster, "shop", &image, &format!("repository: {repository}, keep: {{daily: 7}}"));
     fs::write(find_orders(&cluster, 0), "precious").expect("write a file");
@@ -183,7 +185,8 @@ fn check_lost_repository(cluster: &Cluster, image: &str, repository: &str) {
 }
 
 fn check_foreign_lock(cluster: &Cluster, repository: &str) {
-    let (mut restic, password) = (Command::new("restic"), cluster.path("password"));
+    let mut restic = Command::new("restic");
+    let password = cluster.path("password");
     restic.args(["--no-cache", "--repo", repository, "--password-file", &password, "backup", "--stdin"]);
     // It has a lock until its input ends.
     let mut other = restic.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("run restic");

@@ -1,4 +1,5 @@
-//! Tests that invalid files, images, placements, programs and tokens give clear errors and affect no running task.
+//! Tests that invalid files, images, placements, programs and tokens give clear errors and affect no running
+//! task.
 
 use std::fs;
 use wharf_tests::{Cluster, Options, Process, import_busybox, stack, wait_until};

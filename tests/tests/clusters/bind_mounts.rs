@@ -1,10 +1,11 @@
-//! Tests which data binds a service to a node: that of bind mounts, and not new volumes. The nodes of a test cluster share the
-//! machine's disk, so each has its own path.
+//! Tests which data binds a service to a node: that of bind mounts, and not new volumes. The nodes of a test
+//! cluster share the machine's disk, so each has its own path.
 
 use std::{fs, path::Path};
 use wharf_tests::{Cluster, import_busybox, wait_until};
 
-/// Returns a stack with a database that reports whether it has found its data. `directory` contains one for each node.
+/// Returns a stack with a database that reports whether it has found its data. `directory` contains one for
+/// each node.
 fn database_stack(image: &str, directory: &str, version: u32) -> String {
     format!(
         r#"name: shop

@@ -156,8 +156,8 @@ fn check_options_of_builds(cluster: &Cluster, base: &str) {
     build(&with_ssh, &format!("--ssh default={key}")).expect("the command has the SSH agent");
 
     let find_node = "ip address | grep 10.88.0.3";
-    let (plain, asking) =
-        (format!("FROM {base}\nRUN {find_node}"), format!("FROM {base}\nRUN --network=host {find_node}"));
+    let plain = format!("FROM {base}\nRUN {find_node}");
+    let asking = format!("FROM {base}\nRUN --network=host {find_node}");
     build(&plain, "").expect_err("commands have a network of their own");
     build(&plain, "--network host").expect("all commands are in the node's network");
     assert!(build(&asking, "").expect_err("it is not allowed").contains("--allow network.host"));
@@ -218,7 +218,8 @@ services:
     let content = cluster.run_ok(&["exec", "self/derived", "cat", "/text", "/words"]);
     assert_eq!(content, "hello\nshared words\nshared words\n");
 
-    // The error names a file that changes while it is sent. Here one changes all the time, until a build has noticed it.
+    // The error names a file that changes while it is sent. Here one changes all the time, until a build has
+    // noticed it.
     let directory = PathBuf::from(cluster.path("changing"));
     fs::create_dir(&directory).expect("create a directory");
     fs::write(directory.join("Dockerfile"), "FROM scratch\nCOPY log /\n").expect("write a file");

@@ -56,13 +56,15 @@ services:
 }
 
 async fn request_page(node: &str) -> std::io::Result<String> {
-    let (mut stream, mut text) = (TcpStream::connect((node, 80)).await?, String::new());
+    let mut stream = TcpStream::connect((node, 80)).await?;
+    let mut text = String::new();
     stream.write_all(b"GET /cgi-bin/page HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n").await?;
     stream.read_to_string(&mut text).await?;
     Ok(format!("{} {}", text.get(9..12).unwrap_or_default(), text.rsplit("\r\n").next().unwrap_or_default()))
 }
 
-/// Runs `change` while a client requests the route from both nodes in turn. `change` can read the answers so far.
+/// Runs `change` while a client requests the route from both nodes in turn. `change` can read the answers so
+/// far.
 fn run_under_load(cluster: &mut Cluster, change: impl FnOnce(&mut Cluster, &Mutex<Answers>)) -> Answers {
     let nodes = [0, 1].map(|agent| cluster.agent_host(agent).address.clone());
     let shared = Arc::new((AtomicBool::new(false), Mutex::new(Answers::new())));
@@ -112,7 +114,8 @@ fn a_bad_version_reaches_at_most_its_share_and_a_good_one_fails_no_request() {
     assert_eq!(Vec::from_iter(answers.keys()), ["200 v1", "500 v2"]);
     assert!(answers["500 v2"] * 4 <= answers["200 v1"]);
     wait_until("only the old tasks run", 90, || list_tasks(&cluster), |tasks| *tasks == old_tasks);
-    // The rollback is complete before the nodes know of it. The canary is stopped once they send it no more requests.
+    // The rollback is complete before the nodes know of it. The canary is stopped once they send it no more
+    // requests.
     wait_until(
         "the canary has ended",
         90,

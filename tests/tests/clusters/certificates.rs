@@ -1,4 +1,5 @@
-//! Tests the rotation of the certificate authority and the audit log with real programs: an agent, a registry, `wharf` and `docker`.
+//! Tests the rotation of the certificate authority and the audit log with real programs: an agent, a
+//! registry, `wharf` and `docker`.
 
 use wharf_tests::{Cluster, Options, import_busybox, stack::sleeper, wait_for, wait_until};
 
@@ -9,7 +10,8 @@ fn the_authority_is_replaced_while_containers_run_and_shells_are_recorded() {
     let image = import_busybox(&cluster, "1");
     cluster.apply(&sleeper(&image, 1));
     let list_tasks = |cluster: &Cluster| cluster.run_ok(&["get", "tasks", "-o", "name"]);
-    let (tasks, old_token) = (list_tasks(&cluster), cluster.run_ok(&["token", "show", "--role", "agent"]));
+    let tasks = list_tasks(&cluster);
+    let old_token = cluster.run_ok(&["token", "show", "--role", "agent"]);
     let task = tasks.trim().trim_start_matches("task/");
     let pid = cluster.run_ok(&["exec", task, "readlink", "/proc/1/ns/pid"]);
 

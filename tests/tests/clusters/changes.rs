@@ -1,4 +1,5 @@
-//! Changes of several services on a real cluster: a migration with new images and with `apply`, and what the client reports.
+//! Changes of several services on a real cluster: a migration with new images and with `apply`, and what the
+//! client reports.
 
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
@@ -33,7 +34,8 @@ services:
 #[test]
 fn a_migration_runs_before_each_change_and_not_in_its_rollback() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    let (registry, image) = (cluster.registry_address(), import_busybox(&cluster, "one"));
+    let registry = cluster.registry_address();
+    let image = import_busybox(&cluster, "one");
     import_busybox(&cluster, "two");
     let publish =
         |tag: &str| cluster.run_line(&format!("image tag {registry}/busybox:{tag} {registry}/app:stable"));

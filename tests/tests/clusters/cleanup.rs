@@ -1,9 +1,9 @@
-//! Checks that removed containers and networks leave nothing on a node: no process, mount, cgroup, namespace, link,
-//! file, route, address or packet filter element, and no memory in the agent. The containers, their shims and the agent
-//! are killed at random times.
+//! Checks that removed containers and networks leave nothing on a node: no process, mount, cgroup, namespace,
+//! link, file, route, address or packet filter element, and no memory in the agent. The containers, their
+//! shims and the agent are killed at random times.
 //!
-//! `WHARF_LEFT_CONTAINERS` sets the minimum number of containers, `WHARF_LEFT_TASKS` the minimum number of tasks in
-//! networks, and `WHARF_LEFT_SEED` the seed that an earlier run has printed.
+//! `WHARF_LEFT_CONTAINERS` sets the minimum number of containers, `WHARF_LEFT_TASKS` the minimum number of
+//! tasks in networks, and `WHARF_LEFT_SEED` the seed that an earlier run has printed.
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -36,8 +36,8 @@ fn killed_containers_leave_nothing() {
 
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let image = import_busybox(&cluster, "1");
-    // The first container creates files that the agent keeps, such as the image. They must exist before resources are
-    // counted.
+    // The first container creates files that the agent keeps, such as the image. They must exist before
+    // resources are counted.
     cluster.apply(&stack::sleeper(&image, 1));
     let pid = cluster.wait_for_running("idle/sleeper", 1, 60)[0].pid.expect("a running task has a process");
     let group = cgroup_parent(pid).expect("a container has a cgroup");

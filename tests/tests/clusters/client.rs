@@ -1,5 +1,5 @@
-//! Tests the client on a real cluster: states of ended tasks in lists, short image names, and updates of single
-//! services.
+//! Tests the client on a real cluster: states of ended tasks in lists, short image names, and updates of
+//! single services.
 
 use std::{fs, path::Path, process::Output};
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
@@ -46,7 +46,8 @@ fn lists_distinguish_crashed_finished_and_running_tasks() {
         |line| line.contains(" waiting "),
     );
     check_states_and_causes(&cluster, &image);
-    // Only five ended tasks of a slot are stored. The count also includes restarts whose tasks are no longer stored.
+    // Only five ended tasks of a slot are stored. The count also includes restarts whose tasks are no longer
+    // stored.
     let restarts = || json(&cluster, &["get", "tasks", "mixed/crash"])[0]["restarts"].as_u64().unwrap_or(0);
     wait_until("restarts are counted", 120, restarts, |count| *count >= 6);
     let list = cluster.run_ok(&["get", "services"]);
@@ -100,7 +101,8 @@ const CAUSES: [(&str, &str, &str); 15] = [
     ("restart: 'no', command: ['true']", "complete", ""),
 ];
 
-/// Checks the table "When a task does not run" of the manual, and that ended tasks keep the reason for their end.
+/// Checks the table "When a task does not run" of the manual, and that ended tasks keep the reason for their
+/// end.
 fn check_states_and_causes(cluster: &Cluster, image: &str) {
     let mut yaml =
         "name: faults\nx-base: &base {image: IMAGE, command: [sleep, '1000000'], init: true}\nservices:\n"
@@ -132,7 +134,8 @@ fn check_states_and_causes(cluster: &Cluster, image: &str) {
     cluster.run(&["kill", "--signal", "KILL", &deaf.id]);
 
     cluster.run_ok(&["restart", "faults/good"]);
-    let (reason, end) = ("replaced by a restart; ", "after SIGTERM");
+    let reason = "replaced by a restart; ";
+    let end = "after SIGTERM";
     wait_for_line("good", "shutdown", reason);
     let by_docker = cluster.docker().run_ok(&["service", "ps", "--no-trunc", "faults_good"]);
     for text in [

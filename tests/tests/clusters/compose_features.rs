@@ -1,5 +1,5 @@
-//! Tests common features of Compose files on real nodes: output during shutdown, names in shared networks, missing
-//! files, links, inherited and anonymous volumes, and access to new tasks.
+//! Tests common features of Compose files on real nodes: output during shutdown, names in shared networks,
+//! missing files, links, inherited and anonymous volumes, and access to new tasks.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,8 @@ fn compose_features_work_on_nodes() {
     check_file_for_docker_compose(&cluster, &image);
 }
 
-/// Commands can use a task as soon as `wharf run -d` has returned. Repeated, because a race would not fail every time.
+/// Commands can use a task as soon as `wharf run -d` has returned. Repeated, because a race would not fail
+/// every time.
 fn check_access_to_new_tasks(cluster: &Cluster, image: &str) {
     let text = cluster.write_file("greeting", "hello");
     for name in ["one", "two", "three"] {
@@ -40,8 +41,8 @@ fn check_access_to_new_tasks(cluster: &Cluster, image: &str) {
     }
 }
 
-/// Each start of a container adds a row to its volume and prints the number of rows. The number grows only if the
-/// next task of the slot gets the same volume.
+/// Each start of a container adds a row to its volume and prints the number of rows. The number grows only if
+/// the next task of the slot gets the same volume.
 #[test]
 fn an_anonymous_volume_belongs_to_a_slot() {
     let cluster = Cluster::start_with_one_controller();
@@ -102,7 +103,8 @@ services:
         wait_until("the first line of the log", 30, read_logs, |logs| logs.contains("ready"));
         cluster.run_ok(&["rm", "stack", "words", "--yes"]);
         let output = follow.wait_with_output().expect("wait for the client");
-        let (logs, errors) = (read_logs(), String::from_utf8_lossy(&output.stderr));
+        let logs = read_logs();
+        let errors = String::from_utf8_lossy(&output.stderr);
         assert!(logs.contains("got it") && logs.contains("bye"), "{logs}{errors}");
         assert!(!errors.contains("cannot read the log"), "{errors}");
     }
@@ -133,7 +135,8 @@ networks:
     for name in ["first", "second"] {
         let web = format!("{name}/web");
         for _ in 0..6 {
-            // Both stacks have a `db` in the shared network. Every request must reach the `db` of the same stack.
+            // Both stacks have a `db` in the shared network. Every request must reach the `db` of the same
+            // stack.
             let content = cluster.run_ok(&["exec", &web, "wget", "-qO-", "http://db/"]);
             assert_eq!(content.trim(), name);
         }
@@ -142,7 +145,8 @@ networks:
     cluster.run_ok(&["rm", "stack", "first", "second", "--yes"]);
 }
 
-/// As with Docker Compose, a program ends, a container is found by its name, and another one uses Docker's socket.
+/// As with Docker Compose, a program ends, a container is found by its name, and another one uses Docker's
+/// socket.
 fn check_file_for_docker_compose(cluster: &Cluster, image: &str) {
     let file = cluster.write_file(
         "moved.yaml",

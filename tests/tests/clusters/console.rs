@@ -1,4 +1,5 @@
-//! The web console in Chromium, against a real cluster. `console/pages.py` has the steps. `WHARF_PICTURES=DIRECTORY` saves pictures of them.
+//! The web console in Chromium, against a real cluster. `console/pages.py` has the steps.
+//! `WHARF_PICTURES=DIRECTORY` saves pictures of them.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -8,7 +9,8 @@ use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
 #[test]
 fn every_page_works_in_a_browser() {
-    // On a busy machine, an election would end the shell, and a late heartbeat would replace tasks. Further controllers join at the end.
+    // On a busy machine, an election would end the shell, and a late heartbeat would replace tasks. Further
+    // controllers join at the end.
     let controller_args = ["--missed-heartbeats", "30"].map(str::to_owned).into();
     let mut cluster =
         Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });

@@ -1,4 +1,5 @@
-//! The console under a host name: through a node's proxy, with links and OpenID Connect. `console/logins.py` has the steps in Chromium.
+//! The console under a host name: through a node's proxy, with links and OpenID Connect. `console/logins.py`
+//! has the steps in Chromium.
 
 use serde_json::json;
 use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};
@@ -47,7 +48,8 @@ fn people_log_in_at_the_host_name_of_the_console() {
         let (status, page) = request(&cluster, "/login-callback?code=a&state=b", args);
         assert!(status == 403 && !page.contains("wharf-session"), "{page}");
     }
-    // Each address has a few attempts in a second. They come back one by one, so no login from this address may follow.
+    // Each address has a few attempts in a second. They come back one by one, so no login from this address
+    // may follow.
     let many = request(&cluster, "/login?provider=none[1-200]", &["--parallel"]).1;
     assert!(many.contains("too many logins come from your address"), "{many:.2000}");
     wait_for("the address has a turn again", 60, || {

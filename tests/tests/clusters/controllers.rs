@@ -66,8 +66,8 @@ fn all_controllers_can_be_killed_and_restarted() {
     cluster.wait_for_running("idle/sleeper", 7, 60);
 }
 
-/// The status of a running controller never changes to unreachable. The requests take longer than several elections, so
-/// that a wrong status is noticed.
+/// The status of a running controller never changes to unreachable. The requests take longer than several
+/// elections, so that a wrong status is noticed.
 #[test]
 fn running_controllers_are_always_reachable() {
     let cluster = Cluster::start_with(Options { agents: 0, ..Options::default() });

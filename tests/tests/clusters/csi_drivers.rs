@@ -37,8 +37,8 @@ const WRITER: &str = "echo $$NODE >>/data/starts; echo $$NODE >/data/user; \
 /// Applies a stack with these services. Each has volumes, whose names are also their labels for the driver.
 fn apply(cluster: &Cluster, image: &str, stack: &str, services: &[(&str, Vec<String>)], command: &str) {
     let secret = cluster.write_file("secret", SECRET);
-    let (mut text, mut volumes) =
-        (format!("name: {stack}\nsecrets: {{token: {{file: {secret}}}}}\nservices:\n"), String::new());
+    let mut text = format!("name: {stack}\nsecrets: {{token: {{file: {secret}}}}}\nservices:\n");
+    let mut volumes = String::new();
     for (service, names) in services {
         let mounts =
             names.iter().enumerate().map(|(index, name)| format!("'{name}:/data{}'", "_".repeat(index)));
@@ -110,7 +110,8 @@ fn volumes_keep_the_order_of_their_calls_after_each_failure() {
     cluster.run_ok(&["node", "activate", &old]);
     cluster.wait_for_running("storage/driver", 2, 60);
 
-    // The agent is lost. Its container stands for that of a machine that is off, so the driver forgets its mounts.
+    // The agent is lost. Its container stands for that of a machine that is off, so the driver forgets its
+    // mounts.
     cluster.kill_agent(new_index);
     driver.storage().steps.values_mut().for_each(|step| *step = 1.min(*step));
     wait_until(
@@ -146,8 +147,8 @@ fn volumes_keep_the_order_of_their_calls_after_each_failure() {
     }
 }
 
-/// Lets the driver be unready for a while. This must be over before other errors are injected, because a failed call is repeated
-/// when another instance of the driver takes over.
+/// Lets the driver be unready for a while. This must be over before other errors are injected, because a
+/// failed call is repeated when another instance of the driver takes over.
 fn fail_probes(cluster: &Cluster, driver: &Driver) {
     let probe = (String::new(), "Probe");
     let list_problems = || {
@@ -203,7 +204,8 @@ fn inject_errors(cluster: &Cluster, driver: &Driver, image: &str) {
     assert_eq!((&storage.violations, &storage.objects), (&Vec::new(), &Default::default()));
 }
 
-/// Checks the volumes of users who give few settings. The container starts only if its disk gets the programs of the image.
+/// Checks the volumes of users who give few settings. The container starts only if its disk gets the programs
+/// of the image.
 fn check_defaults(cluster: &Cluster, driver: &Driver, image: &str) {
     let secret = cluster.write_file("secret", SECRET);
     let volume = |label: &str, options: &str, access: &str| {

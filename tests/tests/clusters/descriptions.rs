@@ -1,4 +1,5 @@
-//! Tests the output of clients: logs of stacks, descriptions, versions, projects of Docker Compose, and refusals.
+//! Tests the output of clients: logs of stacks, descriptions, versions, projects of Docker Compose, and
+//! refusals.
 
 use std::time::{Duration, Instant};
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};

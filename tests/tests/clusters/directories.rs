@@ -1,5 +1,5 @@
-//! Tests with real programs that a relative path is one directory for a stack. Where two agents share the machine, no node
-//! uses a path of the client.
+//! Tests with real programs that a relative path is one directory for a stack. Where two agents share the
+//! machine, no node uses a path of the client.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -107,7 +107,8 @@ with sqlite3.connect('/app/db.sqlite3') as db:
 #[test]
 fn a_relative_path_is_one_directory_for_real_programs() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
-    let (database, web) = (cluster.import_server("database"), cluster.import_server("web"));
+    let database = cluster.import_server("database");
+    let web = cluster.import_server("web");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let shop = Project::create(&cluster, "shop", &database);
@@ -135,7 +136,8 @@ fn list_nodes(cluster: &Cluster, service: &str) -> BTreeSet<String> {
     cluster.running_tasks(service).into_iter().map(|task| task.node).collect()
 }
 
-/// The data stays the same with another name of the service, on another node, and from Git. At the end, `copy` gets it.
+/// The data stays the same with another name of the service, on another node, and from Git. At the end,
+/// `copy` gets it.
 fn check_database(shop: &Project<'_>, image: &str, copy: &Path) {
     let cluster = shop.cluster;
     shop.write("compose.yaml", DATABASE);
@@ -252,7 +254,8 @@ fn check_nested_move(notes: &Project<'_>, other: &str) {
             serde_json::from_str(&cluster.run_line(&format!("volume inspect {name}"))).unwrap();
         volumes[0]["homes"][0]["node"].as_str().unwrap().to_owned()
     };
-    let (first, line) = (read_node("notes_dir.public"), format!("volume move notes_dir.public --to {other}"));
+    let first = read_node("notes_dir.public");
+    let line = format!("volume move notes_dir.public --to {other}");
     cluster.run_line("volume snapshot notes_project.dir --name obstacle");
     cluster.expect_refusal(&line, "nothing was moved");
     cluster.run_line("volume rm notes_project.dir notes_dir.public --snapshot obstacle --yes");

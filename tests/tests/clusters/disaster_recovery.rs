@@ -1,5 +1,5 @@
-//! Restores a cluster after controllers and their disks are lost, from a backup or from a remaining controller. No
-//! container is affected.
+//! Restores a cluster after controllers and their disks are lost, from a backup or from a remaining
+//! controller. No container is affected.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 use wharf_tests::{Cluster, Options, TaskView, import_busybox, is_running, stack, wait_for, wait_until};
@@ -199,7 +199,8 @@ fn an_interrupted_recovery_can_be_repeated() {
     for index in 0..3 {
         cluster.kill_controller(index);
     }
-    let (data, saved) = (cluster.path(&format!("c{}", survivor + 1)), cluster.path("saved"));
+    let data = cluster.path(&format!("c{}", survivor + 1));
+    let saved = cluster.path("saved");
     copy(&data, &saved);
     let mut last_kill = None;
     for syscall in ["fsync", "fdatasync"] {
@@ -229,8 +230,8 @@ fn an_interrupted_recovery_can_be_repeated() {
     cluster.wait_for_running("idle/sleeper", 5, 60);
 }
 
-/// Deletes all controllers that an agent knows while the agent is stopped, and starts it with the address of a new
-/// controller.
+/// Deletes all controllers that an agent knows while the agent is stopped, and starts it with the address of
+/// a new controller.
 #[test]
 fn an_existing_agent_accepts_the_address_of_a_new_controller() {
     // The node must not be declared down while the agent is stopped.
@@ -251,8 +252,8 @@ fn an_existing_agent_accepts_the_address_of_a_new_controller() {
             all.iter().filter(|controller| controller.role != "learner" && controller.reachable).count() == 2
         },
     );
-    let (old_address, new_address) =
-        (cluster.controller_addresses()[0].clone(), cluster.controller_addresses()[new_index].clone());
+    let old_address = cluster.controller_addresses()[0].clone();
+    let new_address = cluster.controller_addresses()[new_index].clone();
     cluster.run_ok(&["context", "set", "test", "--addresses", &new_address]);
     cluster.run_ok(&["controller", "rm", "c1", "--yes"]);
     cluster.wait_for_controller_exit(0, 60);

@@ -46,8 +46,8 @@ fn containers_are_placed_on_the_cluster_and_reachable_through_every_node() {
     }
     assert_eq!(nodes(&docker).len(), 3);
     docker.run_ok(&["exec", "one", "ping", "-c", "1", "two"]);
-    // Users choose a node with the variable `constraint:node`. A container that shares the network of another container
-    // runs on the same node.
+    // Users choose a node with the variable `constraint:node`. A container that shares the network of another
+    // container runs on the same node.
     let chosen = ["run", "-d", "--name", "chosen", "-e", "constraint:node==a2", &image, "sleep", "1000"];
     docker.run_ok(&chosen);
     docker.run_ok(&[
@@ -94,7 +94,8 @@ fn a_container_with_the_socket_gets_the_endpoint_that_created_it() {
         let mounts = ["run", "--rm", "-v", "/var/run/docker.sock:/var/run/docker.sock", "-v", &program];
         docker.run_ok(&[&mounts[..], &[&image, "docker-compose", "ls", "-q"]].concat())
     };
-    let (everywhere, on_node) = (cluster.docker(), cluster.docker_on_node(0));
+    let everywhere = cluster.docker();
+    let on_node = cluster.docker_on_node(0);
     // Compose recognizes its containers by two labels.
     let run = |docker: &Docker, project: &str, constraint: &str| {
         let label = format!("com.docker.compose.project={project}");

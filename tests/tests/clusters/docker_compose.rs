@@ -1,5 +1,5 @@
-//! A project of Docker Compose, at the Docker endpoint of a single node, at those of several nodes, and at that of the
-//! cluster. The cluster of the first test is also used to compare answers with those of Docker.
+//! A project of Docker Compose, at the Docker endpoint of a single node, at those of several nodes, and at
+//! that of the cluster. The cluster of the first test is also used to compare answers with those of Docker.
 
 mod answers;
 
@@ -147,7 +147,8 @@ fn a_project_runs_on_the_cluster() {
     use_project(&cluster, &docker, &image, || fetch(cluster.client_host(), &last_node));
 }
 
-/// Project whose containers are also in a network of the cluster. The database has the name of its node in its volume.
+/// Project whose containers are also in a network of the cluster. The database has the name of its node in
+/// its volume.
 const SHARED_PROJECT: &str = "
 services:
   web:

@@ -29,8 +29,8 @@ fn a_container_is_created_used_and_removed() {
 
     // The image is pulled, because the node does not have it yet.
     assert_eq!(docker.run_ok(&["run", "--rm", &image, "echo", "hello"]), "hello");
-    // Docker's exit codes are 127 for a missing program, 126 for a file that is no program, and 125 if the container
-    // cannot be created or started.
+    // Docker's exit codes are 127 for a missing program, 126 for a file that is no program, and 125 if the
+    // container cannot be created or started.
     let exit_code = |args: &[&str]| docker.run_err(&[&["run", "--rm", &image], args].concat()).0;
     assert_eq!(exit_code(&["sh", "-c", "exit 7"]), 7);
     assert_eq!(exit_code(&["no-such-program"]), 127);
@@ -135,7 +135,8 @@ fn a_container_is_created_used_and_removed() {
     assert!(docker.run_err(&["inspect", "site"]).1.contains("No such object: site"));
 }
 
-/// Prints whether the log arrives, and whether it comes late enough for docker-py, which drops what follows the headers at once.
+/// Prints whether the log arrives, and whether it comes late enough for docker-py, which drops what follows
+/// the headers at once.
 const ATTACH_WITH_LOGS: &str = "import docker, time
 api, start = docker.from_env().api, time.monotonic()
 body = api.post(api.base_url + '/containers/talk/attach?logs=1&stdout=1').content
@@ -146,7 +147,8 @@ print(b'third' in body, time.monotonic() - start >= 0.1)
 fn output_and_input_reach_the_container() {
     let (cluster, image) = start_cluster();
     let docker = cluster.docker_on_node(0);
-    // Pull the image first, because `docker run` would print the progress of the pull to the compared standard error.
+    // Pull the image first, because `docker run` would print the progress of the pull to the compared
+    // standard error.
     docker.run_ok(&["pull", &image]);
     let script = "echo first; sleep 0.1; echo second >&2; sleep 0.1; printf third";
     let run = docker.run(&["run", "--name", "talk", &image, "sh", "-c", script]);
@@ -155,7 +157,8 @@ fn output_and_input_reach_the_container() {
     assert_eq!((text(&logs.stdout), text(&logs.stderr)), ("first\nthird".to_owned(), "second\n".to_owned()));
     let attach = cluster.write_file("attach.py", ATTACH_WITH_LOGS);
     assert_eq!(docker.run_python(attach.as_ref(), &[]).trim_end(), "True True");
-    // The streams have separate pipes, so a late reader can get the end of either one last. Each line begins with its time.
+    // The streams have separate pipes, so a late reader can get the end of either one last. Each line begins
+    // with its time.
     let read_both = |args: &[&str]| {
         let output = docker.run(args);
         text(&[output.stderr, output.stdout].concat())
@@ -266,8 +269,8 @@ fn networks_and_volumes_connect_containers() {
     prune_a_node(&cluster, &docker, &image);
 }
 
-/// Checks that a container cannot write to a file system that is mounted below a read-only directory, whether its program
-/// runs or not.
+/// Checks that a container cannot write to a file system that is mounted below a read-only directory, whether
+/// its program runs or not.
 fn mount_a_directory_read_only(cluster: &Cluster, docker: &Docker, image: &str) {
     let directory = cluster.path("media");
     let disk = format!("{directory}/disk");

@@ -26,7 +26,8 @@ fn log_drivers_name_containers_as_docker_ps_does_and_reject_unknown_options() {
         format!("--log-driver syslog --log-opt syslog-address=unixgram://{socket} --log-opt tag={format}");
     let service = "service create -d --restart-condition none --name";
     let global = "service create -d --restart-condition none --mode global --name";
-    let (on_node, on_cluster) = (cluster.docker_on_node(0), cluster.docker());
+    let on_node = cluster.docker_on_node(0);
+    let on_cluster = cluster.docker();
     let cases = [
         (&on_node, "run -d --name", "local"),
         (&on_cluster, "run -d --name", "remote"),

@@ -1,5 +1,5 @@
-//! Tests the parts of Docker's API that monitoring programs read: events, usage, and paths on the node. Each test uses the node's
-//! socket and the cluster's endpoint.
+//! Tests the parts of Docker's API that monitoring programs read: events, usage, and paths on the node. Each
+//! test uses the node's socket and the cluster's endpoint.
 
 use serde_json::Value;
 use std::{
@@ -32,7 +32,8 @@ fn events_and_paths_are_those_of_docker() {
 }
 
 fn check_paths(docker: &Docker, image: &str, name: &str) {
-    let (container, volume) = (format!("paths-{name}"), format!("{name}-data"));
+    let container = format!("paths-{name}");
+    let volume = format!("{name}-data");
     let script = "echo hello; touch /data/mark /scratch/mark; exec sleep 1000";
     let mounts = ["-v", &format!("{volume}:/data"), "-v", "/scratch"];
     docker.run_ok(
@@ -60,7 +61,8 @@ fn check_paths(docker: &Docker, image: &str, name: &str) {
 }
 
 fn check_events(docker: &Docker, image: &str, name: &str) {
-    let (container, network) = (format!("{name}-1"), format!("{name}-net"));
+    let container = format!("{name}-1");
+    let network = format!("{name}-net");
     docker.run_ok(&["network", "create", &network]);
     let id = docker.run_ok(&["run", "-d", "--init", "--name", &container, image, "sleep", "1000"]);
     let connections = || {
@@ -121,8 +123,8 @@ fn usage_is_reported_across_restarts_and_commands_have_a_process_id() {
         assert!(found, "the samples have ended before {what}");
     };
     read_until("the container was throttled", |sample| {
-        let (usage, throttling) =
-            (&sample["cpu_stats"]["cpu_usage"], &sample["cpu_stats"]["throttling_data"]);
+        let usage = &sample["cpu_stats"]["cpu_usage"];
+        let throttling = &sample["cpu_stats"]["throttling_data"];
         [&usage["usage_in_usermode"], &throttling["throttled_periods"], &throttling["throttled_time"]]
             .iter()
             .all(|number| number.as_u64() > Some(0))

@@ -1,5 +1,5 @@
-//! Runs published Compose projects with Docker Compose on a node. Busybox replaces their images and programs. All other
-//! settings are used.
+//! Runs published Compose projects with Docker Compose on a node. Busybox replaces their images and programs.
+//! All other settings are used.
 
 use crate::published_compose_files::{copy_files, replace_programs};
 use serde_json::Value;
@@ -52,8 +52,8 @@ fn published_projects_run() {
     }
 }
 
-/// Lets each replica of a service choose a host port of its own, because all run on the same node. Returns the number of
-/// replicas.
+/// Lets each replica of a service choose a host port of its own, because all run on the same node. Returns
+/// the number of replicas.
 fn prepare_replicas(service: &mut Value) -> u64 {
     let replicas = service["deploy"]["replicas"].as_u64().unwrap_or(1);
     let ports = service.get_mut("ports").and_then(Value::as_array_mut);

@@ -85,9 +85,11 @@ fn a_mirror_answers_for_a_registry_that_is_not_reachable() {
     check_registry_auth(&cluster, &image);
 }
 
-/// Checks that the image of `--with-registry-auth` is stored in the cluster, so that nodes need neither password nor registry.
+/// Checks that the image of `--with-registry-auth` is stored in the cluster, so that nodes need neither
+/// password nor registry.
 fn check_registry_auth(cluster: &Cluster, image: &str) {
-    let (docker, registry) = (cluster.docker(), PasswordRegistry::start(cluster, image, "ann", "word"));
+    let docker = cluster.docker();
+    let registry = PasswordRegistry::start(cluster, image, "ann", "word");
     cluster.run_ok(&["registry", "set", &registry.address, "--plain-http"]);
     docker.run_ok(&["login", "-u", "ann", "-p", "word", &registry.address]);
     let private = format!("{}/team/app:1", registry.address);

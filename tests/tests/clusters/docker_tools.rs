@@ -1,5 +1,5 @@
-//! Calls of tools that use the Docker Engine API, on a node's socket: Ryuk (testcontainers), Portainer, Traefik,
-//! GitLab's runner, and clients that disappear or send too much.
+//! Calls of tools that use the Docker Engine API, on a node's socket: Ryuk (testcontainers), Portainer,
+//! Traefik, GitLab's runner, and clients that disappear or send too much.
 
 use serde_json::{Value, json};
 use std::{
@@ -66,7 +66,8 @@ fn start_cluster() -> (Cluster, String) {
 #[test]
 fn tools_manage_containers_with_their_own_requests() {
     let (cluster, image) = start_cluster();
-    let (docker, endpoint) = (cluster.docker_on_node(0), Endpoint::of_first_node(&cluster));
+    let docker = cluster.docker_on_node(0);
+    let endpoint = Endpoint::of_first_node(&cluster);
     docker.run_ok(&["pull", &image]);
     clean_up_a_session(&docker, &endpoint, &image);
     recreate_a_container(&docker, &endpoint, &image);
@@ -75,8 +76,8 @@ fn tools_manage_containers_with_their_own_requests() {
     refuse_large_requests(&endpoint);
 }
 
-/// Removes everything with a label, as Ryuk does when a test has ended. Ryuk compares the time of creation with its
-/// clock, so each container must have a valid time.
+/// Removes everything with a label, as Ryuk does when a test has ended. Ryuk compares the time of creation
+/// with its clock, so each container must have a valid time.
 fn clean_up_a_session(docker: &Docker, endpoint: &Endpoint, image: &str) {
     let label = "org.testcontainers.session-id=1";
     docker.run_ok(&["network", "create", "--label", label, "session"]);
@@ -145,7 +146,8 @@ fn recreate_a_container(docker: &Docker, endpoint: &Endpoint, image: &str) {
     docker.run_ok(&["rm", "-f", "web"]);
 }
 
-/// Sends a script to the shell of a container, and then another one to the same container, as GitLab's runner does.
+/// Sends a script to the shell of a container, and then another one to the same container, as GitLab's runner
+/// does.
 fn run_two_scripts_in_a_container(docker: &Docker, image: &str) {
     docker.run_ok(&["create", "-i", "--name", "job", image, "sh"]);
     for (script, code, output) in [("echo one | tee /step", 0, "one\n"), ("cat /step; exit 3", 3, "one\n")] {

@@ -1,4 +1,5 @@
-//! A user who is no admin builds, names and pushes images, with `wharf`, with `docker`, and directly at the registry.
+//! A user who is no admin builds, names and pushes images, with `wharf`, with `docker`, and directly at the
+//! registry.
 
 use std::{fs, process::Output};
 use wharf_tests::{Cluster, Docker, Options, import_busybox, wait_until};
@@ -80,7 +81,8 @@ fn use_docker(ann: &Ann<'_>, shop: &str) {
 
     // An archive gives no names that the user could not give.
     admin.run_ok(&["tag", "shop-web", "base"]);
-    let (own, foreign) = (format!("{shop}.tar"), format!("{shop}-base.tar"));
+    let own = format!("{shop}.tar");
+    let foreign = format!("{shop}-base.tar");
     succeed(ann.docker(&format!("save -o {own} shop-web")));
     succeed(ann.docker(&format!("save -o {foreign} base")));
     refuse(ann.docker("rmi base"), "you may not write base");
@@ -124,8 +126,8 @@ fn use_registry(ann: &Ann<'_>, registry: &str) {
     refuse(ann.wharf("image tag shop/web blog/web"), "deploy:blog");
     let token = cluster.run_ok(&["auth", "token", "add", "ci", "--role", "deploy:shop"]);
     let start_upload = |password: &str, repository: &str| {
-        let (login, url) =
-            (format!("x:{}", password.trim()), format!("https://{registry}/v2/{repository}/blobs/uploads/"));
+        let login = format!("x:{}", password.trim());
+        let url = format!("https://{registry}/v2/{repository}/blobs/uploads/");
         let mut curl = cluster.client_host().command("curl");
         curl.args(["-s", "-o", "/dev/null", "-w", "%{http_code}", "-X", "POST", "-u", &login, &url]);
         curl.args(["--cacert", &cluster.path("registry/identity/ca.pem")]);

@@ -1,5 +1,5 @@
-//! Checks with strace that controllers sync the log before they acknowledge a write, and that waiting writes share a
-//! sync.
+//! Checks with strace that controllers sync the log before they acknowledge a write, and that waiting writes
+//! share a sync.
 
 use nix::sys::signal::Signal;
 use std::{
@@ -44,8 +44,8 @@ fn attach(cluster: &Cluster, index: usize, inject: Option<&str>) -> Strace {
     Strace::attach(cluster.controller_host(index), process.pid(), inject)
 }
 
-/// Sends `writes` sequential writes from each of `clients` clients to a controller, over one connection. Each client
-/// changes its own stack.
+/// Sends `writes` sequential writes from each of `clients` clients to a controller, over one connection. Each
+/// client changes its own stack.
 fn write(cluster: &Cluster, controller: usize, clients: usize, writes: usize) -> Vec<Write> {
     let context = linear::admin_context(cluster);
     let write_all = move |mut client: Client, number: usize| async move {
@@ -67,8 +67,8 @@ fn write(cluster: &Cluster, controller: usize, clients: usize, writes: usize) ->
         client.call("disk-0", Call::Read, Consistency::Linearizable).await;
         let clients = (0..clients).map(|number| write_all(client.clone(), number));
         let times = futures::future::join_all(clients).await.concat();
-        // strace does not record a system call that has not returned when strace is stopped. Because of this additional
-        // read, the missing call does not send the response to the last write.
+        // strace does not record a system call that has not returned when strace is stopped. Because of this
+        // additional read, the missing call does not send the response to the last write.
         client.call("disk-0", Call::Read, Consistency::Linearizable).await;
         times
     };
@@ -82,8 +82,8 @@ fn find_syncs<'a>(calls: &'a [Syscall], file: &'a str, times: &[Write]) -> Vec<&
     calls.iter().filter(|call| call.is_sync_of(file) && call.start >= from && call.end <= to).collect()
 }
 
-/// Returns the time at which a controller sent the end of its response to a write. `calls` are its system calls.
-/// A response may be sent in several parts, so the last part before the write's end counts.
+/// Returns the time at which a controller sent the end of its response to a write. `calls` are its system
+/// calls. A response may be sent in several parts, so the last part before the write's end counts.
 fn response_time(calls: &[Syscall], client: &str, Write { start, end }: Write) -> u64 {
     let calls_during_write = || calls.iter().filter(|call| (start..=end).contains(&call.start));
     match calls_during_write().rfind(|call| call.is_send_to(client)) {
@@ -154,15 +154,17 @@ fn a_follower_syncs_before_it_confirms() {
     // Each of the two followers is tested while the other one is stopped.
     for offset in [1, 2] {
         let leader = cluster.leader();
-        let (follower, stopped) = ((leader + offset) % 3, (leader + 3 - offset) % 3);
-        // Without the third controller, every write needs this follower's confirmation. Its disk is slow, so a
-        // confirmation that did not wait for the sync would arrive much earlier.
+        let follower = (leader + offset) % 3;
+        let stopped = (leader + 3 - offset) % 3;
+        // Without the third controller, every write needs this follower's confirmation. Its disk is slow, so
+        // a confirmation that did not wait for the sync would arrive much earlier.
         let stopped_process = cluster.controller(stopped).expect("the controller is running");
         stopped_process.signal(Signal::SIGSTOP);
         let follower_strace = attach(&cluster, follower, Some(SLOW_SYNCS));
         let leader_strace = attach(&cluster, leader, None);
         let times = write(&cluster, leader, 1, WRITES);
-        let (leader_calls, follower_calls) = (leader_strace.stop(), follower_strace.stop());
+        let leader_calls = leader_strace.stop();
+        let follower_calls = follower_strace.stop();
         stopped_process.signal(Signal::SIGCONT);
         for &write in &times {
             let response = response_time(&leader_calls, &cluster.client_host().address, write);

@@ -46,7 +46,8 @@ pub fn check_disks(cluster: &Cluster) {
 fn only_containers_see_the_values_of_encrypted_files() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let image = import_busybox(&cluster, "1");
-    let (project, user_key) = (cluster.path("project"), cluster.path("keys.txt"));
+    let project = cluster.path("project");
+    let user_key = cluster.path("keys.txt");
     fs::create_dir(&project).unwrap();
     let path = |name: &str| format!("{project}/{name}");
     let compose = format!(
@@ -90,7 +91,8 @@ secrets: {{key: {{file: key.pem}}, settings: {{file: settings.json}}, token: {{e
     assert_eq!(read_db(&cluster), first);
     assert!(cluster.run_line("exec shop/web.1 -- env").contains("API_KEY=xyzzy-api\n"));
 
-    let (key, settings) = (fs::read_to_string(&user_key).unwrap(), cluster.path("settings"));
+    let key = fs::read_to_string(&user_key).unwrap();
+    let settings = cluster.path("settings");
     fs::create_dir_all(format!("{settings}/sops/age")).unwrap();
     cluster.write_file("settings/sops/age/keys.txt", &key);
     for (name, value) in [
@@ -111,9 +113,11 @@ secrets: {{key: {{file: key.pem}}, settings: {{file: settings.json}}, token: {{e
     assert!(warnings.contains("./key.pem stays encrypted"), "{warnings}");
     cluster.expect_refusal(&format!("run --env-file {} {image} true", path(".env")), "needs a stack");
 
-    // The same values restart nothing, also after a restart of the agent. Another value restarts only its service.
+    // The same values restart nothing, also after a restart of the agent. Another value restarts only its
+    // service.
     let find_task = |cluster: &Cluster, service: &str| cluster.wait_for_running(service, 1, 90).remove(0).id;
-    let (db, web) = (find_task(&cluster, "shop/db"), find_task(&cluster, "shop/web"));
+    let db = find_task(&cluster, "shop/db");
+    let web = find_task(&cluster, "shop/web");
     cluster.kill_agent(0);
     cluster.start_agent(0);
     write_env("xyzzy $1", &shop);
@@ -201,8 +205,8 @@ fn a_replaced_key_opens_no_later_version_of_a_file() {
     let mut is_readable = Vec::new();
     for (step, _) in steps.filter(|(step, _)| *step != "edit") {
         assert!(sops("own", &format!("{step} a.env")), "{step}");
-        let (after, is_key) =
-            (fs::read_to_string(path("a.env")).unwrap(), |line: &&str| line.starts_with("sops_age"));
+        let after = fs::read_to_string(path("a.env")).unwrap();
+        let is_key = |line: &&str| line.starts_with("sops_age");
         let lines = after.lines().filter(|line| !is_key(line)).chain(before.lines().filter(is_key));
         fs::write(path("old.env"), lines.collect::<Vec<_>>().join("\n")).unwrap();
         is_readable.push(sops("old", "decrypt old.env"));

@@ -1,5 +1,5 @@
-//! Tests controllers with full or corrupt disks. A controller that cannot write transfers its leadership and exits with
-//! the cause and the next step. A controller does not start from a corrupt log.
+//! Tests controllers with full or corrupt disks. A controller that cannot write transfers its leadership and
+//! exits with the cause and the next step. A controller does not start from a corrupt log.
 
 use std::{
     fmt::Write as _,
@@ -17,8 +17,8 @@ fn data_dir(cluster: &Cluster, index: usize) -> PathBuf {
     PathBuf::from(cluster.path(&format!("c{}", index + 1)))
 }
 
-/// Shortens the file by 3 MiB. Less than 5 % of the disk of 96 MiB is free then, so a controller treats it as nearly
-/// full.
+/// Shortens the file by 3 MiB. Less than 5 % of the disk of 96 MiB is free then, so a controller treats it as
+/// nearly full.
 fn free_some_space(filler: &Path) {
     let file = OpenOptions::new().write(true).open(filler).expect("open the file");
     let length = file.metadata().expect("read the metadata").len();
@@ -144,8 +144,8 @@ fn a_controller_rejects_a_corrupt_log() {
             file.write_all_at(&[byte], offset as u64).expect("write a file");
         }
     };
-    // Each case changes the byte at the offset `from`, and then one byte after every `every` bytes. So each case
-    // damages other parts of the file's pages, which have 4096 bytes.
+    // Each case changes the byte at the offset `from`, and then one byte after every `every` bytes. So each
+    // case damages other parts of the file's pages, which have 4096 bytes.
     for (from, every) in [(0, 512), (64, 4096), (4200, 4096)] {
         fs::write(&log, &valid_log).expect("write the log");
         corrupt(from, every);

@@ -18,7 +18,8 @@ fn the_level_rises_when_no_controller_needs_the_previous_one() {
     let controller_args = ["--max-level", "5"].map(str::to_owned).into();
     let mut cluster = Cluster::start_with(Options { agents: 1, controller_args, ..Options::default() });
     wait_for_level(&cluster, "5");
-    let (image, repository) = (import_busybox(&cluster, "1"), cluster.path("repository"));
+    let image = import_busybox(&cluster, "1");
+    let repository = cluster.path("repository");
     fs::create_dir(&repository).unwrap();
     cluster.write_file("word", "word");
     let stack = format!(

@@ -19,9 +19,11 @@ fn list_holders(cluster: &Cluster, address: &str) -> Vec<usize> {
     (0..3).filter(has_address).collect()
 }
 
-/// Waits until exactly one node has the address, which is not `former`, and its published port answers. Returns this node.
+/// Waits until exactly one node has the address, which is not `former`, and its published port answers.
+/// Returns this node.
 fn wait_for_holder(cluster: &Cluster, event: &str, former: Option<usize>) -> usize {
-    let (started, read) = (Instant::now(), || list_holders(cluster, ADDRESS));
+    let started = Instant::now();
+    let read = || list_holders(cluster, ADDRESS);
     let holder = wait_until(event, 30, read, |all| all.len() == 1 && Some(all[0]) != former)[0];
     println!("{event}: a{} has the address after {:.1?}", holder + 1, started.elapsed());
     wait_for("the port answers", 60, || fetch(cluster.client_host(), &format!("{ADDRESS}:8080")).ok());

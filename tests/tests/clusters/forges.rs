@@ -1,4 +1,5 @@
-//! The way from a push to a real Gitea, through its webhook, to a container with decrypted values and a status at the commit.
+//! The way from a push to a real Gitea, through its webhook, to a container with decrypted values and a
+//! status at the commit.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -16,7 +17,8 @@ use wharf_tests::{Cluster, Host, Options, Process, import_busybox, wait_for, wai
 const SITE: &str = "http://10.88.0.60:3000";
 const NOBODY: u32 = 65534;
 
-/// Gitea with the user `ann`. It finds `console.test` at the first node, and trusts the cluster's authority for host names.
+/// Gitea with the user `ann`. It finds `console.test` at the first node, and trusts the cluster's authority
+/// for host names.
 struct Gitea {
     _process: Process,
     host: Host,
@@ -26,7 +28,8 @@ struct Gitea {
 
 impl Gitea {
     fn start(cluster: &Cluster, authority: &str) -> Self {
-        let (host, directory) = (cluster.add_host("forge", 60), tempfile::tempdir().unwrap());
+        let host = cluster.add_host("forge", 60);
+        let directory = tempfile::tempdir().unwrap();
         let home = directory.path();
         let settings = format!(
             "RUN_USER = nobody
@@ -155,8 +158,10 @@ fn a_push_to_gitea_is_deployed_with_its_secrets_and_gets_a_status() {
     let first = commit("xyzzy-1", &recipient);
     push("main");
 
-    // Within this interval, only webhooks can start a deployment. A wrong token is shown, and its status is sent later.
-    let (token, wrong) = (cluster.write_file("token", &gitea.token), cluster.write_file("wrong", "wrong"));
+    // Within this interval, only webhooks can start a deployment. A wrong token is shown, and its status is
+    // sent later.
+    let token = cluster.write_file("token", &gitea.token);
+    let wrong = cluster.write_file("wrong", "wrong");
     cluster.run_line(&format!(
         "source add shop {SITE}/ann/shop.git --user ann --token-file {token} --interval 1h --previews try-* \
          --forge gitea --forge-token-file {wrong}"
@@ -170,7 +175,8 @@ fn a_push_to_gitea_is_deployed_with_its_secrets_and_gets_a_status() {
         |stack: &str| cluster.run_ok(&["exec", &format!("{stack}/web"), "sh", "-c", "echo $PASSWORD"]);
     assert_eq!(read_password("shop"), "xyzzy-1\n");
 
-    let (url, shown) = ("https://console.test/hooks/shop", show());
+    let url = "https://console.test/hooks/shop";
+    let shown = show();
     assert!(shown.contains(url) && !shown.contains("401 Unauthorized"), "{shown}");
     let secret = shown.lines().find_map(|line| line.strip_prefix("Secret of the webhook: ")).unwrap();
     let hook = json!({
@@ -200,9 +206,11 @@ fn a_push_to_gitea_is_deployed_with_its_secrets_and_gets_a_status() {
     wait_until("the proxy takes webhooks", 90, || call(url, &authority, secret), |status| status == "202");
 
     let old = cluster.wait_for_running("shop/web", 1, 60).remove(0).id;
-    let (second, started) = (commit("xyzzy-2", &recipient), Instant::now());
+    let second = commit("xyzzy-2", &recipient);
+    let started = Instant::now();
     push("main");
-    let (duration, pushed) = (started.elapsed(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
+    let duration = started.elapsed();
+    let pushed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     gitea.wait_for_status(&cluster, &second, "shop", "success");
     assert_eq!(read_password("shop"), "xyzzy-2\n");
     let new = cluster.wait_for_running("shop/web", 1, 60).remove(0).id;

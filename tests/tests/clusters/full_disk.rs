@@ -21,8 +21,8 @@ fn a_node_with_a_full_disk_gets_no_new_tasks() {
     cluster.apply(&stack::sleeper(&image, 1).replace("idle", "all").replace("replicas: 1", "mode: global"));
     cluster.wait_for_running("all/sleeper", 2, 60);
     let filler = fill_disk(Path::new(&cluster.path("a1")));
-    // The controller does not know yet that the disk is full, and may assign new tasks to a1. The agent cannot store
-    // them, so they have to run on a2.
+    // The controller does not know yet that the disk is full, and may assign new tasks to a1. The agent
+    // cannot store them, so they have to run on a2.
     cluster.apply(&stack::sleeper(&image, 6));
     let running = cluster.wait_for_running("idle/sleeper", 6, 60);
     let on_full: Vec<&str> =

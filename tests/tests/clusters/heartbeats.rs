@@ -1,5 +1,5 @@
-//! Tests agents and controllers that are frozen, or that get little processor time. A node is declared down after a long
-//! silence, but not after a few late heartbeats, and no container is affected.
+//! Tests agents and controllers that are frozen, or that get little processor time. A node is declared down
+//! after a long silence, but not after a few late heartbeats, and no container is affected.
 
 use nix::sys::signal::Signal;
 use std::{
@@ -57,7 +57,8 @@ fn a_node_with_a_frozen_agent_is_declared_down() {
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 6));
     let before = cluster.wait_for_running("idle/sleeper", 6, 60);
-    // Processes of the containers on a1, the node of the first agent. They continue while no controller reaches the node.
+    // Processes of the containers on a1, the node of the first agent. They continue while no controller
+    // reaches the node.
     let stranded: Vec<u32> =
         before.iter().filter(|task| task.node == "a1").filter_map(|task| task.pid).collect();
     assert!(!stranded.is_empty(), "a1 runs a task: {before:#?}");
@@ -118,8 +119,8 @@ fn frozen_controllers_affect_no_task() {
         },
     );
 
-    // All controllers are frozen for longer than the timeout of nodes. After they continue, they must not count
-    // this time as missed heartbeats.
+    // All controllers are frozen for longer than the timeout of nodes. After they continue, they must not
+    // count this time as missed heartbeats.
     for index in 0..3 {
         signal_controller(&cluster, index, Signal::SIGSTOP);
     }
@@ -181,7 +182,8 @@ fn an_agent_with_interruptions_keeps_its_containers() {
     cluster.apply(&stack::web(&image, 4));
     let before = cluster.wait_for_running("shop/web", 4, 60);
     for _ in 0..8 {
-        // The agent is frozen for longer than the timeout of a health check, but not long enough for its node to be down.
+        // The agent is frozen for longer than the timeout of a health check, but not long enough for its node
+        // to be down.
         signal_agent(&cluster, 0, Signal::SIGSTOP);
         sleep(NODE_TIMEOUT / 2);
         signal_agent(&cluster, 0, Signal::SIGCONT);
@@ -202,7 +204,8 @@ fn an_agent_with_interruptions_keeps_its_containers() {
 
 #[test]
 fn a_controller_with_little_processor_time_declares_no_node_down() {
-    // With 1 % of a processor, the controller receives all heartbeats, but late, because clients send requests too.
+    // With 1 % of a processor, the controller receives all heartbeats, but late, because clients send
+    // requests too.
     const CPU_THOUSANDTHS: u64 = 10;
     let cluster = Cluster::start_with(options(1));
     let image = import_busybox(&cluster, "1");

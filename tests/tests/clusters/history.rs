@@ -1,12 +1,13 @@
-//! Measurements of the past and logs of removed tasks on a real cluster: in `wharf` and in the console, after crashes, and for users
-//! with few rights.
+//! Measurements of the past and logs of removed tasks on a real cluster: in `wharf` and in the console, after
+//! crashes, and for users with few rights.
 
 #![allow(clippy::unwrap_used, reason = "the whole file is a test; clippy only sees that of test functions")]
 
 use serde_json::Value;
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
-/// Applies the stack `shop`, whose services print `word`. `web` runs on a1 and has a route. `worker` runs on a2, and fails once.
+/// Applies the stack `shop`, whose services print `word`. `web` runs on a1 and has a route. `worker` runs on
+/// a2, and fails once.
 fn apply_shop(cluster: &Cluster, image: &str, word: &str, has_worker: bool) {
     let worker = format!(
         "  worker:

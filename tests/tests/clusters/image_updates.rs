@@ -6,7 +6,8 @@ use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
 /// Returns a stack whose program fails with the image of the tag `bad`.
 fn create_stack(cluster: &Cluster) -> String {
-    let (registry, repository) = (cluster.registry_address(), cluster.path("backups"));
+    let registry = cluster.registry_address();
+    let repository = cluster.path("backups");
     let password = cluster.write_file("password", "correct horse\n");
     format!(
         r#"name: shop
@@ -125,7 +126,8 @@ fn services_follow_new_images() {
     assert_eq!(cluster.events().iter().filter(|event| event.action == "image updated").count(), 3);
 }
 
-/// Also shows that checks are no pulls, while each service has one per second. Only the new and the running image are read, once.
+/// Also shows that checks are no pulls, while each service has one per second. Only the new and the running
+/// image are read, once.
 fn labels_count_after_an_admin_has_chosen_them(cluster: &Cluster) {
     publish(cluster, "two", "old:1");
     let earlier_pulls = count_requests(cluster, "GET", "/manifests/");

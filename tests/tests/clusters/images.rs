@@ -62,7 +62,8 @@ fn tags_are_resolved_when_a_stack_is_applied() {
     // Without the registry, the tag cannot be resolved, and the service keeps its image.
     cluster.kill_registry();
     let plan = cluster.run(&["plan", "-f", &cluster.write_file("s.yaml", &stack(&image))]);
-    let (out, err) = (String::from_utf8_lossy(&plan.stdout), String::from_utf8_lossy(&plan.stderr));
+    let out = String::from_utf8_lossy(&plan.stdout);
+    let err = String::from_utf8_lossy(&plan.stderr);
     assert!(plan.status.success() && out.contains("Nothing changes"), "{out}{err}");
     assert!(err.contains("cannot resolve the tag"), "{err}");
     assert!(

@@ -1,7 +1,7 @@
-//! Tests exec, attach and run on a real cluster, with input, output, terminals, signals and exit codes. The client
-//! exits with the code of the remote command: 126 if the program cannot be executed, 127 if it does not exist, and
-//! 128 plus the number of the signal that ended it. Its own codes are 2 for wrong arguments, 4 for missing objects
-//! and 5 for conflicts and lost connections.
+//! Tests exec, attach and run on a real cluster, with input, output, terminals, signals and exit codes. The
+//! client exits with the code of the remote command: 126 if the program cannot be executed, 127 if it does
+//! not exist, and 128 plus the number of the signal that ended it. Its own codes are 2 for wrong arguments, 4
+//! for missing objects and 5 for conflicts and lost connections.
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -40,8 +40,8 @@ fn random_bytes(size: usize) -> Vec<u8> {
     (0..size).map(step).collect()
 }
 
-/// Returns the ids, on this machine, of processes with this command line. Each command of the tests sleeps for a
-/// different time, so that only this one is found.
+/// Returns the ids, on this machine, of processes with this command line. Each command of the tests sleeps
+/// for a different time, so that only this one is found.
 fn find_processes(command: &str) -> Vec<i32> {
     let entries = fs::read_dir("/proc").expect("list /proc").flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
@@ -334,7 +334,8 @@ fn exec_works_through_every_controller() {
     }
     let follower = (0..3).find(|index| *index != leader).expect("there are three controllers");
     let address = cluster.controller_addresses()[follower].clone();
-    // A follower forwards the call to the leader. If the leader ends, the client fails, but the command continues.
+    // A follower forwards the call to the leader. If the leader ends, the client fails, but the command
+    // continues.
     let mut command = cluster.client_command(&["exec", "--controller", &address, TASK, "sleep", "6161"]);
     let client = command.stderr(Stdio::piped()).spawn().expect("start the client");
     wait_for("the command runs", 30, || find_processes("sleep 6161").first().copied());
@@ -509,7 +510,8 @@ fn a_client_can_detach_and_attach_again() {
     signal(&owner, Signal::SIGKILL);
     owner.wait().expect("wait for the client");
     assert_eq!(cluster.run_ok(&["exec", "run/worker", "echo", "there"]), "there\n");
-    // Without --init, `sleep` would be the first process of the container, to which the kernel delivers no SIGINT.
+    // Without --init, `sleep` would be the first process of the container, to which the kernel delivers no
+    // SIGINT.
     let name = cluster.run_ok(&["run", "-d", "--name", "brief", "--init", &image, "sleep", "1000"]);
     assert_eq!(name, "run/brief\n");
     wait_for("the task is running", 30, || {

@@ -29,7 +29,8 @@ fn runs_get_their_values_as_text_and_wait_for_their_turn() {
     let agent_args = vec!["--cdi-specs".to_owned(), specs.path().display().to_string()];
     let cluster =
         Cluster::start_with(Options { controllers: 1, agents: 1, agent_args, ..Options::default() });
-    let (image, directory) = (import_busybox(&cluster, "1"), cluster.path("work"));
+    let image = import_busybox(&cluster, "1");
+    let directory = cluster.path("work");
     // A run notes its values, and ends when the file `go` exists.
     let applied = cluster.apply(&format!(
         r#"name: media

@@ -1,5 +1,5 @@
-//! Tests `x-wharf-allow` with real packets from an allowed and a refused address, and what plans and `wharf doctor` say about
-//! open ports.
+//! Tests `x-wharf-allow` with real packets from an allowed and a refused address, and what plans and
+//! `wharf doctor` say about open ports.
 
 use nix::sched::{CloneFlags, setns};
 use std::{
@@ -82,10 +82,12 @@ pub(crate) fn start_echo(cluster: &Cluster, service: &str) -> Arc<()> {
     owner
 }
 
-/// Tries whether a port answers. A host sends all its UDP packets to an address from one port, so that they are one flow.
+/// Tries whether a port answers. A host sends all its UDP packets to an address from one port, so that they
+/// are one flow.
 pub(crate) fn probe_port(from: &Host, port: &str) -> JoinHandle<bool> {
     let (address, protocol) = port.split_once('/').expect("the port has a protocol");
-    let (address, is_tcp): (SocketAddr, bool) = (address.parse().expect("an address"), protocol == "tcp");
+    let address: SocketAddr = address.parse().expect("an address");
+    let is_tcp: bool = protocol == "tcp";
     let own_port = 20_000 + port.bytes().fold(0, |hash, byte| (hash * 3 + u16::from(byte)) % 9973);
     let connect = async move {
         if is_tcp {
@@ -115,7 +117,8 @@ fn expect_only(allowed: &Host, refused: &Host, ports: &[&str]) {
 fn only_allowed_addresses_reach_a_limited_port() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let image = import_hello(&cluster, "1");
-    let (office, home) = (cluster.add_host("office", 70), cluster.add_host("home", 90));
+    let office = cluster.add_host("office", 70);
+    let home = cluster.add_host("home", 90);
     let create_stack = |key: &str| STACK.replace("IMAGE", &image).replace("ALLOW", key);
     let for_office = create_stack("x-wharf-allow: [10.88.0.64/28, 10.88.0.70, 'fd00:88::70']");
 

@@ -1,8 +1,8 @@
-//! Checks that reads and writes of the API are linearizable under faults: no acknowledged write is lost or applied
-//! twice, and no read is stale.
+//! Checks that reads and writes of the API are linearizable under faults: no acknowledged write is lost or
+//! applied twice, and no read is stale.
 //!
-//! `WHARF_LINEAR_SECONDS` sets the duration of each scenario (default: 20), `WHARF_LINEAR_SEED` the seed of the faults
-//! (default: random), and `WHARF_HISTORY_DIR` the directory for exported histories (JSON lines).
+//! `WHARF_LINEAR_SECONDS` sets the duration of each scenario (default: 20), `WHARF_LINEAR_SEED` the seed of
+//! the faults (default: random), and `WHARF_HISTORY_DIR` the directory for exported histories (JSON lines).
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use wharf_identity::ClientContext;
@@ -27,8 +27,8 @@ fn choose_seed() -> u64 {
     })
 }
 
-/// Injects faults while clients read and write. Afterwards, all controllers must accept writes again, and the history
-/// must be linearizable.
+/// Injects faults while clients read and write. Afterwards, all controllers must accept writes again, and the
+/// history must be linearizable.
 fn run_scenario(name: &str, controllers: u8) {
     let seconds = read_number("WHARF_LINEAR_SECONDS").unwrap_or(20);
     let seed = choose_seed();
@@ -43,7 +43,8 @@ fn run_scenario(name: &str, controllers: u8) {
         let leader = cluster.find_leader("2s");
         let start = clock.now();
         let faults = nemesis.inject_fault(&mut cluster, leader);
-        let (from, to) = (Duration::from_nanos(start), Duration::from_nanos(clock.now()));
+        let from = Duration::from_nanos(start);
+        let to = Duration::from_nanos(clock.now());
         println!("{name}: {:.1} s to {:.1} s: {faults}", from.as_secs_f32(), to.as_secs_f32());
     }
     let end_of_faults = clock.now();
@@ -106,8 +107,9 @@ impl SequentialClient {
     }
 }
 
-/// Shows that the check can fail on a real cluster. A previous leader without a connection to the other controllers
-/// returns an old value for a stale read, which the check finds. It does not respond to a linearizable read.
+/// Shows that the check can fail on a real cluster. A previous leader without a connection to the other
+/// controllers returns an old value for a stale read, which the check finds. It does not respond to a
+/// linearizable read.
 #[test]
 fn a_stale_read_from_a_previous_leader_is_found() {
     let cluster = Cluster::start_with(Options { controllers: 3, agents: 0, ..Options::default() });
@@ -131,8 +133,8 @@ fn a_stale_read_from_a_previous_leader_is_found() {
     let after = cluster
         .client_host()
         .spawn(async move {
-            // There is no response until a new leader is elected. A write without a response may still be applied
-            // later, so each attempt has another value.
+            // There is no response until a new leader is elected. A write without a response may still be
+            // applied later, so each attempt has another value.
             let mut value = 2;
             let deadline = Instant::now() + Duration::from_secs(60);
             loop {
@@ -169,13 +171,14 @@ fn a_stale_read_from_a_previous_leader_is_found() {
     assert!(error.contains("register sequential is not linearizable"), "{error}");
 }
 
-/// The leader and a follower cannot reach each other, but both reach the third controller. Writes continue, because the
-/// third controller does not vote for the follower while it receives messages from the leader.
+/// The leader and a follower cannot reach each other, but both reach the third controller. Writes continue,
+/// because the third controller does not vote for the follower while it receives messages from the leader.
 #[test]
 fn writes_continue_with_one_broken_connection() {
     let cluster = Cluster::start_with(Options { controllers: 3, agents: 0, ..Options::default() });
     let leader = cluster.leader();
-    let (disconnected, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let disconnected = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     cluster.disconnect_controllers(leader, disconnected);
     let workload = Workload::start(&cluster, "link");
     let clock = workload.clock();

@@ -1,5 +1,5 @@
-//! Logins with codes, tokens and identity tokens. The clients and the providers run on the controller's host, so all of them
-//! reach the providers at a loopback address.
+//! Logins with codes, tokens and identity tokens. The clients and the providers run on the controller's host,
+//! so all of them reach the providers at a loopback address.
 
 use serde_json::{Value, json};
 use std::{
@@ -233,7 +233,8 @@ fn kept_tokens_bring_nothing_back(cluster: &Cluster) {
 
 fn options_choose_the_flow_and_the_scopes(cluster: &Cluster) {
     let login = format!("auth login {} --provider corp", admin(cluster, "auth url"));
-    let (browser, ca) = (find_script("browser.py"), cluster.path("ca.pem"));
+    let browser = find_script("browser.py");
+    let ca = cluster.path("ca.pem");
     set_next_token(cluster, "ES256", &json!({"sub": "lee", "groups": ["dev"]}));
     // Without a display, this login only prints its page, and keeps the first port while it waits.
     let command = Machine::new(cluster, "remote").command(&format!("{login} --browser"));
@@ -268,18 +269,20 @@ fn claims_come_from_user_info(cluster: &Cluster) {
         .with("BROWSER", &find_script("browser.py"))
         .with("SSL_CERT_FILE", &cluster.path("ca.pem"));
     let prepare = |claims: Value, mut settings: Value| {
-        (settings["key"], settings["claims"]) = ("ES256".into(), claims);
+        settings["key"] = "ES256".into();
+        settings["claims"] = claims;
         cluster.write_file("next.json", &settings.to_string());
     };
-    let (thin, info) =
-        (json!({"sub": "7"}), json!({"sub": "7", "preferred_username": "kim", "groups": ["dev"]}));
+    let thin = json!({"sub": "7"});
+    let info = json!({"sub": "7", "preferred_username": "kim", "groups": ["dev"]});
     prepare(thin.clone(), json!({"user_info": info}));
     kim.expect(&login, "corp:kim (deploy:shop)");
     prepare(thin.clone(), json!({"user_info": info, "access_token": "of-another-client"}));
     kim.expect_failure(&login, "claim at_hash");
     prepare(json!({"sub": "8"}), json!({"user_info": info}));
     kim.expect_failure(&login, "describes another person");
-    // An outage ends no login, and a token with the groups works during it. Its other name makes no second account.
+    // An outage ends no login, and a token with the groups works during it. Its other name makes no second
+    // account.
     prepare(thin, json!({}));
     kim.expect_failure(&login, "cannot read UserInfo");
     kim.expect("auth whoami", "corp:kim");

@@ -162,7 +162,8 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     cluster.kill_controller(leader);
     let cut = Instant::now();
     repository.commit(&[("page", "pushed\n")]);
-    let (url, token) = (server.http_url("shop"), server.token_file());
+    let url = server.http_url("shop");
+    let token = server.token_file();
     cluster.run_line(&format!("source add shop {url} --interval 1s --token-file {token} --detach"));
     wait_for_roles(&cluster, &second, &[]);
     let new = import_busybox(&cluster, "new");

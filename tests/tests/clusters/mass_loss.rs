@@ -1,6 +1,6 @@
-//! Tests the loss of most nodes at the same time: more than a third of all nodes, and at least two, stop responding within
-//! about the timeout of a node, here 5 s. No task moves until an operator declares the nodes down. If the nodes return
-//! afterwards, they keep their tasks.
+//! Tests the loss of most nodes at the same time: more than a third of all nodes, and at least two, stop
+//! responding within about the timeout of a node, here 5 s. No task moves until an operator declares the
+//! nodes down. If the nodes return afterwards, they keep their tasks.
 
 use std::{collections::BTreeSet, thread::sleep, time::Duration};
 use wharf_tests::{Cluster, NodeView, Options, import_busybox, is_running, stack, wait_until};
@@ -71,7 +71,8 @@ fn tasks_move_after_lost_nodes_are_declared_down() {
         |tasks| tasks.len() == TASKS && tasks.iter().all(|task| !LOST_NODES.contains(&task.node.as_str())),
     );
 
-    // The nodes return. Their tasks are kept instead of the replacements, because this spreads the tasks better.
+    // The nodes return. Their tasks are kept instead of the replacements, because this spreads the tasks
+    // better.
     (0..3).for_each(|index| cluster.start_agent(index));
     wait_until(
         "the three nodes are ready",

@@ -4,7 +4,8 @@ use serde_json::Value;
 use std::{fs, path::Path, process::Command};
 use wharf_tests::{Cluster, Options, Process, import_busybox, wait_until};
 
-/// Metrics that rules query, and that exist only with jobs, backups, or containers of Docker's API with a health check.
+/// Metrics that rules query, and that exist only with jobs, backups, or containers of Docker's API with a
+/// health check.
 const ABSENT_METRICS: [&str; 5] = [
     "wharf_site_certificate_expires_soon",
     "wharf_route_unusable",
@@ -88,8 +89,10 @@ fn prometheus_reads_the_whole_cluster_from_any_controller() {
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
     let add_token =
         |name, role| cluster.run_ok(&["auth", "token", "add", name, "--role", role]).trim().to_owned();
-    let (token, other) = (add_token("prometheus", "view:*"), add_token("other", "view:blog"));
-    let (leader, follower) = (cluster.leader(), 1 - cluster.leader());
+    let token = add_token("prometheus", "view:*");
+    let other = add_token("other", "view:blog");
+    let leader = cluster.leader();
+    let follower = 1 - cluster.leader();
     let prometheus = start_prometheus(&cluster, follower, &token);
     for service in ["shop/web", "shop/secure", "shop/quiet"] {
         cluster.wait_for_running(service, 1, 60);
@@ -142,8 +145,8 @@ fn start_prometheus(cluster: &Cluster, controller: usize, token: &str) -> Proces
     {
         cluster.write_file(name, &read_example(name));
     }
-    let (token_file, authority) =
-        (cluster.write_file("token.txt", &format!("{token}\n")), cluster.path("ca.pem"));
+    let token_file = cluster.write_file("token.txt", &format!("{token}\n"));
+    let authority = cluster.path("ca.pem");
     fs::copy(cluster.path("c1/identity/ca.pem"), &authority).expect("the controller has the authority");
     cluster.write_file("password.txt", "secret");
     let mut check = cluster.client_command(&["config", "-f", &cluster.path("monitoring.yaml")]);
@@ -169,7 +172,8 @@ fn start_prometheus(cluster: &Cluster, controller: usize, token: &str) -> Proces
     Process::spawn(command, Path::new(&cluster.path("prometheus.log")))
 }
 
-/// Returns jobs that find their targets at the endpoint of Docker's API of a controller, as the manual describes it.
+/// Returns jobs that find their targets at the endpoint of Docker's API of a controller, as the manual
+/// describes it.
 fn create_docker_jobs(cluster: &Cluster, address: &str) -> String {
     let printed =
         cluster.client_command(&["context", "docker"]).env("DOCKER_CONFIG", cluster.path("docker")).output();

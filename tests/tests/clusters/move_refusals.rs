@@ -1,4 +1,5 @@
-//! Obstacles of moves that only the nodes or the leader notice. After each refusal, the same process still runs.
+//! Obstacles of moves that only the nodes or the leader notice. After each refusal, the same process still
+//! runs.
 
 use crate::task_moves::start_cluster;
 use serde_json::Value;
@@ -8,8 +9,9 @@ use wharf_tests::{Cluster, Criu, import_busybox, import_program, wait_until};
 /// Applies a stack whose tasks all start on the node a1.
 fn apply_stack(cluster: &Cluster) {
     let (image, _files) = import_program(cluster, "unsaveable", "1");
-    let (tagged, socket, shared) =
-        (import_busybox(cluster, "1"), cluster.path("node.sock"), cluster.path("shared"));
+    let tagged = import_busybox(cluster, "1");
+    let socket = cluster.path("node.sock");
+    let shared = cluster.path("shared");
     fs::create_dir(&shared).expect("create a directory");
     let stack = format!(
         r#"name: shop
@@ -86,7 +88,8 @@ fn a_task_that_cannot_move_keeps_running() {
     assert_eq!(tables.map(|table| table.contains("/shared/below")), [false, true]);
 }
 
-/// The nodes are on one machine. So this changes how the old one describes itself, and how CRIU judges its processor.
+/// The nodes are on one machine. So this changes how the old one describes itself, and how CRIU judges its
+/// processor.
 fn check_different_nodes(cluster: &Cluster, criu: &Criu) {
     let task = cluster.running_tasks("shop/plain").remove(0).id;
     let mark = cluster.path(&format!("a1/moves/{task}/requirements/cgroup-v2"));

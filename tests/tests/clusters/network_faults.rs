@@ -1,4 +1,5 @@
-//! Tests networks with real traffic while containers, agents, controllers, nodes or connections fail, or addresses run out.
+//! Tests networks with real traffic while containers, agents, controllers, nodes or connections fail, or
+//! addresses run out.
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -57,7 +58,8 @@ fn names_follow_the_replacement_of_a_container() {
     check_restart_without_controllers(&mut cluster);
 }
 
-/// Kills a container while no controller runs. Its node avoids it, and starts it again with the same address after 30 s.
+/// Kills a container while no controller runs. Its node avoids it, and starts it again with the same address
+/// after 30 s.
 fn check_restart_without_controllers(cluster: &mut Cluster) {
     let tasks = cluster.wait_for_running("shop/web", 3, 60);
     let task = &tasks[0];
@@ -161,7 +163,8 @@ fn a_power_failure_only_breaks_connections_of_its_node() {
     cluster.restore_power(1);
     wait_for("a response from the returned node", 60, || fetch(cluster.client_host(), &lost).ok());
     print_duration("node accepts connections after", boot);
-    // The node gets new tasks. Other nodes can reach them, and they can reach other nodes, also through encrypted networks.
+    // The node gets new tasks. Other nodes can reach them, and they can reach other nodes, also through
+    // encrypted networks.
     cluster.run_ok(&["scale", "shop/web=6"]);
     let tasks = cluster.wait_for_running("shop/web", 6, 60);
     let new_task = tasks.iter().find(|task| task.node == "a2").expect("the empty node gets a task");
@@ -179,7 +182,8 @@ fn disconnected_nodes_reconnect() {
     let tasks = cluster.wait_for_running("shop/web", 3, 60);
     let on =
         |node: &str| tasks.iter().find(|task| task.node == node).expect("each node has a task").name.clone();
-    let (client_task, server_task) = (on("a1"), on("a2"));
+    let client_task = on("a1");
+    let server_task = on("a2");
     let slot = server_task.rsplit_once('/').expect("the name contains the stack").1;
     let address = wait_for("an address", 10, || cluster.resolve_name(&client_task, slot).pop_first());
     wait_for("a response", 10, || cluster.fetch_from_task(&client_task, &address));
@@ -206,7 +210,8 @@ fn disconnected_nodes_reconnect() {
 fn tasks_wait_for_a_free_address() {
     let cluster = Cluster::start_with_one_controller();
     let image = import_hello(&cluster, "1");
-    // Each of the three nodes gets five addresses of this subnet. Three tasks of `other` leave twelve for `web`.
+    // Each of the three nodes gets five addresses of this subnet. Three tasks of `other` leave twelve for
+    // `web`.
     let stack = |web: u32, other: u32| {
         format!(
             r#"name: small

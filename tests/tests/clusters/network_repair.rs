@@ -1,5 +1,6 @@
-//! Other programs damage the network of a node, one object at a time. The agent repairs it, or tells why it cannot.
-//! `WHARF_DAMAGE_SEED` selects the objects and their order, and `WHARF_DAMAGE_ROUNDS` how often each kind is damaged.
+//! Other programs damage the network of a node, one object at a time. The agent repairs it, or tells why it
+//! cannot. `WHARF_DAMAGE_SEED` selects the objects and their order, and `WHARF_DAMAGE_ROUNDS` how often each
+//! kind is damaged.
 
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
@@ -103,7 +104,8 @@ impl Namespace {
 
 /// Returns the first word of the body of a response: the host name of the task.
 fn ask_by_http(server: SocketAddr) -> io::Result<String> {
-    let (mut stream, mut response) = (TcpStream::connect_timeout(&server, TIMEOUT)?, Vec::new());
+    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
+    let mut response = Vec::new();
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\n\r\n")?;
     loop {
@@ -124,7 +126,8 @@ fn ask_by_http(server: SocketAddr) -> io::Result<String> {
 }
 
 fn ask_by_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let (socket, mut answer) = (UdpSocket::bind("0.0.0.0:0")?, [0; 512]);
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    let mut answer = [0; 512];
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.connect(server)?;
     socket.send(question)?;
@@ -255,16 +258,18 @@ fn a_node_repairs_its_network_or_tells_why_it_cannot() {
     for node in ["a1", "a2"] {
         assert!(!cluster.read_log(node).contains("repairing it"), "{node} takes its own changes for damage");
     }
-    let (mut random, mut durations) =
-        (fastrand::Rng::with_seed(read_number("WHARF_DAMAGE_SEED")), Vec::new());
+    let mut random = fastrand::Rng::with_seed(read_number("WHARF_DAMAGE_SEED"));
+    let mut durations = Vec::new();
     let mut damages = DAMAGES.repeat(read_number("WHARF_DAMAGE_ROUNDS") as usize);
     random.shuffle(&mut damages);
     let intact = [0, 1].map(|agent| read_lines(cluster.agent_host(agent), "everything"));
     for (list, command) in damages {
-        // An ordinary update, such as that after a broken path, can restore an object before the agent has missed it.
+        // An ordinary update, such as that after a broken path, can restore an object before the agent has
+        // missed it.
         let is_logged = (0..3).any(|_| {
             let agent = random.usize(..2);
-            let (host, node) = (cluster.agent_host(agent), format!("a{}", agent + 1));
+            let host = cluster.agent_host(agent);
+            let node = format!("a{}", agent + 1);
             let object =
                 random.choice(read_lines(host, list)).unwrap_or_else(|| panic!("{list} lists nothing"));
             let damage = format!("set -- {object}; {command}");
@@ -303,7 +308,8 @@ fn wait_until_a2_is_avoided(cluster: &Cluster, node: &str) {
     let _ = wait_until(&format!("{node} avoids the task on a2"), 60, ask, is_avoided);
 }
 
-/// Gives the VNI of a plain network to another link, so that the agent cannot create its tunnel. That of `db` is intact.
+/// Gives the VNI of a plain network to another link, so that the agent cannot create its tunnel. That of `db`
+/// is intact.
 fn check_damage_that_stays(cluster: &Cluster) {
     let host = cluster.agent_host(1);
     let tunnel = read_lines(host, "links | grep '^vx[0-9]'").pop_last().unwrap();

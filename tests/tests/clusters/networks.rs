@@ -1,5 +1,5 @@
-//! Tests networks across nodes with real traffic: names, virtual IPs, published ports, updates under load, and CNI
-//! plugins.
+//! Tests networks across nodes with real traffic: names, virtual IPs, published ports, updates under load,
+//! and CNI plugins.
 
 use std::{collections::BTreeSet, process::Command};
 use wharf_tests::{Cluster, HttpLoad, Options, TaskView, fetch, import_hello, stack, wait_for, wait_until};
@@ -19,8 +19,8 @@ fn services_are_reachable_by_name_and_published_port() {
     let ingress = cluster.run_ok(&["describe", "network", "ingress"]);
     let vni =
         ingress.lines().find_map(|line| line.strip_prefix("VNI:")).expect("the network has a VNI").trim();
-    // The name of the device contains the VNI of the network. Creating the network `ingress` again changes its
-    // settings.
+    // The name of the device contains the VNI of the network. Creating the network `ingress` again changes
+    // its settings.
     for (option, device) in [(None, "vx"), (Some("--encrypted"), "vxe"), (None, "vx")] {
         cluster.run_ok(&["network", "create", "ingress"].into_iter().chain(option).collect::<Vec<_>>());
         for index in 0..3 {
@@ -80,7 +80,8 @@ fn services_are_reachable_by_name_and_published_port() {
         String::is_empty,
     );
     for index in 0..3 {
-        // The names of links to containers start with `wh`, as does that of the node's bridge `wharf0`, which remains.
+        // The names of links to containers start with `wh`, as does that of the node's bridge `wharf0`, which
+        // remains.
         wait_until(
             "no link is left",
             30,
@@ -96,8 +97,8 @@ fn list_links(cluster: &Cluster, agent: usize) -> String {
     String::from_utf8_lossy(&output.expect("run ip").stdout).into_owned()
 }
 
-/// Sends requests from outside to the published port of each node. Tasks must see the client's address, and each must
-/// get some requests.
+/// Sends requests from outside to the published port of each node. Tasks must see the client's address, and
+/// each must get some requests.
 fn check_published_port(cluster: &Cluster) {
     // `nodes` is the beginning of the nodes' addresses. The number of the node completes it.
     for (nodes, client) in [("10.88.0.3", "10.88.0.2"), ("[fd00:88::3", "fd00:88::2")] {
@@ -328,7 +329,8 @@ networks:
     cluster.wait_for_running("shop/web", 2, 60);
     let address = |name: &str| wait_for(name, 10, || cluster.resolve_name("shop/web.1", name).pop_first());
     // The service has no virtual IP in this network, so its name has the addresses of its tasks.
-    let (one, two) = (address("web.1"), address("web.2"));
+    let one = address("web.1");
+    let two = address("web.2");
     assert!([&one, &two].contains(&&address("web")));
     assert!([&one, &two].iter().all(|address| address.starts_with("10.89.")), "{one} {two}");
     assert_eq!(cluster.fetch_from_task("shop/web.1", &two), Some(format!("web-2 {one}\n")));

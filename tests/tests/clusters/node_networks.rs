@@ -30,7 +30,9 @@ fn programs_of_a_node_keep_their_ports() {
     let (mut cluster, image) = start_cluster();
     let listen = |address: &'static str| run_on(&cluster, 1, move || TcpListener::bind(address).unwrap());
     // Like an SSH server, a log collector, and systemd-resolved, whose address published ports spare.
-    let (ssh, logs, _resolver) = (listen("[::]:22"), listen("127.0.0.1:24224"), listen("127.0.0.53:53"));
+    let ssh = listen("[::]:22");
+    let logs = listen("127.0.0.1:24224");
+    let _resolver = listen("127.0.0.53:53");
     let syslog = run_on(&cluster, 1, || UdpSocket::bind("0.0.0.0:514").unwrap());
     let write_stack = |ports: &str| {
         let yaml = format!(
@@ -149,7 +151,8 @@ fn list_task_ids(cluster: &Cluster) -> BTreeSet<String> {
     tasks.into_iter().flatten().map(|task| task.id).collect()
 }
 
-/// Checks that a container has the smallest MTU of its networks, but not less than IPv6 needs. The links have 1280 bytes.
+/// Checks that a container has the smallest MTU of its networks, but not less than IPv6 needs. The links have
+/// 1280 bytes.
 fn check_several_networks_and_ipv6(cluster: &Cluster, image: &str) {
     cluster.run_ok(&["network", "create", "--mtu", "1100", "made"]);
     cluster.apply(&format!(
@@ -255,7 +258,8 @@ fn a_node_takes_its_new_address_or_gets_no_traffic() {
 
 /// Moves the address of a2 to the client's host, which becomes a router with NAT in front of a2.
 fn put_behind_router(cluster: &Cluster) {
-    let (node, router) = (cluster.agent_host(1), cluster.client_host());
+    let node = cluster.agent_host(1);
+    let router = cluster.client_host();
     node.run_ip("address del 10.88.0.32/24 dev eth0");
     node.run_ip("address add 10.88.7.2/24 dev eth0");
     node.run_ip("route add default via 10.88.7.1");

@@ -28,8 +28,9 @@ struct Servers {
 
 impl Servers {
     fn start(cluster: &Cluster) -> Self {
-        let (host, authority, key) =
-            (cluster.add_host("servers", 61), cluster.path("mail.pem"), cluster.path("mail.key"));
+        let host = cluster.add_host("servers", 61);
+        let authority = cluster.path("mail.pem");
+        let key = cluster.path("mail.key");
         let options = format!(
             "req -x509 -nodes -days 2 -subj /CN=mail -newkey ec -pkeyopt ec_paramgen_curve:P-256 -addext subjectAltName=IP:{SERVER} \
              -addext basicConstraints=critical,CA:FALSE -out {authority} -keyout {key}"
@@ -142,7 +143,8 @@ fn check_permits(cluster: &Cluster, servers: &Servers) {
 #[test]
 fn messages_arrive_once_although_the_leader_and_the_target_fail() {
     let mut cluster = Cluster::start_with(Options { agents: 2, ..Options::default() });
-    let (mut ntfy, servers) = (Ntfy::start(&cluster), Servers::start(&cluster));
+    let mut ntfy = Ntfy::start(&cluster);
+    let servers = Servers::start(&cluster);
     // The nodes use the disk of this machine, which may really be filling up.
     cluster.run_line("notify silence disk-filling");
     cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
@@ -237,7 +239,8 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
         assert_eq!(servers.list(path).len(), count, "{path}");
     }
     for name in ["c1", "c2", "c3"] {
-        let (directory, log) = (cluster.path(name), cluster.read_log(name));
+        let directory = cluster.path(name);
+        let log = cluster.read_log(name);
         let is_stored =
             |secret: &&str| directory_contains(Path::new(&directory), secret) || log.contains(secret);
         assert_eq!([PASSWORD, SIGNING_KEY].into_iter().find(is_stored), None, "{name}");

@@ -1,4 +1,5 @@
-//! A client outside of a cloud's network: it reaches only port 7400 of the controllers, by translated addresses.
+//! A client outside of a cloud's network: it reaches only port 7400 of the controllers, by translated
+//! addresses.
 
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
@@ -42,7 +43,8 @@ fn request_tunnel(cluster: &Cluster, file: &str, registry: &str) -> Option<Statu
     let mut request = Request::new(tokio_stream::empty::<EngineData>());
     request.metadata_mut().insert(wharf_proto::REGISTRY_HEADER, registry.parse().unwrap());
     let call = async move {
-        let (address, cell) = (format!("{OUTER_HOST}:7400"), CredentialsCell::new(credentials));
+        let address = format!("{OUTER_HOST}:7400");
+        let cell = CredentialsCell::new(credentials);
         let channel = wharf_identity::connect(&address, &cell).await.unwrap();
         GatewayApiClient::new(channel).tunnel_registry(request).await.err()
     };
@@ -52,7 +54,8 @@ fn request_tunnel(cluster: &Cluster, file: &str, registry: &str) -> Option<Statu
 #[test]
 fn a_client_that_reaches_only_a_controller_can_do_everything() {
     let mut cluster = Cluster::start_with(Options { controllers: 2, agents: 1, ..Options::default() });
-    let (registry, image) = (cluster.registry_address(), import_hello(&cluster, "1"));
+    let registry = cluster.registry_address();
+    let image = import_hello(&cluster, "1");
     move_client_outside(&cluster);
     add_user(&cluster, "viewer", " --role view:*");
     let project = build_without_the_registry(&cluster, &image);
@@ -63,7 +66,8 @@ fn a_client_that_reaches_only_a_controller_can_do_everything() {
     open_published_port(&mut cluster, &project);
 }
 
-/// The cluster does not know yet that the registry is its own, so there is no tunnel. Returns the Compose file.
+/// The cluster does not know yet that the registry is its own, so there is no tunnel. Returns the Compose
+/// file.
 fn build_without_the_registry(cluster: &Cluster, base: &str) -> String {
     fs::create_dir(cluster.path("project")).unwrap();
     cluster.write_file("project/Dockerfile", &format!("FROM {base}\nCOPY version /\n"));
@@ -134,7 +138,8 @@ fn use_docker(cluster: &mut Cluster) {
     assert!(docker.run_ok(&["service", "ls"]).contains("shop_web"));
     assert_eq!(docker.run_ok(&["run", "--rm", "10.88.0.20:5000/pushed:1", "echo", "attached"]), "attached");
 
-    // A name that was added through the first controller is also valid at the second one, and after its restart.
+    // A name that was added through the first controller is also valid at the second one, and after its
+    // restart.
     let with_name = |cluster: &Cluster, address: &str, step: &(dyn Fn() + Sync)| {
         let hosts = cluster.write_file("hosts", &format!("{address} cluster.test\n"));
         std::thread::scope(|scope| {

@@ -1,4 +1,5 @@
-//! Tests a node that is disconnected. Its tasks are replaced on other nodes, and it keeps them when it returns.
+//! Tests a node that is disconnected. Its tasks are replaced on other nodes, and it keeps them when it
+//! returns.
 
 use wharf_tests::{Cluster, import_busybox, is_running, stack, wait_until};
 

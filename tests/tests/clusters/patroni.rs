@@ -45,12 +45,14 @@ fn patroni_loses_no_confirmed_write_with_the_machine_of_its_primary() {
     // Commits of a client beside the primary continue in a partition, unless they wait for a replica.
     let client = read_file("servers/patroni_client.py");
     let start_client = |slot: usize| {
-        let (task, log) = (format!("pg/db.{slot}"), cluster.path(&format!("client-{slot}.log")));
+        let task = format!("pg/db.{slot}");
+        let log = cluster.path(&format!("client-{slot}.log"));
         let first = (slot * 1_000_000).to_string();
         let command = cluster.client_command(&["exec", &task, "--", "python3", "-c", &client, &first]);
         Process::spawn(command, Path::new(&log))
     };
-    let (near, far) = (start_client(primary), start_client(primary % 3 + 1));
+    let near = start_client(primary);
+    let far = start_client(primary % 3 + 1);
     for client in [&near, &far] {
         wait_until("the client commits", TIMEOUT, || client.output(), |log| list_commits(log).len() >= 20);
     }

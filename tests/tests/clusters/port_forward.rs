@@ -8,7 +8,8 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, fetch, import_busybox, wait_for};
 
-/// The first server echoes. The others listen only at the loopback address, and only at the task's own address.
+/// The first server echoes. The others listen only at the loopback address, and only at the task's own
+/// address.
 const SERVERS: &str = "mkdir -p /www; hostname >/www/index.html; nc -ll -p 7000 -e cat & \
     httpd -p 127.0.0.1:8001 -h /www; httpd -f -p $$(hostname -i | cut -d' ' -f1):8002 -h /www";
 

@@ -1,5 +1,6 @@
-//! Causes each kind of problem, finds it in `wharf status`, on the console's first page and in ntfy, runs a remedy, and sees its end.
-//! Some kinds need over a minute, so they begin first, and the faults of machines happen meanwhile.
+//! Causes each kind of problem, finds it in `wharf status`, on the console's first page and in ntfy, runs a
+//! remedy, and sees its end. Some kinds need over a minute, so they begin first, and the faults of machines
+//! happen meanwhile.
 
 mod observer;
 mod remedies;
@@ -185,10 +186,12 @@ fn apply_detached(cluster: &Cluster, text: &str, image: &str) {
 #[test]
 fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     // The leader needs room for checkouts.
-    let (agent_disk_size, controller_disk_size) = (Some(96 << 20), Some(1 << 30));
+    let agent_disk_size = Some(96 << 20);
+    let controller_disk_size = Some(1 << 30);
     let mut cluster =
         Cluster::start_with(Options { agent_disk_size, controller_disk_size, ..Options::default() });
-    let (image, observer) = (import_busybox(&cluster, "1.0"), Observer::start(&cluster));
+    let image = import_busybox(&cluster, "1.0");
+    let observer = Observer::start(&cluster);
     let is_well = |text: &String| text == "everything is all right\n";
     wait_until("the list is complete", 60, || read_output(&cluster, "status"), is_well);
     let watch =
@@ -262,8 +265,8 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     lose_leader(&mut cluster, &observer);
     observer.operator.check_all_kinds();
     let seen = observer.seen.borrow();
-    // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes `DnsFailing`.
-    // The modules `state_backups`, `removed_nodes` and `lost_registry` cause the last three.
+    // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes
+    // `DnsFailing`. The modules `state_backups`, `removed_nodes` and `lost_registry` cause the last three.
     // The module `standbys` causes the kinds of standbys.
     let others = [
         Kind::StandbyBehind,
@@ -310,7 +313,8 @@ const STACK_PROBLEMS: &[&str] = &[
 
 fn break_services(cluster: &Cluster, image: &str) {
     // Nothing listens at this port of the client's host.
-    let (authority, nobody) = (cluster.path("c1/identity/ca.pem"), &cluster.client_host().address);
+    let authority = cluster.path("c1/identity/ca.pem");
+    let nobody = &cluster.client_host().address;
     cluster.run_line(&format!("proxy set --acme https://{nobody}:9/directory --acme-ca-file {authority}"));
     cluster.run_line(&format!("notify add gone ntfy://{nobody}:9/gone?scheme=http --no-test"));
     cluster.write_file("key.txt", "secret");
@@ -404,7 +408,8 @@ fn break_sources(cluster: &Cluster, image: &str) -> GitServer {
     let held = format!("services: {{web: {{image: '{image}', init: true, command: [sleep, 1h]}}}}");
     server.create("held").commit(&[("compose.yaml", &held)]);
     for name in SOURCES {
-        let (url, token) = (server.http_url(name), server.token_file());
+        let url = server.http_url(name);
+        let token = server.token_file();
         cluster.run_line(&format!("source add {name} {url} --token-file {token} --needs-approval --detach"));
     }
     server
@@ -460,7 +465,8 @@ fn split_paths(cluster: &Cluster, observer: &Observer, image: &str) {
     assert_eq!(cluster.wait_for_running("split/two", 1, 120)[0].node, "a1");
 }
 
-/// A network avoids the subnet that a node routes elsewhere. A later route to addresses of containers is a problem.
+/// A network avoids the subnet that a node routes elsewhere. A later route to addresses of containers is a
+/// problem.
 fn overlap_route(cluster: &Cluster, observer: &Observer) {
     let change_route = |verb: &str, subnet: &str| {
         let mut ip = cluster.agent_host(0).command("ip");

@@ -1,5 +1,5 @@
-//! Tests that the files of a project reach the nodes. The nodes of a test cluster share the machine's disk, so the project is moved
-//! away while tasks start.
+//! Tests that the files of a project reach the nodes. The nodes of a test cluster share the machine's disk,
+//! so the project is moved away while tasks start.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -106,7 +106,8 @@ fn files_travel_with_their_version_and_what_containers_write_stays() {
 
 /// A user without permits applies files, changes them, and undoes that.
 fn check_travelling_files(shop: &Project<'_>) {
-    let (cluster, as_anna) = (shop.cluster, ["--context", "anna"]);
+    let cluster = shop.cluster;
+    let as_anna = ["--context", "anna"];
     let large: String = (0..200_000).map(|number| number.to_string()).collect();
     for (path, content) in [
         ("conf/a.conf", "one"),
@@ -149,7 +150,8 @@ fn check_travelling_files(shop: &Project<'_>) {
     let job = list_ids(cluster, "shop/job");
     shop.write("conf/a.conf", "two");
     shop.write("conf/b.conf", "new");
-    let (started, sent) = (Instant::now(), count_sent_bytes(cluster));
+    let started = Instant::now();
+    let sent = count_sent_bytes(cluster);
     let plan = shop.apply(&as_anna);
     println!("a changed file runs after {:?}, with one second of monitoring", started.elapsed());
     assert_contains(&plan, &["./conf/a.conf: changed", "./conf/b.conf: added", "unchanged  shop/job"]);
@@ -176,7 +178,8 @@ fn check_travelling_files(shop: &Project<'_>) {
 }
 
 fn check_download(shop: &Project<'_>) {
-    let (cluster, copy) = (shop.cluster, shop.cluster.path("projects/copy"));
+    let cluster = shop.cluster;
+    let copy = shop.cluster.path("projects/copy");
     cluster.expect_refusal(&format!("--context anna download blog {copy}"), "deploy");
     let printed = cluster.run_ok(&["--context", "anna", "download", "shop", &copy]);
     assert_contains(&printed, &["Wrote 7 files", &format!("wharf apply -p shop -f {copy}/compose.yaml")]);
@@ -204,7 +207,8 @@ fn check_download(shop: &Project<'_>) {
     cluster.run_line("down --yes other");
 }
 
-/// A writable directory keeps its data, whatever the project has there later. Its node maps the users of containers.
+/// A writable directory keeps its data, whatever the project has there later. Its node maps the users of
+/// containers.
 fn check_data(blog: &Project<'_>) {
     let cluster = blog.cluster;
     blog.write("data/seed", "seed");

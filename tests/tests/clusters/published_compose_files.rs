@@ -1,5 +1,5 @@
-//! Runs published Compose files on a cluster. Busybox replaces their images and programs, and passes their health
-//! checks. All other settings are used.
+//! Runs published Compose files on a cluster. Busybox replaces their images and programs, and passes their
+//! health checks. All other settings are used.
 
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeSet, fs, path::Path};
@@ -53,8 +53,8 @@ fn published_compose_files_run() {
         let mut project: Value = serde_json::from_str(&printed).expect("the output is valid JSON");
         let services = project["services"].as_object_mut().expect("the project has services");
         replace_programs(services, &image, directory);
-        // Each stack has its own name, because volumes remain after its removal and would restrict the placement of the
-        // next stack.
+        // Each stack has its own name, because volumes remain after its removal and would restrict the
+        // placement of the next stack.
         println!("{name}");
         cluster.run_ok(&[
             "apply",
@@ -84,8 +84,8 @@ pub(super) fn copy_files(directory: &Path) {
     }
 }
 
-/// Replaces the images and programs of all services with busybox. Changes settings that need the original image or
-/// machine: names of users, reserved resources, and directories that this machine does not have.
+/// Replaces the images and programs of all services with busybox. Changes settings that need the original
+/// image or machine: names of users, reserved resources, and directories that this machine does not have.
 pub(super) fn replace_programs(services: &mut Map<String, Value>, image: &str, directory: &Path) {
     let dependencies = services.values().filter_map(|service| service["depends_on"].as_object()).flatten();
     let jobs =

@@ -1,5 +1,5 @@
-//! Builds published Dockerfiles on a cluster and runs their images. Every base image is a busybox with a script that
-//! replaces compilers and package managers.
+//! Builds published Dockerfiles on a cluster and runs their images. Every base image is a busybox with a
+//! script that replaces compilers and package managers.
 
 use std::{
     fs,
@@ -8,8 +8,9 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, busybox_rootfs};
 
-/// Dockerfiles in `crates/build/tests/corpus`, each with the output of its image. The output is empty for images without a
-/// shell, which are only built. One Dockerfile is missing here, because it downloads files from the internet.
+/// Dockerfiles in `crates/build/tests/corpus`, each with the output of its image. The output is empty for
+/// images without a shell, which are only built. One Dockerfile is missing here, because it downloads files
+/// from the internet.
 const DOCKERFILES: [(&str, &str); 28] = [
     ("caddy", "served"),
     ("django", "entrypoint"),
@@ -88,8 +89,8 @@ fn write_program(path: &Path, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("set the mode");
 }
 
-/// Renames dpkg in the busybox program, because its shell prefers built-in programs to those in the path. The new name
-/// keeps busybox's list of names sorted.
+/// Renames dpkg in the busybox program, because its shell prefers built-in programs to those in the path. The
+/// new name keeps busybox's list of names sorted.
 fn hide_dpkg(busybox: &Path) {
     let mut program = fs::read(busybox).expect("read the file");
     for at in 0..program.len() - 6 {

@@ -1,5 +1,6 @@
-//! Runs a stack of real servers (`tests/servers`) under steady requests, during updates, drains, faults of the network, and
-//! while machines, agents and controllers stop. Each failed request needs a reason, and no confirmed order may be lost.
+//! Runs a stack of real servers (`tests/servers`) under steady requests, during updates, drains, faults of
+//! the network, and while machines, agents and controllers stop. Each failed request needs a reason, and no
+//! confirmed order may be lost.
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -83,7 +84,8 @@ impl Trial {
         trial
     }
 
-    /// Runs a scenario, which returns what it has interrupted, and waits until all tasks run and each client gets answers.
+    /// Runs a scenario, which returns what it has interrupted, and waits until all tasks run and each client
+    /// gets answers.
     fn run(&mut self, name: &str, scenario: impl FnOnce(&mut Self) -> Vec<Outage>) {
         eprintln!("{} {name}", now());
         self.scenarios.push(Scenario { name: name.to_owned(), start: now(), outages: Vec::new() });
@@ -100,7 +102,8 @@ impl Trial {
 
     /// Waits until the next requests of each client are successful.
     fn wait_for_answers(&self) {
-        let (start, traffic) = (now(), self.traffic.as_ref().expect("the clients run"));
+        let start = now();
+        let traffic = self.traffic.as_ref().expect("the clients run");
         let list_interrupted = || traffic.list_interrupted_clients(start, 5);
         wait_until("each client gets answers", 60, list_interrupted, Vec::is_empty);
     }
@@ -130,8 +133,8 @@ impl Trial {
         node_index(&tasks[0].node)
     }
 
-    /// Returns the node with the most tasks among those without the database and the name server. These have a single task,
-    /// so their clients would have to wait for its successor if the node were lost.
+    /// Returns the node with the most tasks among those without the database and the name server. These have
+    /// a single task, so their clients would have to wait for its successor if the node were lost.
     fn choose_node(&self) -> usize {
         let has_single_task = |node: &usize| {
             self.list_tasks(*node).iter().any(|task| task.service == "shop/db" || task.service == "shop/dns")
@@ -206,8 +209,8 @@ impl Trial {
         Vec::new()
     }
 
-    /// Interrupts the connections between a node and the controllers until its tasks are replaced. Clients and other nodes
-    /// still reach the node.
+    /// Interrupts the connections between a node and the controllers until its tasks are replaced. Clients
+    /// and other nodes still reach the node.
     fn cut_off_node(&mut self, node: usize) -> Vec<Outage> {
         let controllers: Vec<&str> =
             (0..3).map(|controller| self.cluster.controller_host(controller).address.as_str()).collect();
@@ -238,7 +241,8 @@ impl Trial {
         ]
     }
 
-    /// The kernel remembers the task of an unanswered connection for two minutes. A client that used its port again would be refused.
+    /// The kernel remembers the task of an unanswered connection for two minutes. A client that used its port
+    /// again would be refused.
     fn wait_until_attempts_are_forgotten(&self, node: usize) {
         let list_attempts = || {
             let listed = self
@@ -252,8 +256,8 @@ impl Trial {
         wait_until("no connection leads to a lost task", 30, list_attempts, String::is_empty);
     }
 
-    /// Restarts the agent after the database got its stop signal. Until the new agent runs, the database cannot end, because
-    /// one of its processes is stopped.
+    /// Restarts the agent after the database got its stop signal. Until the new agent runs, the database
+    /// cannot end, because one of its processes is stopped.
     fn restart_agent(&mut self) -> Vec<Outage> {
         let node = self.find_database();
         let server = self.list_tasks(node).into_iter().find(|task| task.service == "shop/db");
@@ -342,8 +346,8 @@ impl Drop for Trial {
 /// Message of PostgreSQL when it gets its stop signal.
 const STOP_MESSAGE: &str = "received fast shutdown request";
 
-/// Returns when the database was stopped since `time`, from its log and the cluster's events. Each line of the log starts with
-/// its time in seconds.
+/// Returns when the database was stopped since `time`, from its log and the cluster's events. Each line of
+/// the log starts with its time in seconds.
 fn find_database_stops(log: &str, events: &[EventView], time: u64) -> Vec<Outage> {
     let find_times = |message: &str| -> Vec<u64> {
         let lines = log.lines().filter(|line| line.contains(message));

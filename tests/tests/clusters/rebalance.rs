@@ -40,7 +40,8 @@ fn a_rebalancing_fails_no_request() {
     assert_eq!(list_nodes(&cluster, "site/app"), ["a1", "a2"]);
 }
 
-/// Writes what a machine with `total` MiB of memory says about it. The file keeps its length, because an agent may read it.
+/// Writes what a machine with `total` MiB of memory says about it. The file keeps its length, because an
+/// agent may read it.
 fn write_meminfo(path: &str, total: u64, available: u64) {
     let real = fs::read_to_string(path)
         .or_else(|_| fs::read_to_string("/proc/meminfo"))
@@ -56,10 +57,11 @@ fn write_meminfo(path: &str, total: u64, available: u64) {
         .expect("the disk has room");
 }
 
-/// Restarts an agent with a `/proc/meminfo` of its own, as lxcfs gives it to the programs of a container. So the other programs of
-/// this machine do not count. Returns the file.
+/// Restarts an agent with a `/proc/meminfo` of its own, as lxcfs gives it to the programs of a container. So
+/// the other programs of this machine do not count. Returns the file.
 fn give_memory(cluster: &mut Cluster, agent: usize, total: u64) -> String {
-    let (path, none) = (cluster.path(&format!("meminfo-{agent}")), None::<&str>);
+    let path = cluster.path(&format!("meminfo-{agent}"));
+    let none = None::<&str>;
     write_meminfo(&path, total, total / 10 * 9);
     cluster.kill_agent(agent);
     unshare(CloneFlags::CLONE_NEWNS).expect("root may create a mount namespace");

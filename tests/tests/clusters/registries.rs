@@ -1,6 +1,7 @@
-//! Tests registries: one with a password, accounts in the cluster's registry, the cache, and a registry that runs as a
-//! service. The cluster stores the password, and only nodes that need it receive it. `PasswordRegistry` serves one image
-//! under every name. The client exits with 2 for wrong arguments, 4 if an object does not exist, and 5 for conflicts.
+//! Tests registries: one with a password, accounts in the cluster's registry, the cache, and a registry that
+//! runs as a service. The cluster stores the password, and only nodes that need it receive it.
+//! `PasswordRegistry` serves one image under every name. The client exits with 2 for wrong arguments, 4 if an
+//! object does not exist, and 5 for conflicts.
 
 use std::{fs, path::Path, process::Command};
 use wharf_tests::{
@@ -55,8 +56,8 @@ fn only_nodes_that_need_a_registry_receive_its_password() {
     let services = cluster.run_ok(&["get", "services", "private/main", "-o", "json"]);
     assert!(services.contains(&format!("{host}/team/app:1@sha256:")), "{services}");
 
-    // Only the node with the task has the password, in its run directory (`agent_dirs(…).0`). That is in memory. The other
-    // node can still pull and build images on request.
+    // Only the node with the task has the password, in its run directory (`agent_dirs(…).0`). That is in
+    // memory. The other node can still pull and build images on request.
     cluster.run_ok(&["image", "pull", "team/other:1", "--node", "a2"]);
     let out = cluster.path("built");
     let output = format!("type=local,dest={out}");
@@ -168,10 +169,11 @@ fn import_registry(cluster: &Cluster) -> String {
 #[test]
 fn the_registry_runs_as_a_service() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
-    let (image, busybox) = (import_registry(&cluster), import_busybox(&cluster, "1"));
+    let image = import_registry(&cluster);
+    let busybox = import_busybox(&cluster, "1");
     let token = cluster.run_ok(&["token", "show", "--role", "registry"]);
-    // The systemd unit of the package reads its settings from such a file. The controller has the address 10.88.0.11,
-    // and the node a1 10.88.0.31.
+    // The systemd unit of the package reads its settings from such a file. The controller has the address
+    // 10.88.0.11, and the node a1 10.88.0.31.
     let settings = format!(
         "WHARF_TOKEN={}\nWHARF_REGISTRY_ARGS=--join 10.88.0.11:7400 --advertise 10.88.0.31\n",
         token.trim()

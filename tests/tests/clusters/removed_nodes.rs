@@ -25,7 +25,8 @@ volumes: {{data: {{}}}}
     )
 }
 
-/// Returns whether the second node accepts connections for routes, answers at the published port, and has its container.
+/// Returns whether the second node accepts connections for routes, answers at the published port, and has its
+/// container.
 fn observe(cluster: &Cluster) -> [bool; 3] {
     let address = &cluster.agent_host(1).address;
     let mut connect = cluster.client_host().command("curl");

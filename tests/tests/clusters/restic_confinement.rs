@@ -24,7 +24,8 @@ fn restic_follows_no_link_of_a_volume_and_sees_no_other_files() {
     let agent_path = format!("{root}:{}", std::env::var("PATH").expect("the test has a PATH"));
     let cluster =
         Cluster::start_with(Options { controllers: 1, agents: 1, agent_path, ..Options::default() });
-    let (image, password) = (import_busybox(&cluster, "1"), cluster.write_file("password", "word"));
+    let image = import_busybox(&cluster, "1");
+    let password = cluster.write_file("password", "word");
     cluster.apply(&format!(
         "name: shop
 services:
@@ -66,7 +67,8 @@ fn restic_reaches_a_server_by_its_name_with_the_keys_in_secrets() {
         assert!(created.expect("run ssh-keygen").success());
         cluster.path(name)
     });
-    let (served, log) = (cluster.path("served"), cluster.path("server.log"));
+    let served = cluster.path("served");
+    let log = cluster.path("server.log");
     fs::create_dir(&served).expect("create a directory");
     // The server is in the node's own network namespace, so the port is free.
     let mut rclone = cluster.agent_host(0).command("rclone");
@@ -88,7 +90,8 @@ fn restic_reaches_a_server_by_its_name_with_the_keys_in_secrets() {
 
     let public_key = fs::read_to_string(format!("{server_key}.pub")).expect("the key has a public part");
     let known_hosts = cluster.write_file("known-hosts", &format!("[localhost]:2222 {public_key}"));
-    let (image, password) = (import_busybox(&cluster, "1"), cluster.write_file("password", "word"));
+    let image = import_busybox(&cluster, "1");
+    let password = cluster.write_file("password", "word");
     // Unlike OpenSSH, this server sends no exit status, which only `restic init` takes for a failure.
     let mut init = Command::new("restic");
     init.args([

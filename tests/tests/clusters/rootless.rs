@@ -1,5 +1,5 @@
-//! Tests rootless agents: containers with user namespaces, published ports, networks, restarts, unsupported settings and the
-//! reset.
+//! Tests rootless agents: containers with user namespaces, published ports, networks, restarts, unsupported
+//! settings and the reset.
 
 use crate::limited_ports::{probe_port, start_echo};
 use nix::{
@@ -271,8 +271,8 @@ fn containers_of_rootless_and_other_nodes_are_connected() {
         let response = wait_for("a response", 30, || cluster.fetch_from_task(task, name));
         assert!(response.starts_with(&format!("{name}-")), "{task} -> {name}: {response}");
     }
-    // Published ports respond on both nodes. Tasks see the address of the client if it connects to the other node,
-    // 10.88.0.31, but not if it connects to the rootless node, 10.88.0.2.
+    // Published ports respond on both nodes. Tasks see the address of the client if it connects to the other
+    // node, 10.88.0.31, but not if it connects to the rootless node, 10.88.0.2.
     let outside = cluster.controller_host(0);
     let fetch_from_outside = |address: &str| wait_for(address, 30, || fetch(outside, address).ok());
     for (port, task) in [(8080, "web-1"), (8081, "db-1")] {

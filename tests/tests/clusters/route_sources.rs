@@ -1,4 +1,5 @@
-//! Routes of Docker's containers, Traefik's files as people have them, and the labels and settings that docs/traefik.md lists.
+//! Routes of Docker's containers, Traefik's files as people have them, and the labels and settings that
+//! docs/traefik.md lists.
 
 use crate::routes::{create_script, start_cluster};
 use std::{fs, process::Command};
@@ -25,7 +26,8 @@ fn routes_come_from_containers_and_traefiks_files() {
 }
 
 fn check_containers(cluster: &Cluster, image: &str) {
-    let (docker, serve) = (cluster.docker(), "hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp");
+    let docker = cluster.docker();
+    let serve = "hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp";
     let wait_for_status = |url: &str, status: &str| {
         let read = || {
             cluster

@@ -72,8 +72,10 @@ pub(crate) fn run_under_load(cluster: &mut Cluster, change: impl FnOnce(&mut Clu
 fn no_request_fails() {
     let programs = tempfile::tempdir().unwrap();
     let install = |name: &str| {
-        let (new, installed) = (programs.path().join("new"), programs.path().join(name));
-        // Another thread's child could inherit a file that this process has open for writing. Then it could not be run.
+        let new = programs.path().join("new");
+        let installed = programs.path().join(name);
+        // Another thread's child could inherit a file that this process has open for writing. Then it could
+        // not be run.
         assert!(
             std::process::Command::new("cp")
                 .arg(program_directory().join(name))

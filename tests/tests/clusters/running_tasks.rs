@@ -1,5 +1,5 @@
-//! Tests commands that read and change running tasks on a real cluster: cp, pause, diff, inspect, restart, commit and
-//! export.
+//! Tests commands that read and change running tasks on a real cluster: cp, pause, diff, inspect, restart,
+//! commit and export.
 
 use crate::audit_entries::{check_audit_commands, expect_entries};
 use std::{
@@ -15,14 +15,14 @@ fn start_cluster() -> Cluster {
     start_cluster_with(&[])
 }
 
-/// Starts a cluster with one node, and one task with a volume and a health check. `args` are additional arguments of
-/// the agent.
+/// Starts a cluster with one node, and one task with a volume and a health check. `args` are additional
+/// arguments of the agent.
 fn start_cluster_with(args: &[&str]) -> Cluster {
     let agent_args = args.iter().map(|arg| (*arg).to_owned()).collect();
     let options = Options { controllers: 1, agents: 1, agent_args, ..Options::default() };
     let cluster = Cluster::start_with(options);
-    // With a user namespace, containers have users without an account on this machine. These users must be able to
-    // reach the files of their containers.
+    // With a user namespace, containers have users without an account on this machine. These users must be
+    // able to reach the files of their containers.
     let (run, data) = cluster.agent_dirs(0);
     for directory in [run.parent(), data.parent()].into_iter().flatten() {
         fs::set_permissions(directory, fs::Permissions::from_mode(0o711)).expect("set the mode");
@@ -76,7 +76,8 @@ fn cp_follows_the_rules_of_docker() {
     symlink("deep/big", local.path().join("tree/link")).expect("create a link");
     fs::write(local.path().join("one"), "first").expect("write a file");
 
-    // A file can be copied to a new name, over an existing file and into a directory, but not into a missing directory.
+    // A file can be copied to a new name, over an existing file and into a directory, but not into a missing
+    // directory.
     cluster.run_ok(&["cp", &local_path("one"), &task_path("/tmp/uno")]);
     assert_eq!(sh(&cluster, "cat /tmp/uno; stat -c '%u:%g' /tmp/uno"), "first0:0\n");
     fs::write(local.path().join("one"), "second").expect("write a file");
@@ -116,8 +117,8 @@ fn cp_follows_the_rules_of_docker() {
     let (_, error) = cluster.run_err(&["cp", &task_path("/proc/1/status"), &local_path("x")]);
     assert!(error.contains("wharf exec"), "{error}");
 
-    // With -a, a copy keeps its owner and its set-user-ID bit. Without -a, it belongs to the user of the client (here
-    // root) and loses the bit.
+    // With -a, a copy keeps its owner and its set-user-ID bit. Without -a, it belongs to the user of the
+    // client (here root) and loses the bit.
     sh(&cluster, "cp /bin/busybox /tmp/set; chown 33:44 /tmp/set; chmod 4755 /tmp/set");
     cluster.run_ok(&["cp", &task_path("/tmp/set"), &local_path("plain")]);
     cluster.run_ok(&["cp", "-a", &task_path("/tmp/set"), &local_path("kept")]);
@@ -170,15 +171,16 @@ fn links_in_a_task_do_not_lead_outside() {
         assert!(code == 4, "{path}: {error}");
     }
     assert_eq!(cluster.run_err(&["cp", "-L", &format!("{TASK}:/tmp/a"), &to]).0, 4);
-    // A copy to the link /tmp/a writes to the file with the path of `secret` in the task, not on this machine.
+    // A copy to the link /tmp/a writes to the file with the path of `secret` in the task, not on this
+    // machine.
     fs::write(output_dir.path().join("new"), "new").expect("write a file");
     let new = output_dir.path().join("new").to_str().expect("the path is valid UTF-8").to_owned();
     sh(&cluster, &format!("mkdir -p {directory}"));
     cluster.run_ok(&["cp", &new, &format!("{TASK}:/tmp/a")]);
     assert_eq!(fs::read(secret).expect("read the file"), b"of the node");
     assert_eq!(sh(&cluster, &format!("cat {secret}")), "new");
-    // The task keeps exchanging the directory /tmp/x with a link to the directory of the secret. Whenever cp reads
-    // /tmp/x/secret, it must return the file of the task or fail.
+    // The task keeps exchanging the directory /tmp/x with a link to the directory of the secret. Whenever cp
+    // reads /tmp/x/secret, it must return the file of the task or fail.
     sh(
         &cluster,
         &format!("mkdir /tmp/x /tmp/y; echo own > /tmp/x/secret; rm {secret}; ln -s {directory} /tmp/z"),
@@ -366,15 +368,16 @@ fn commit_creates_an_image_from_a_task() {
     let (code, error) = cluster.run_err(&["commit", "-c", "RUN true", TASK, &name]);
     assert!(code == 2 && error.contains("change 1") && error.contains("RUN true"), "{error}");
 
-    // Export the files of the task, and import them as an image. The content of volumes is not exported, so /data is
-    // empty.
+    // Export the files of the task, and import them as an image. The content of volumes is not exported, so
+    // /data is empty.
     let archive = cluster.run(&["export", TASK]);
     assert!(archive.status.success(), "{}", String::from_utf8_lossy(&archive.stderr));
     let flat = format!("{registry}/flat:1");
     let imported = cluster.run_with_input(&["import", "-", &flat, "--cmd", "cat /etc/kept"], &archive.stdout);
     assert!(imported.status.success(), "{}", String::from_utf8_lossy(&imported.stderr));
     assert_eq!(cluster.run_ok(&["run", "--rm", &flat]), "kept\n");
-    // `ls` prints the heading of an empty directory only if it lists something else too. /proc/self/exe always exists.
+    // `ls` prints the heading of an empty directory only if it lists something else too. /proc/self/exe
+    // always exists.
     assert_eq!(
         cluster.run_ok(&["run", "--rm", &flat, "ls", "/data", "/proc/self/exe"]).trim_end(),
         "/proc/self/exe\n\n/data:"
@@ -430,7 +433,8 @@ fn changes_can_be_listed_without_overlayfs() {
     let name = format!("{}/none:1", cluster.registry_address());
     let (_, error) = cluster.run_err(&["commit", TASK, &name]);
     assert!(error.contains("nodes with overlayfs"), "{error}");
-    // An export contains all files, not only the changes. The image's busybox alone is larger than this limit.
+    // An export contains all files, not only the changes. The image's busybox alone is larger than this
+    // limit.
     let archive = cluster.run(&["export", TASK]);
     assert!(archive.status.success() && archive.stdout.len() > 100_000);
 }

@@ -29,7 +29,8 @@ fn a_service_can_select_its_runtime() {
         assert!(status.contains("CapBnd:\t00000000a80425fb"), "{runtime}: {status}");
     }
 
-    // Only the built-in runtime saves the memory of containers. To `docker`, the name `runc` means the default one.
+    // Only the built-in runtime saves the memory of containers. To `docker`, the name `runc` means the
+    // default one.
     let docker = cluster.docker_on_node(0);
     docker.run_ok(&["run", "-d", "--init", "--name", "other", "--runtime", "other", &image, "sleep", "1000"]);
     let (_, error) = docker.run_err(&["checkpoint", "create", "other", "one"]);

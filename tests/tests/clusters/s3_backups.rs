@@ -48,7 +48,8 @@ secrets: {{word: {{file: ./word}}, access: {{file: ./access}}, secret: {{file: .
     files.iter().for_each(|file| fs::write(file, file).unwrap());
     cluster.run_line("volume backup --stack shop");
 
-    // A refused key must not look like a missing repository, whose creation would replace the key of this one.
+    // A refused key must not look like a missing repository, whose creation would replace the key of this
+    // one.
     let secrets = "--secret password=shop_word --secret access_key=shop_access --secret secret_key=shop_word";
     cluster.expect_refusal(
         &format!("volume backup shop_data --new-repository --repository {repository} {secrets}"),

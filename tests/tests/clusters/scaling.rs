@@ -76,7 +76,8 @@ impl Drop for StopOnDrop<'_> {
 
 /// Runs `steps` while some further clients send 4 requests per second each, to both nodes in turn.
 fn run_with_clients(cluster: &Cluster, clients: usize, steps: impl FnOnce()) {
-    let (host, stop) = (cluster.client_host(), AtomicBool::new(false));
+    let host = cluster.client_host();
+    let stop = AtomicBool::new(false);
     let nodes = [0, 1].map(|agent| cluster.agent_host(agent).address.as_str());
     let send_requests = || {
         let mut failures = Vec::new();
@@ -134,7 +135,8 @@ fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
         cluster.wait_for_running(WEB, 1, 120);
     });
 
-    // The first request comes while the last task stops, the next ones when it is gone, and the last one under a new leader.
+    // The first request comes while the last task stops, the next ones when it is gone, and the last one
+    // under a new leader.
     for round in 0..4 {
         wait_for_number(&cluster, WEB, 0);
         if round > 0 {

@@ -56,7 +56,9 @@ fn a_short_name_leads_to_the_next_registry_only_if_the_own_one_lacks_it() {
             format!("name: {name}\nservices: {{web: {{image: '{image}', deploy: {{replicas: 0}}}}}}\n");
         cluster.write_file(&format!("{name}.yaml"), &text)
     };
-    let (own, public, new) = (stack("own", "app:1"), stack("public", "tool:1"), stack("new", "app:1"));
+    let own = stack("own", "app:1");
+    let public = stack("public", "tool:1");
+    let new = stack("new", "app:1");
     for file in [&own, &public] {
         cluster.run_ok(&["apply", "--yes", "--resolve-image", "never", "-f", file]);
     }

@@ -90,7 +90,8 @@ impl Setup {
 
     /// Renews the certificate for `both.test`, and runs `fail` while the authority checks the name.
     fn renew_during(&mut self, fail: impl FnOnce(&mut Cluster)) {
-        let (hold, held) = (self.cluster.write_file("hold", ""), self.cluster.path("held"));
+        let hold = self.cluster.write_file("hold", "");
+        let held = self.cluster.path("held");
         // Pebble reuses an earlier check for one order in a hundred, even if it is told to reuse none.
         let before = wait_for("the authority checks the name", 300, || {
             let before = self.wait_for_certificate("both.test", |found| found["state"] == "valid");
@@ -122,7 +123,8 @@ fn each_challenge_gets_a_certificate() {
         assert_eq!([&found["issuer"], &found["state"], &found["problem"]], ["acme", "valid", ""]);
         (0..2).for_each(|agent| setup.wait_for_trust(agent, host));
     }
-    // Pebble suggests two days around the last third of the validity. Without its advice, the time would be an exact one.
+    // Pebble suggests two days around the last third of the validity. Without its advice, the time would be
+    // an exact one.
     let is_advised = |found: &Value| {
         let rest = (found["expires"].as_u64().unwrap() - found["renews"].as_u64().unwrap()) / 1000;
         (29 * DAY - 60..=31 * DAY + 60).contains(&rest) && rest.abs_diff(90 * DAY * 333 / 1000) > 2
@@ -191,7 +193,8 @@ fn check_overlapping_renewals(setup: &Setup) {
     let cluster = &setup.cluster;
     let read_fingerprint = || setup.wait_for_certificate("first.test", |_| true)["fingerprint"].clone();
     let count_certificates = || cluster.read_log("c1").matches("got a certificate").count();
-    let (old, count) = (read_fingerprint(), count_certificates());
+    let old = read_fingerprint();
+    let count = count_certificates();
     let pid = cluster.controller(0).unwrap().pid();
     let _slow_disk = Strace::attach(cluster.controller_host(0), pid, Some("fdatasync:delay_enter=1000000"));
     cluster.run_ok(&["certificate", "renew", "first.test"]);

@@ -15,9 +15,11 @@ fn run_script(host: &Host, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Moves an agent's machine behind a new router, which forwards no port and chooses another one for each destination.
+/// Moves an agent's machine behind a new router, which forwards no port and chooses another one for each
+/// destination.
 fn put_behind_router(cluster: &mut Cluster, agent: u8) -> Host {
-    let (index, router) = (usize::from(agent), cluster.add_host(&format!("router{agent}"), 100 + agent));
+    let index = usize::from(agent);
+    let router = cluster.add_host(&format!("router{agent}"), 100 + agent);
     cluster.kill_agent(index);
     let machine = cluster.agent_host(index);
     machine.run_ip("link delete eth0");
@@ -95,7 +97,8 @@ fn nodes_behind_routers_need_no_forwarded_port() {
     wait_for_mtu(&cluster, "a2", 1270);
     wait_for_large_packets(&cluster, &find_task(&cluster, "net/web", "a1"), "tasks.web", 3);
 
-    // The second one has the same address. Both reach each other also in a network that their relay is not in.
+    // The second one has the same address. Both reach each other also in a network that their relay is not
+    // in.
     let _second = put_behind_router(&mut cluster, 2);
     let homes = format!(
         "  homes: {{image: {image}, networks: [homes], deploy: {{mode: global, placement: {{constraints: [node.hostname != a1]}}, update_config: {{monitor: 1s}}}}}}
@@ -129,7 +132,8 @@ fn nodes_adapt_to_public_narrow_and_broken_paths() {
     cluster.start_agent_with_options(2, &["--advertise", "203.0.113.3"]);
     let read = || cluster.read_json(&["get", "nodes", "a3"]).to_string();
     wait_until("a3 has its public address", 60, read, |node| node.contains(r#""address":"203.0.113.3""#));
-    let (private, public) = (cluster.agent_host(1), cluster.agent_host(2));
+    let private = cluster.agent_host(1);
+    let public = cluster.agent_host(2);
     assert_eq!([private, public].map(count_plain_packets), [0, 0]);
     cluster.apply(&create_stack(&image, ""));
     for node in ["10.88.0.31", "10.88.0.32", "10.88.0.33"] {

@@ -68,7 +68,8 @@ fn start_gitlab(cluster: &Cluster, server: &GitServer) -> (Process, String) {
     python.args(["-B", "-u", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/sources/gitlab.py")]);
     let gitlab = Process::spawn(python, Path::new(&cluster.path("gitlab.log")));
     wait_until("GitLab listens", 60, || gitlab.output(), |output| output.contains("ready"));
-    let (address, token) = (&server.host().address, server.token_file());
+    let address = &server.host().address;
+    let token = server.token_file();
     (gitlab, format!("--forge gitlab --forge-url http://{address}:8001 --forge-token-file {token}"))
 }
 
@@ -94,8 +95,9 @@ fn check_gitlab(cluster: &Cluster, gitlab: &Process, commit: &str) {
 
 /// Checks that an admin's source reads the repository `library` by HTTPS only with the server's authority.
 fn check_private_authority(cluster: &Cluster, server: &GitServer) {
-    let (address, certificate, key) =
-        (&server.host().address, cluster.path("git.pem"), cluster.path("git.key"));
+    let address = &server.host().address;
+    let certificate = cluster.path("git.pem");
+    let key = cluster.path("git.key");
     let options = format!(
         "req -x509 -nodes -days 2 -subj /CN=git -newkey ec -pkeyopt ec_paramgen_curve:P-256 -addext subjectAltName=IP:{address} \
          -out {certificate} -keyout {key}"
@@ -108,7 +110,8 @@ fn check_private_authority(cluster: &Cluster, server: &GitServer) {
     python.args([address, &certificate, &key]);
     let proxy = Process::spawn(python, Path::new(&cluster.path("tls_proxy.log")));
     wait_until("the proxy listens", 60, || proxy.output(), |output| output.contains("ready"));
-    let (url, token) = (format!("https://{address}:8443/cgi-bin/git/library"), server.token_file());
+    let url = format!("https://{address}:8443/cgi-bin/git/library");
+    let token = server.token_file();
     cluster.run_line(&format!("source add library {url} --token-file {token} --detach"));
     let show = || cluster.run_line("source show library");
     wait_until("the certificate is refused", 60, show, |shown| shown.contains("--ca-file FILE"));
@@ -121,15 +124,18 @@ fn check_private_authority(cluster: &Cluster, server: &GitServer) {
 #[test]
 fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
     let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::default() });
-    let (server, image) = (GitServer::start(&cluster), format!("image: {}", import_busybox(&cluster, "1")));
-    let (shop, library) = (server.create("shop"), server.create("library"));
+    let server = GitServer::start(&cluster);
+    let image = format!("image: {}", import_busybox(&cluster, "1"));
+    let shop = server.create("shop");
+    let library = server.create("library");
     // The submodule has another commit than its newest, and a relative address.
     let pinned = library.commit(&[("logo.txt", "logo")]);
     library.commit(&[("logo.txt", "later")]);
     std::fs::create_dir_all(shop.0.join("apps/shop/site/library")).unwrap();
     shop.git(&["update-index", "--add", "--cacheinfo", &format!("160000,{pinned},apps/shop/site/library")]);
     let mounts = "    volumes: ['./site:/site:ro', '../shared/motd:/etc/motd:ro', 'data:/data']\nvolumes: {data: {}}\n";
-    let (file, page) = ("apps/shop/compose.yaml", "apps/shop/site/index.html");
+    let file = "apps/shop/compose.yaml";
+    let page = "apps/shop/site/index.html";
     let first = shop.commit(&[
         (file, &write_project(&image, "true", mounts)),
         (page, "one"),
@@ -137,7 +143,8 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
         (".gitmodules", "[submodule \"library\"]\npath = apps/shop/site/library\nurl = ../library\n"),
     ]);
 
-    let ((gitlab, forge), url) = (start_gitlab(&cluster, &server), server.ssh_url("shop"));
+    let (gitlab, forge) = start_gitlab(&cluster, &server);
+    let url = server.ssh_url("shop");
     let added =
         cluster.run_line(&format!("source add shop {url} --directory apps/shop --interval 2s {forge}"));
     let is_refused = |source: &Value| source["error"].as_str().unwrap().contains("refuses the deploy key");
@@ -171,7 +178,8 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
 
     // A force push replaces that commit, and the leader is lost while it deploys the new one.
     shop.git(&["reset", "-q", "--hard", &first]);
-    let (leader, forced) = (cluster.leader(), shop.commit(&[(page, "three")]));
+    let leader = cluster.leader();
+    let forced = shop.commit(&[(page, "three")]);
     let has_begun = |source: &Value| source["stacks"][0]["deployments"][0]["commit"] == forced.as_str();
     wait_until("the deployment begins", 60, || read_source(&cluster), has_begun);
     cluster.kill_controller(leader);
@@ -204,7 +212,8 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
 #[test]
 fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    let (server, base) = (GitServer::start(&cluster), import_busybox(&cluster, "1"));
+    let server = GitServer::start(&cluster);
+    let base = import_busybox(&cluster, "1");
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
     let context = cluster.path("bob.json");
     cluster.run_ok(&[
@@ -223,7 +232,8 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
     let routed = "    labels: {wharf.route: 'http://shop.test:8080'}\n    environment: [GREETING, HOME, RUST_BACKTRACE]\n";
     let project = write_project("build: .", "true", routed);
     // Both submodules need the token. SSH does not know the deploy key, and has no permit.
-    let (pinned, mut modules) = (server.create("library").commit(&[("logo.txt", "logo")]), String::new());
+    let pinned = server.create("library").commit(&[("logo.txt", "logo")]);
+    let mut modules = String::new();
     let with_user = server.http_url("library").replace("://", "://ann@");
     for (name, url) in [("a", "git@10.88.0.61:cgi-bin/git/library"), ("b", with_user.as_str())] {
         std::fs::create_dir(shop.0.join(name)).unwrap();
@@ -304,7 +314,8 @@ fn a_source_over_http_builds_and_previews_within_the_rights_of_its_user() {
         &[("Dockerfile", &format!("FROM {base}\nRUN echo no compiler | tr a-z A-Z; exit 1\n"))],
         "NO COMPILER",
     );
-    // The look that finds the last force push gives the source a new version. A `source set` at that moment is refused.
+    // The look that finds the last force push gives the source a new version. A `source set` at that moment
+    // is refused.
     expect_result(&cluster, &last_good, "unchanged");
     assert_eq!(cluster.running_tasks("shop/web").remove(0).id, task);
 
@@ -349,7 +360,8 @@ networks: {{main: {{external: true, name: shop_default}}}}
         |stacks| !stacks.contains("preview"),
     );
 
-    let (shown, list_volumes) = (cluster.run_line("source show shop"), || cluster.run_line("volume ls"));
+    let shown = cluster.run_line("source show shop");
+    let list_volumes = || cluster.run_line("volume ls");
     assert!(shown.contains("deleted 7d after") && shown.contains("shop-preview-feature-x"), "{shown}");
     assert!(list_volumes().contains("shop-preview-feature-x_data"));
     cluster.run_line("--context bob source set shop --keep-preview-data 1s --detach");

@@ -41,7 +41,8 @@ volumes:
   index: SETTINGS
 ";
 
-/// Counts like `COUNTER`, but in two databases of SQLite. One is in a volume with backups, and the other in a path of the project.
+/// Counts like `COUNTER`, but in two databases of SQLite. One is in a volume with backups, and the other in a
+/// path of the project.
 const SQLITE: &str = r#"
 name: shop
 services:
@@ -141,7 +142,8 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
 fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     // Without their port, the nodes send everything through the leader.
     let mut trial = Trial::start(2, &["--image-port", "0"]);
-    let (image, repository) = (trial.cluster.import_server("web"), trial.cluster.path("repository"));
+    let image = trial.cluster.import_server("web");
+    let repository = trial.cluster.path("repository");
     fs::create_dir(&repository).unwrap();
     trial.cluster.write_file("word", "word");
     let stack = SQLITE.replace("REPOSITORY", &repository);
@@ -184,7 +186,8 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     assert!(status.contains(&command), "{status}");
     assert!(trial.cluster.run_line(&command).contains("as soon as the lease"));
     trial.wait_for_writes(|node| node == first);
-    let (lost, reported) = (trial.check_witness().pop().unwrap().unwrap(), trial.read_failover().0);
+    let lost = trial.check_witness().pop().unwrap().unwrap();
+    let reported = trial.read_failover().0;
     assert!(reported > 20 && lost <= reported + 2, "{lost} s are lost, and {reported} s were reported");
     trial.cluster.restore_power(find_index(&second));
     assert_eq!(trial.wait_for_copy(), (first.clone(), second.clone()));

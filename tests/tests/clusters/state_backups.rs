@@ -1,5 +1,5 @@
-//! The cluster's repository, with the real restic: its schedule, its problem, who can read it, and the way from it to a working
-//! cluster on new machines.
+//! The cluster's repository, with the real restic: its schedule, its problem, who can read it, and the way
+//! from it to a working cluster on new machines.
 
 use serde_json::Value;
 use std::{
@@ -10,10 +10,12 @@ use std::{
 use wharf_tests::{Cluster, Options, directory_contains, import_busybox, wait_for, wait_until};
 
 const PASSWORD: &str = "correct horse battery";
-/// Password that follows from `PASSWORD` for the section of the state. The node that stores the state gets it.
+/// Password that follows from `PASSWORD` for the section of the state. The node that stores the state gets
+/// it.
 const STATE_PASSWORD: &str = "e51176f5e6ec772ad20f611a5dc1dacf";
 
-/// Starts a cluster with one node. Returns it with the options that name an empty repository and its password.
+/// Starts a cluster with one node. Returns it with the options that name an empty repository and its
+/// password.
 fn start_cluster() -> (Cluster, String) {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let repository = cluster.path("repository");
@@ -135,7 +137,8 @@ fn backups_follow_their_schedule_stay_private_and_report_failures() {
     cluster.expect_refusal("backup --off", "volume shop_data");
     check_passwords(&cluster);
 
-    let (section, moved) = (cluster.path("repository/state"), cluster.path("moved"));
+    let section = cluster.path("repository/state");
+    let moved = cluster.path("moved");
     fs::rename(&section, &moved).expect("rename a directory");
     cluster.expect_refusal("backup --now", "is missing now");
     // The problem is listed after a delay, in which the other checks run.

@@ -1,4 +1,5 @@
-//! One cluster with a healthy stack, which must cause no message, and a broken stack, whose printed remedies must help.
+//! One cluster with a healthy stack, which must cause no message, and a broken stack, whose printed remedies
+//! must help.
 
 use std::{
     fs,
@@ -170,7 +171,8 @@ fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
     let controller_args = ["--max-level", "6"].map(str::to_owned).into();
     let mut cluster =
         Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
-    let (image, ntfy) = (import_busybox(&cluster, "1.0"), Ntfy::start(&cluster));
+    let image = import_busybox(&cluster, "1.0");
+    let ntfy = Ntfy::start(&cluster);
     // The nodes use the disk of this machine, which may really be filling up.
     cluster.run_line("notify silence disk-filling");
     cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
@@ -229,7 +231,8 @@ fn use_other_features(cluster: &Cluster, image: &str) -> GitServer {
     let server = GitServer::start(cluster);
     let file = format!("services: {{web: {{image: '{image}', command: [sleep, 1h], stop_signal: SIGKILL}}}}");
     server.create("shop-blog").commit(&[("compose.yaml", &file)]);
-    let (url, token) = (server.http_url("shop-blog"), server.token_file());
+    let url = server.http_url("shop-blog");
+    let token = server.token_file();
     cluster.run_line(&format!("source add shop-blog {url} --token-file {token} --detach"));
     fs::create_dir(cluster.path("backups-office")).expect("a directory can be created");
     for number in ["1", "2"] {

@@ -1,5 +1,5 @@
-//! Tests secrets, configs, volumes, the start order of services, and hooks. Only containers that use a secret can read
-//! it, and tasks run on the node with the data of their volume.
+//! Tests secrets, configs, volumes, the start order of services, and hooks. Only containers that use a secret
+//! can read it, and tasks run on the node with the data of their volume.
 
 use nix::sys::signal::Signal;
 use std::{
@@ -127,7 +127,8 @@ fn only_tasks_can_read_a_secret_and_a_new_secret_replaces_them() {
     );
 }
 
-/// Returns a stack whose task adds the line `note` to a file in its volume at each start, and prints the file.
+/// Returns a stack whose task adds the line `note` to a file in its volume at each start, and prints the
+/// file.
 fn volume_stack(image: &str, note: &str) -> String {
     format!(
         r#"name: keep
@@ -177,7 +178,8 @@ fn tasks_stay_on_the_node_of_their_volume() {
     cluster.run_ok(&["node", "activate", &node]);
     assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].node, node);
 
-    // A volume in use cannot be removed. The volume remains after its stack is removed, and can then be removed, too.
+    // A volume in use cannot be removed. The volume remains after its stack is removed, and can then be
+    // removed, too.
     let (_, output) = cluster.run_err(&["volume", "rm", "keep_data", "--yes"]);
     assert!(output.contains("in use by keep/db"), "{output}");
     let directory = Path::new(&cluster.path(&node)).join("volumes/keep_data");
@@ -209,7 +211,8 @@ fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
     let second = if first == "a1" { "a2" } else { "a1" };
     let index = if second == "a1" { 0 } else { 1 };
 
-    // If the copy fails, here because the agent of the new node is stopped, the volume and its task stay on their node.
+    // If the copy fails, here because the agent of the new node is stopped, the volume and its task stay on
+    // their node.
     let agent = cluster.agent(index).expect("the agent is running");
     agent.signal(Signal::SIGSTOP);
     let (_, output) = cluster.run_err(&["volume", "move", "keep_data", "--to", second]);
@@ -225,8 +228,8 @@ fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
     let previous_copy = Path::new(&cluster.path(&first)).join("volumes/keep_data");
     wait_until("the previous copy is deleted", 60, || previous_copy.exists(), |exists| !exists);
 
-    // The node is removed from the cluster and its agent is reset. The data remains, and is used when the machine joins
-    // again.
+    // The node is removed from the cluster and its agent is reset. The data remains, and is used when the
+    // machine joins again.
     let remove_node = |cluster: &mut Cluster| {
         cluster.kill_agent(index);
         let removed = cluster.run(&["node", "rm", second, "--force", "--yes"]);
@@ -257,7 +260,8 @@ fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
         |lines| *lines > lines_after_move,
     );
 
-    // If the node does not return, the volume can be discarded as the task reports, although the service uses it.
+    // If the node does not return, the volume can be discarded as the task reports, although the service uses
+    // it.
     remove_node(&mut cluster);
     cluster.run_ok(&["volume", "rm", "keep_data", "--yes"]);
     let new_node = cluster.wait_for_running("keep/db", 1, 60)[0].node.clone();
@@ -278,14 +282,15 @@ pub(crate) fn reset_agent(cluster: &Cluster, index: usize) -> String {
     String::from_utf8_lossy(&reset.stdout).into_owned()
 }
 
-/// Replaces the node with the volume of `keep/db` by a new one with the same host name, in the steps of the manual.
+/// Replaces the node with the volume of `keep/db` by a new one with the same host name, in the steps of the
+/// manual.
 fn replace_machine(cluster: &mut Cluster, node: &str) {
     let index = node[1..].parse::<usize>().expect("the node has a number") - 1;
     cluster.run_ok(&["node", "label", node, "disk=ssd"]);
     cluster.run_ok(&["node", "drain", node]);
     cluster.kill_agent(index);
-    let (volume, old_disk) =
-        (cluster.agent_dirs(index).1.join("volumes/keep_data"), cluster.path("old-disk"));
+    let volume = cluster.agent_dirs(index).1.join("volumes/keep_data");
+    let old_disk = cluster.path("old-disk");
     fs::rename(&volume, &old_disk).expect("move the volume");
     reset_agent(cluster, index);
     cluster.join_agent(index);
@@ -344,9 +349,9 @@ fn a_careful_drain_leaves_a_database_running_or_moves_all_its_volumes() {
     assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].node, to);
 }
 
-/// Returns a stack in which `web` waits for `migrate`, and both wait until `db` is healthy. This is the case as soon
-/// as the directory `flags` contains the file `healthy`. `web` also has hooks, which run after its start and before
-/// its end.
+/// Returns a stack in which `web` waits for `migrate`, and both wait until `db` is healthy. This is the case
+/// as soon as the directory `flags` contains the file `healthy`. `web` also has hooks, which run after its
+/// start and before its end.
 fn stack_with_dependencies(image: &str, flags: &str) -> String {
     format!(
         r#"name: order

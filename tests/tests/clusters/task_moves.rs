@@ -6,7 +6,8 @@ use wharf_tests::{
     Cluster, Criu, Options, import_busybox, is_running, share_root_mount, wait_for, wait_until,
 };
 
-/// Counts in its memory, and writes each number to its log, to its root filesystem, to a tmpfs and to a volume.
+/// Counts in its memory, and writes each number to its log, to its root filesystem, to a tmpfs and to a
+/// volume.
 const COUNTER: &str = "rm /etc/group; while n=$((n + 1)); do echo $n | tee -a /numbers /dev/shm/numbers /data/numbers; usleep 50000; done";
 
 /// Starts nodes that have CRIU. Their mounts are shared, as under systemd, which makes a difference to it.
@@ -17,8 +18,9 @@ pub(crate) fn start_cluster(agents: u8) -> (Cluster, Criu) {
     (Cluster::start_with(options), criu)
 }
 
-/// Returns a stack with Redis, and a client that counts there through a single connection to the service's virtual IP. The client
-/// sends its requests faster than they are answered, so each side keeps sending while the other one is paused.
+/// Returns a stack with Redis, and a client that counts there through a single connection to the service's
+/// virtual IP. The client sends its requests faster than they are answered, so each side keeps sending while
+/// the other one is paused.
 fn create_stack(image: &str) -> String {
     format!(
         r#"name: shop
@@ -43,7 +45,8 @@ volumes:
     )
 }
 
-/// Waits until a program prints more numbers, and checks that it has printed each one once, in order. Returns the last one.
+/// Waits until a program prints more numbers, and checks that it has printed each one once, in order. Returns
+/// the last one.
 #[track_caller]
 fn wait_for_numbers(read: impl Fn() -> String) -> usize {
     let parse = || -> Vec<String> {
@@ -66,7 +69,8 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
     cluster.apply(&create_stack(&cluster.import_server("cache")));
     let find = |cluster: &Cluster, service: &str| cluster.wait_for_running(service, 1, 60).remove(0);
     let wait_for_answers = |cluster: &Cluster| wait_for_numbers(|| cluster.run_ok(&["logs", "shop/client"]));
-    let (db, client) = (find(&cluster, "shop/db"), find(&cluster, "shop/client"));
+    let db = find(&cluster, "shop/db");
+    let client = find(&cluster, "shop/client");
     let third = ["a1", "a2", "a3"].into_iter().find(|node| *node != db.node && *node != client.node).unwrap();
     // With this much memory, the last checkpoint is received through a pipe.
     let redis = |cluster: &Cluster, args: &str| {
@@ -75,7 +79,8 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
     redis(&cluster, "debug populate 20000 key 1000");
     let digest = redis(&cluster, "debug digest-value key:1 key:9999 key:19999");
     wait_for_answers(&cluster);
-    // Each of the two moves to the other's node, away from it, and back to the node whose subnet has its address.
+    // Each of the two moves to the other's node, away from it, and back to the node whose subnet has its
+    // address.
     for (task, to) in [(&db, &*client.node), (&client, third), (&client, &*client.node), (&db, third)] {
         cluster.run_ok(&["move", &task.name, "--to", to]);
         let moved = find(&cluster, &task.service);
@@ -92,7 +97,8 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
     ]);
     assert!(names.contains("Name:"), "{names}");
 
-    // The client stays if its restore fails. The answers to it meanwhile reach its old node, or stay on the new one.
+    // The client stays if its restore fails. The answers to it meanwhile reach its old node, or stay on the
+    // new one.
     for to in [&*db.node, third] {
         criu.fail("restore");
         criu.hold("restore");
@@ -110,7 +116,8 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
         wait_for_answers(&cluster);
     }
 
-    // It also stays if the command is interrupted. Only root can read its memory, which is deleted afterwards.
+    // It also stays if the command is interrupted. Only root can read its memory, which is deleted
+    // afterwards.
     criu.hold("restore");
     let mut moving = cluster.client_command(&["move", "shop/client", "--to", third]).spawn().unwrap();
     criu.wait_until_held();
@@ -131,7 +138,8 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
 
     // The database stays if one of the three programs is killed while the task exists twice.
     let index = |node: &str| usize::from(node.as_bytes()[1] - b'1');
-    // A node refuses the volume until the deletion of its last copy is recorded. A plan without another target shows that.
+    // A node refuses the volume until the deletion of its last copy is recorded. A plan without another
+    // target shows that.
     cluster.run_ok(&["node", "cordon", &db.node]);
     for killed in [None, Some(index(third)), Some(index(&client.node))] {
         let plan = || cluster.run_ok(&["node", "drain", third, "--volumes", "--dry-run"]);
@@ -180,7 +188,8 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
 fn containers_are_saved_drained_and_restarted_elsewhere() {
     let (cluster, _criu) = start_cluster(2);
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
-    let (docker, image) = (cluster.docker(), import_busybox(&cluster, "1"));
+    let docker = cluster.docker();
+    let image = import_busybox(&cluster, "1");
     docker.run_ok(&[
         "run", "-d", "--init", "--name", "counter", "-m", "64m", "-v", "/data", &image, "sh", "-c", COUNTER,
     ]);

@@ -39,8 +39,8 @@ fn a_deployment_is_one_trace_from_the_client_to_the_container() {
          broken: {{image: '{image}', command: [missing], deploy: {{restart_policy: {{condition: none}}}}}}\n"
     );
     // A follower forwards the request, and a CI system has begun the trace.
-    let (file, follower) =
-        (cluster.write_file("shop.yaml", &stack), cluster.controller_addresses().remove(1 - leader));
+    let file = cluster.write_file("shop.yaml", &stack);
+    let follower = cluster.controller_addresses().remove(1 - leader);
     let mut apply =
         cluster.client_command(&["--controller", &follower, "apply", "--yes", "--detach", "-f", &file]);
     let output =

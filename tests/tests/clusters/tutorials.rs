@@ -75,7 +75,9 @@ impl<'a> Reader<'a> {
     fn follow(&self, heading: &str) -> String {
         let (_, rest) = self.page.split_once(&format!("\n## {heading}\n")).expect(heading);
         let section = rest.split("\n## ").next().unwrap().replace("|\n    ", "|");
-        let (mut lines, mut file_name, mut printed) = (section.lines(), "", String::new());
+        let mut lines = section.lines();
+        let mut file_name = "";
+        let mut printed = String::new();
         while let Some(line) = lines.next() {
             if line == "```yaml" {
                 let content: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
@@ -112,7 +114,8 @@ impl<'a> Reader<'a> {
 
     /// Returns a shell with the programs `wharf` and `docker`.
     fn create_shell(&self, script: &str) -> Command {
-        let (wharf, docker) = (self.cluster.client_command(&[]), self.docker.docker_on_node(0).command(&[]));
+        let wharf = self.cluster.client_command(&[]);
+        let docker = self.docker.docker_on_node(0).command(&[]);
         let mut shell = self.cluster.client_host().command("bash");
         let mut path = std::env::var("PATH").unwrap();
         for client in [&wharf, &docker] {
@@ -203,9 +206,11 @@ fn the_steps_from_a_first_service_to_updates_work() {
 
 #[test]
 fn a_project_of_docker_compose_moves_with_its_data_and_back() {
-    let (cluster, docker) = (start_cluster(1), start_cluster(1));
+    let cluster = start_cluster(1);
+    let docker = start_cluster(1);
     import_busybox(&cluster, "latest");
-    let (image, registry) = (import_busybox(&docker, "latest"), cluster.registry_address());
+    let image = import_busybox(&docker, "latest");
+    let registry = cluster.registry_address();
     // A volume that the user has created survives even `--volumes`.
     let replacements = [("192.0.2.1:5000", registry.as_str()), ("wharf down\n", "wharf down --volumes\n")];
     let reader = Reader { docker: &docker, ..Reader::open(&cluster, "from-compose.md", &replacements) };

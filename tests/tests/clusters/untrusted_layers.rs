@@ -1,5 +1,5 @@
-//! Tests images with malicious, corrupt and too large layers. Their tasks report the reason, and no other file or task is
-//! affected.
+//! Tests images with malicious, corrupt and too large layers. Their tasks report the reason, and no other
+//! file or task is affected.
 
 use std::{fs, io::Write, path::Path};
 use wharf_tests::{
@@ -61,7 +61,8 @@ fn untrusted_images_affect_no_other_task() {
     let before = cluster.wait_for_running("idle/sleeper", 2, 60);
     let registry = cluster.registry_address();
 
-    // One layer has a path with `..`, the other a link to a directory outside the root and a file below the link.
+    // One layer has a path with `..`, the other a link to a directory outside the root and a file below the
+    // link.
     let marker = format!("/tmp/wharf-escaped-{}", std::process::id());
     let parent_path = file_entry(&format!("../../../../../../../..{marker}"), b"escaped");
     let mut linked = link_entry("out", "/tmp");
@@ -72,7 +73,8 @@ fn untrusted_images_affect_no_other_task() {
         let image = format!("{registry}/{name}:1");
         push_image_with_layer(&cluster, &image, &layer);
         start_stack(&cluster, name, &image);
-        // The archive is rejected, or all its files are created in the root, which does not have the program `sleep`.
+        // The archive is rejected, or all its files are created in the root, which does not have the program
+        // `sleep`.
         wait_for_message(&cluster, &format!("{name}/main"), &["..", "out", "sleep"]);
         assert!(!Path::new(&marker).exists(), "{name}: an entry escaped its root");
     }
@@ -120,8 +122,8 @@ fn untrusted_images_affect_no_other_task() {
     let after = cluster.running_tasks("idle/sleeper");
     let pids = |tasks: &[wharf_tests::TaskView]| tasks.iter().map(|task| task.pid).collect::<Vec<_>>();
     assert_eq!(pids(&before), pids(&after), "a running task was replaced");
-    // The failed pull has released its disk space, so another image can be pulled. The image with the tag `2` has other
-    // content than the first one.
+    // The failed pull has released its disk space, so another image can be pulled. The image with the tag `2`
+    // has other content than the first one.
     for name in ["climbing", "linked", "damaged", "large"] {
         cluster.run_ok(&["rm", "stack", name, "--yes"]);
     }

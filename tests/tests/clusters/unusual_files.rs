@@ -37,7 +37,8 @@ fn list_tree(path: &Path) -> std::io::Result<Vec<String>> {
     let mut attributes = Vec::from_iter(xattr::list(path)?.map(|name| (xattr::get(path, &name).ok(), name)));
     attributes.sort();
     let content = file.is_file().then(|| fs::read(path).map(Sha256::digest)).transpose()?.map(hex::encode);
-    let (links, used_mib) = ((!file.is_dir()).then(|| file.nlink()), file.blocks() >> 11);
+    let links = (!file.is_dir()).then(|| file.nlink());
+    let used_mib = file.blocks() >> 11;
     let mut lines = vec![format!(
         "{:?}: {:o} {:?} {links:?} {used_mib} MiB {:?} {content:?} {attributes:?}",
         path.file_name(),

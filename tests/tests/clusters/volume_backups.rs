@@ -56,7 +56,8 @@ fn a_snapshot_of_a_stack_has_one_moment_and_can_be_restored() {
     // The stack uses this volume without owning it.
     cluster.run_ok(&["volume", "create", "shop_second"]);
     cluster.apply(&create_stack(&import_busybox(&cluster, "1"), labels, ""));
-    let (first, second) = (find_volume(&cluster, "shop_first"), find_volume(&cluster, "shop_second"));
+    let first = find_volume(&cluster, "shop_first");
+    let second = find_volume(&cluster, "shop_second");
     // With this file, the copy of the second volume takes longer.
     fs::write(second.join("_data/large"), vec![7; 20 << 20]).expect("write a file");
     let task = cluster.wait_for_running("shop/db", 1, 60)[0].id.clone();
@@ -127,7 +128,8 @@ fn a_snapshot_of_a_stack_has_one_moment_and_can_be_restored() {
     cluster.run_ok(&["volume", "rm", "shop_first", "--snapshot", "one", "--yes"]);
     assert_eq!(cluster.run_ok(&["volume", "snapshots", "shop_first", "-o", "name"]).trim(), previous);
 
-    // An agent that is killed during a copy leaves its container paused, and a mark. The next one resumes the container.
+    // An agent that is killed during a copy leaves its container paused, and a mark. The next one resumes the
+    // container.
     let task = cluster.wait_for_running("shop/db", 1, 60)[0].id.clone();
     cluster.run_ok(&["pause", "shop/db.1"]);
     cluster.kill_agent(0);
@@ -174,10 +176,12 @@ fn check_order_of_commands(cluster: &Cluster) {
 
 #[test]
 fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
-    let (mut cluster, repository) = (start_cluster(), tempfile::tempdir().expect("create a directory"));
+    let mut cluster = start_cluster();
+    let repository = tempfile::tempdir().expect("create a directory");
     let repository = repository.path().join("backups");
     let location = repository.to_str().expect("temporary paths are UTF-8");
-    let (image, password) = (import_busybox(&cluster, "1"), cluster.write_file("password", PASSWORD));
+    let image = import_busybox(&cluster, "1");
+    let password = cluster.write_file("password", PASSWORD);
     let apply = |cluster: &Cluster, schedule: &str| {
         let backup = format!(
             "x-wharf-backup: {{repository: {location}, secrets: {{password: word}}, keep: {{last: 1}}, {schedule}}}"

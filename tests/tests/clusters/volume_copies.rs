@@ -14,7 +14,8 @@ fn wait_for_deletion(path: &str) {
 #[test]
 fn users_copy_choose_and_delete_the_data_of_volumes() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
-    let (image, repository) = (import_busybox(&cluster, "1"), cluster.path("repository"));
+    let image = import_busybox(&cluster, "1");
+    let repository = cluster.path("repository");
     fs::create_dir(&repository).unwrap();
     cluster.write_file("word", "word");
     cluster.run_line("volume create shop_data --node a1");

@@ -1,6 +1,7 @@
 //! Volumes on btrfs, XFS and ext4: size limits, and the space for copies.
 //!
-//! Many kernels for tests have no project quotas, which limits on XFS and ext4 need. So only their refusal is tested.
+//! Many kernels for tests have no project quotas, which limits on XFS and ext4 need. So only their refusal is
+//! tested.
 
 use std::{
     fs::{self, File},
@@ -19,8 +20,8 @@ impl Disk {
     }
 
     pub(crate) fn mount_with_size(cluster: &Cluster, agent: &str, format: &str, bytes: u64) -> Self {
-        let (file, directory) =
-            (cluster.path(&format!("{agent}.disk")), cluster.path(&format!("{agent}/volumes")));
+        let file = cluster.path(&format!("{agent}.disk"));
+        let directory = cluster.path(&format!("{agent}/volumes"));
         File::create_new(&file).and_then(|file| file.set_len(bytes)).expect("create a file");
         fs::create_dir_all(&directory).expect("create a directory");
         run(&format!("{format} -q {file}"));
@@ -101,7 +102,8 @@ fn check_later_limits(cluster: &Cluster, image: &str, node: &str) {
     check_limit(cluster, node, 20);
 }
 
-/// Creates the volume `large` on a1, whose disk has no room for a second copy. `prepare` gets its file while that is empty.
+/// Creates the volume `large` on a1, whose disk has no room for a second copy. `prepare` gets its file while
+/// that is empty.
 fn create_large_volume(cluster: &Cluster, image: &str, prepare: impl FnOnce(&str)) {
     cluster.run_line("volume create large --node a1");
     cluster.run_line(&format!("run --rm -v large:/data {image} touch /data/disk"));

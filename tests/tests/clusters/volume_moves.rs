@@ -62,7 +62,8 @@ fn a_database_under_load_loses_no_confirmed_row_in_ten_moves() {
     for _ in 0..10 {
         wait_for_rows();
         node = if node == "a1" { "a2" } else { "a1" }.to_owned();
-        // A node refuses the volume until it has deleted its copy from the previous move. `volume inspect` does not show that.
+        // A node refuses the volume until it has deleted its copy from the previous move. `volume inspect`
+        // does not show that.
         let request_move = || cluster.run(&["volume", "move", "shop_data", "--to", &node, "--detach"]);
         let output = wait_until("the previous copy is deleted", 60, request_move, |output| {
             !String::from_utf8_lossy(&output.stderr).contains("is still deleting older data")

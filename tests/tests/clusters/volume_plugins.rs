@@ -76,7 +76,8 @@ fn rclone_has_the_data_of_services_and_containers() {
     cluster.run_ok(&["restart", "shop/db"]);
     wait_for_lines(&remote.join("lines"), 2);
 
-    let (docker, path) = (cluster.docker_on_node(0), format!("path={}", remote.display()));
+    let docker = cluster.docker_on_node(0);
+    let path = format!("path={}", remote.display());
     docker.run_ok(&["volume", "create", "-d", "rclone", "-o", "type=local", "-o", &path, "box"]);
     assert_eq!(
         docker.run_ok(&["volume", "ls", "-q", "--filter", "driver=rclone", "--filter", "name=box"]).trim(),
@@ -158,8 +159,10 @@ fn a_global_volume_is_unmounted_on_one_node_before_it_is_mounted_on_the_next() {
     let [socket, away, storage] = ["socket", "away", "storage"].map(|name| directory.path().join(name));
     fs::write(directory.path().join("disks.spec"), format!("unix://{}\n", socket.display()))
         .expect("write a file");
-    let (listener, calls) = (UnixListener::bind(&socket).expect("create a socket"), Calls::default());
-    let (recorded, served) = (calls.clone(), storage.clone());
+    let listener = UnixListener::bind(&socket).expect("create a socket");
+    let calls = Calls::default();
+    let recorded = calls.clone();
+    let served = storage.clone();
     // The agents report a failed call.
     std::thread::spawn(move || {
         listener.incoming().flatten().for_each(|stream| drop(answer(&stream, &served, &recorded)));

@@ -1,5 +1,5 @@
-//! Fuzz target for log entries, snapshots and backups, which controllers store and send to each other. The first byte
-//! selects the format of the remaining bytes.
+//! Fuzz target for log entries, snapshots and backups, which controllers store and send to each other. The
+//! first byte selects the format of the remaining bytes.
 
 use std::io::{Cursor, Read};
 
@@ -15,8 +15,8 @@ use wharf_proto::cluster::{
 /// Log entries that an older version encoded, one per line in hexadecimal.
 const LOG: &str = include_str!("../../../crates/codec/tests/fixtures/level1/log.txt");
 
-/// Decodes the bytes. Decoded commands and snapshots must stay the same when they are encoded and decoded again.
-/// `Level::NEWEST` means that the decoder accepts all feature levels.
+/// Decodes the bytes. Decoded commands and snapshots must stay the same when they are encoded and decoded
+/// again. `Level::NEWEST` means that the decoder accepts all feature levels.
 #[allow(clippy::expect_used, reason = "a failed check must stop the fuzzer")]
 pub fn check(data: &[u8]) {
     match data {
@@ -26,8 +26,8 @@ pub fn check(data: &[u8]) {
                 assert_eq!(decoded.expect("an encoded command can be decoded"), envelope);
             }
         }
-        // A snapshot is a byte with its feature level, followed by a zstd stream. The fuzzer changes the uncompressed
-        // data, because the checksum of a compressed stream would reject every change.
+        // A snapshot is a byte with its feature level, followed by a zstd stream. The fuzzer changes the
+        // uncompressed data, because the checksum of a compressed stream would reject every change.
         [1, level, plain @ ..] => {
             const FASTEST_COMPRESSION: i32 = 1;
             let snapshot =
@@ -57,8 +57,8 @@ pub(crate) fn log_entries() -> Vec<Vec<u8>> {
     LOG.lines().map(|line| (0..line.len()).step_by(2).map(|index| byte(index, line)).collect()).collect()
 }
 
-/// Returns the entries of an older version's log, and snapshots of the resulting state at the first and the newest
-/// feature level.
+/// Returns the entries of an older version's log, and snapshots of the resulting state at the first and the
+/// newest feature level.
 #[allow(clippy::expect_used, reason = "the log is part of the repository and valid")]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut state = State::default();

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use wharf_compose::{LoadInput, load, to_yaml};
 
-/// Loads the text as a project. Every other file that it refers to has the same text. The project must stay the same
-/// when it is printed and loaded again.
+/// Loads the text as a project. Every other file that it refers to has the same text. The project must stay
+/// the same when it is printed and loaded again.
 #[allow(clippy::expect_used, reason = "a failed check must stop the fuzzer")]
 pub fn check(data: &[u8]) {
     let files = |_: &Path| Ok(data.to_vec());

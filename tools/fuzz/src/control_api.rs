@@ -1,5 +1,5 @@
-//! Control API of a small cluster that exists only in this process. It accepts every command, and shows one object of
-//! each kind. Endpoints of the Docker Engine API use it.
+//! Control API of a small cluster that exists only in this process. It accepts every command, and shows one
+//! object of each kind. Endpoints of the Docker Engine API use it.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -113,8 +113,10 @@ impl State {
             "CreateContainer" => {
                 let request = decode::<v1::CreateContainerRequest>(message)?;
                 self.template = request.template.unwrap_or_default();
-                (self.is_created, self.is_removed) = (true, false);
-                let (service, task) = (Some(self.service()), Some(self.task()));
+                self.is_created = true;
+                self.is_removed = false;
+                let service = Some(self.service());
+                let task = Some(self.task());
                 one(v1::CreateContainerResponse { service, task }.encode_to_vec())
             }
             "CreateNetwork" => {

@@ -4,8 +4,8 @@ use wharf_image::Platform;
 use wharf_image::formats::config::ConfigFile;
 use wharf_image::formats::manifest::{Document, media_type};
 
-/// Parses the bytes as a manifest, as an index and as a config. A config must stay the same when it is written
-/// and parsed again.
+/// Parses the bytes as a manifest, as an index and as a config. A config must stay the same when it is
+/// written and parsed again.
 #[allow(clippy::expect_used, reason = "a failed check must stop the fuzzer")]
 pub fn check(data: &[u8]) {
     for kind in [None, Some(media_type::OCI_INDEX), Some(media_type::DOCKER_MANIFEST)] {
@@ -30,7 +30,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
             r#"{{"mediaType":"{kind}","digest":"{DIGEST}","size":1,"platform":{{"os":"linux","architecture":"arm","variant":"v7"}},"annotations":{{"vnd.docker.reference.type":"attestation-manifest"}}}}"#
         )
     };
-    let (config, layer) = (descriptor(media_type::OCI_CONFIG), descriptor(media_type::OCI_LAYER_GZIP));
+    let config = descriptor(media_type::OCI_CONFIG);
+    let layer = descriptor(media_type::OCI_LAYER_GZIP);
     let manifest = descriptor(media_type::OCI_MANIFEST);
     [
         format!(

@@ -1,6 +1,7 @@
-//! Fuzz target for image layers: unpacking them must never change a file outside the target directory. The input is a
-//! text that describes the entries of an archive, because almost every change to it gives another valid archive. Each
-//! line is an entry: the letter of its type in tar, its name, a space, and its link target or data.
+//! Fuzz target for image layers: unpacking them must never change a file outside the target directory. The
+//! input is a text that describes the entries of an archive, because almost every change to it gives another
+//! valid archive. Each line is an entry: the letter of its type in tar, its name, a space, and its link
+//! target or data.
 
 use tar::{EntryType, Header};
 
@@ -9,7 +10,8 @@ use crate::sandbox;
 /// Size of a tar header in bytes. The data of an entry is padded to a multiple of it.
 const BLOCK_SIZE: usize = 512;
 
-/// Creates an archive from the lines and unpacks it. Panics if this changes a file outside the target directory.
+/// Creates an archive from the lines and unpacks it. Panics if this changes a file outside the target
+/// directory.
 pub fn check(data: &[u8]) {
     sandbox::unpack(&build_archive(data));
 }
@@ -68,10 +70,11 @@ fn pax_record(key: &[u8], value: &[u8]) -> Vec<u8> {
     [length.to_string().as_bytes(), &body].concat()
 }
 
-/// Returns the fuzzer's first inputs: the kinds of entries that layers have, and known attempts to write outside the
-/// target directory. The types are those of tar: `0` is a file, `1` a hard link, `2` a symbolic link, `3` a device, `5`
-/// a directory, `6` a FIFO. A file whose name starts with `.wh.` deletes a file of a lower layer. `base` is a file of
-/// the lower layer, and `secret` and `outside/file` are files outside the target directory.
+/// Returns the fuzzer's first inputs: the kinds of entries that layers have, and known attempts to write
+/// outside the target directory. The types are those of tar: `0` is a file, `1` a hard link, `2` a symbolic
+/// link, `3` a device, `5` a directory, `6` a FIFO. A file whose name starts with `.wh.` deletes a file of a
+/// lower layer. `base` is a file of the lower layer, and `secret` and `outside/file` are files outside the
+/// target directory.
 pub fn seeds() -> Vec<Vec<u8>> {
     [
         "5a/\n0a/f data\n1h a/f\n2s ../a/f\n3c\n6p\n0a/.wh.b\n0a/.wh..wh..opq",

@@ -1,13 +1,13 @@
-//! Fuzz target for archives of image layers and of copied files. Unpacking an archive must never change a file outside
-//! the target directory.
+//! Fuzz target for archives of image layers and of copied files. Unpacking an archive must never change a
+//! file outside the target directory.
 
 use crate::{entries, sandbox};
 
 /// Size of a tar header in bytes.
 const BLOCK_SIZE: usize = 512;
 
-/// Unpacks the bytes, and panics if a file outside the target directory has changed. The checksums of headers are corrected
-/// first, because otherwise every change to a header would be rejected early.
+/// Unpacks the bytes, and panics if a file outside the target directory has changed. The checksums of headers
+/// are corrected first, because otherwise every change to a header would be rejected early.
 pub fn check(data: &[u8]) {
     let mut tar = data.to_vec();
     // A header has the text "ustar" at offset 257.

@@ -1,9 +1,9 @@
-//! Fuzz tests of the parsers for untrusted bytes from users, registries, nodes and disks. The module of each format has
-//! a function `check`, which accepts any bytes and panics if a guarantee does not hold, and `seeds`, which returns the
-//! fuzzer's first inputs.
+//! Fuzz tests of the parsers for untrusted bytes from users, registries, nodes and disks. The module of each
+//! format has a function `check`, which accepts any bytes and panics if a guarantee does not hold, and
+//! `seeds`, which returns the fuzzer's first inputs.
 //!
-//! `deploy/fuzz` runs the checks for a while on inputs that increase the coverage. `cargo test -p wharf-fuzz` runs them
-//! on their seeds and on fixed random changes of these.
+//! `deploy/fuzz` runs the checks for a while on inputs that increase the coverage. `cargo test -p wharf-fuzz`
+//! runs them on their seeds and on fixed random changes of these.
 
 pub mod codec;
 pub mod compose;

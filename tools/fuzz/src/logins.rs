@@ -10,8 +10,8 @@ use wharf_identity::{
     oidc::{IdToken, KeySet},
 };
 
-/// Parses the bytes as each of the texts, and as their content before it is encoded: random changes of an encoded text
-/// rarely get past its checksum or give JSON.
+/// Parses the bytes as each of the texts, and as their content before it is encoded: random changes of an
+/// encoded text rarely get past its checksum or give JSON.
 pub fn check(data: &[u8]) {
     let checksum = digest(&SHA256, data);
     check_text(
@@ -52,7 +52,8 @@ fn check_text(text: &str, keys: &KeySet) {
 #[allow(clippy::expect_used, reason = "the seeds are valid")]
 pub fn seeds() -> Vec<Vec<u8>> {
     let url = format!("wharf://127.0.0.1:7400,[::1]:7400/{}?registry=localhost:5000", "ab".repeat(32));
-    let (secret, cluster) = ("cd".repeat(32).parse().expect("a secret"), url.parse().expect("a URL"));
+    let secret = "cd".repeat(32).parse().expect("a secret");
+    let cluster = url.parse().expect("a URL");
     let token = AccessToken { account: "ef".repeat(16), secret, cluster };
     let content = format!("{}127.0.0.1:7400,[::1]:7400 localhost:5000", "x".repeat(80));
     let claims = json!({"iss": "https://localhost", "aud": ["wharf", "b"], "azp": "wharf", "sub": "1", "exp": 1e9, "nbf": 0});

@@ -1,5 +1,5 @@
-//! Fuzzes a format with libFuzzer. The variable `WHARF_FUZZ_TARGET` contains its name. One program for all formats builds much
-//! faster than one for each.
+//! Fuzzes a format with libFuzzer. The variable `WHARF_FUZZ_TARGET` contains its name. One program for all
+//! formats builds much faster than one for each.
 
 #![no_main]
 

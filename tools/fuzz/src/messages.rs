@@ -1,5 +1,5 @@
-//! Fuzz target for messages between clients, agents and controllers, from bytes to the validated model. The first byte
-//! selects the type of the message in the remaining bytes.
+//! Fuzz target for messages between clients, agents and controllers, from bytes to the validated model. The
+//! first byte selects the type of the message in the remaining bytes.
 
 use std::fmt::Debug;
 
@@ -11,8 +11,8 @@ use wharf_proto::cluster::level::Level;
 use wharf_proto::cluster::model::{NodeDescription, ServiceSpec, StackSpec, TaskTemplate};
 use wharf_proto::{Invalid, interact, v1};
 
-/// Decodes and validates the message. An accepted message must stay the same when it is converted back and validated
-/// again.
+/// Decodes and validates the message. An accepted message must stay the same when it is converted back and
+/// validated again.
 pub fn check(data: &[u8]) {
     let Some((kind, bytes)) = data.split_first() else { return };
     match kind {
@@ -54,7 +54,8 @@ fn check_listing(listing: v1::ProjectListing) {
     assert_eq!(v1::ProjectListing::from_entries(entries.clone()).entries, entries);
 }
 
-/// Checks a message of the protobuf type `M`, which is validated by converting it to the type `T` of the model.
+/// Checks a message of the protobuf type `M`, which is validated by converting it to the type `T` of the
+/// model.
 fn check_conversion<M, T>(bytes: &[u8])
 where
     M: Message + Default + for<'a> From<&'a T>,

@@ -5,8 +5,8 @@ use std::str::{self, FromStr};
 use wharf_cluster::versions::VersionRange;
 use wharf_image::{Digest, ImageName, Platform};
 
-/// Parses the text as an image name, as a digest and as a platform. A valid value must stay the same when it is
-/// written, in short or long form, and parsed again.
+/// Parses the text as an image name, as a digest and as a platform. A valid value must stay the same when it
+/// is written, in short or long form, and parsed again.
 #[allow(clippy::expect_used, reason = "a failed check must stop the fuzzer")]
 pub fn check(data: &[u8]) {
     let Ok(text) = str::from_utf8(data) else { return };

@@ -1,5 +1,6 @@
-//! Fuzz target for requests of the Docker Engine API. The first line of an input has the method and the target (path
-//! and query), the second one the credentials in `X-Registry-Auth` and `X-Registry-Config`. The rest is the body.
+//! Fuzz target for requests of the Docker Engine API. The first line of an input has the method and the
+//! target (path and query), the second one the credentials in `X-Registry-Auth` and `X-Registry-Config`. The
+//! rest is the body.
 
 use std::{str, sync::Arc, time::Duration};
 
@@ -31,8 +32,9 @@ thread_local! {
     static ENDPOINT: Endpoint = Endpoint::start();
 }
 
-/// Sends the request. It must get a response, and an error must have a message. If it creates a container, the settings
-/// that `docker inspect` returns must create the same container again, because tools update containers in this way.
+/// Sends the request. It must get a response, and an error must have a message. If it creates a container,
+/// the settings that `docker inspect` returns must create the same container again, because tools update
+/// containers in this way.
 pub fn check(data: &[u8]) {
     let (target, rest) = split_line(data);
     let (credentials, body) = split_line(rest);
@@ -46,8 +48,8 @@ pub fn check(data: &[u8]) {
     });
 }
 
-/// Returns the first line and the rest. The line is `None` if it has characters that are not allowed in the head of an
-/// HTTP request.
+/// Returns the first line and the rest. The line is `None` if it has characters that are not allowed in the
+/// head of an HTTP request.
 fn split_line(data: &[u8]) -> (Option<&str>, &[u8]) {
     let end = data.iter().position(|byte| *byte == b'\n');
     let (line, rest) = end.map_or((data, &[][..]), |end| (&data[..end], &data[end + 1..]));
@@ -117,7 +119,8 @@ impl Endpoint {
         self.runtime.block_on(async {
             let served = serve_connection(self.engine.clone(), server);
             let both = async {
-                // The server may end before the client has read the response, so its end does not end the exchange.
+                // The server may end before the client has read the response, so its end does not end the
+                // exchange.
                 tokio::select! {
                     biased;
                     response = exchange => response,

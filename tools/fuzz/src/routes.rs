@@ -1,4 +1,5 @@
-//! Fuzz target for the labels of routes, and for what the proxy parses itself: paths, headers of requests, and the PROXY protocol.
+//! Fuzz target for the labels of routes, and for what the proxy parses itself: paths, headers of requests,
+//! and the PROXY protocol.
 
 use wharf_proxy::{HeaderProgress, normalize_path, parse_proxy_header, repair_frame, repair_head};
 use wharf_routes::{

@@ -14,12 +14,13 @@ use wharf_image::rootfs::unpack::{UnpackLimits, unpack_layer};
 const LIMITS: UnpackLimits = UnpackLimits { entries: 300, bytes: 4 << 20 };
 
 thread_local! {
-    /// Directory that is reused for the next input, because creating one takes longer than unpacking most archives.
+    /// Directory that is reused for the next input, because creating one takes longer than unpacking most
+    /// archives.
     static SANDBOX: RefCell<Option<Sandbox>> = const { RefCell::new(None) };
 }
 
-/// Temporary directory with the directory `root`, into which archives are unpacked, and with files beside it that no
-/// archive may change. Its directory `low` is the lower layer.
+/// Temporary directory with the directory `root`, into which archives are unpacked, and with files beside it
+/// that no archive may change. Its directory `low` is the lower layer.
 struct Sandbox {
     directory: TempDir,
     /// Result of [`read_state`] before the first archive.

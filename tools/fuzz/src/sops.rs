@@ -7,7 +7,8 @@ use wharf_sops::{EncryptedFile, Identity, unlock};
 
 const KEY: &str = include_str!("../../../crates/compose/tests/sops/key.txt");
 
-/// Decrypts the bytes as a secret and as an env file. Nothing may panic, and no message may contain a value of the seeds.
+/// Decrypts the bytes as a secret and as an env file. Nothing may panic, and no message may contain a value
+/// of the seeds.
 pub fn check(data: &[u8]) {
     let Ok(Some(file)) = EncryptedFile::parse("file", data) else { return };
     let Ok(Some(key)) = unlock(&Identity::parse_all(KEY), file.encrypted_keys()) else { return };

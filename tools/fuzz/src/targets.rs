@@ -3,7 +3,8 @@
 use wharf_notify::{Endpoint, Response, Transport, check_response, write_test};
 use wharf_proto::cluster::ids::Timestamp;
 
-/// Parses the text as a URL. Its requests must go to the server that permits are checked for, and no header may have a second line.
+/// Parses the text as a URL. Its requests must go to the server that permits are checked for, and no header
+/// may have a second line.
 pub fn check(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let now = Timestamp(1_000_000);

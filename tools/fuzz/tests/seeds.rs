@@ -1,5 +1,5 @@
-//! Runs the checks of all fuzz targets on their first inputs, and on random changes of them. The changes are the same in each
-//! run. `deploy/fuzz` finds more, because it continues with the inputs that reach new code.
+//! Runs the checks of all fuzz targets on their first inputs, and on random changes of them. The changes are
+//! the same in each run. `deploy/fuzz` finds more, because it continues with the inputs that reach new code.
 
 use std::ops::Range;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -21,7 +21,8 @@ const SPECIAL_BYTES: &[u8] = b"\0\x01\x7f\x80\xff\n\r\t \"'\\/.,:;-_#$%&{}[]()<>
 /// Longest time for the check of one input.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs the check of a target on inputs. Another thread does the work, so that an input which never ends is reported, too.
+/// Runs the check of a target on inputs. Another thread does the work, so that an input which never ends is
+/// reported, too.
 fn check_inputs(target: &Target, inputs: impl Iterator<Item = Vec<u8>>) {
     let check = target.check;
     let (next, received) = mpsc::channel::<Vec<u8>>();
@@ -73,7 +74,8 @@ fn change_seed(random: &mut Rng, seeds: &[Vec<u8>]) -> Vec<u8> {
     data
 }
 
-/// Returns a seed unchanged, truncated, and with single changed bytes: up to eight, spread over the whole seed.
+/// Returns a seed unchanged, truncated, and with single changed bytes: up to eight, spread over the whole
+/// seed.
 fn damage_seed(seed: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let damaged = (0..seed.len()).step_by(seed.len() / 8 + 1).map(|offset| {
         let mut damaged = seed.to_vec();

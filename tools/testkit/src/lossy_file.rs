@@ -1,5 +1,5 @@
-//! File in memory that simulates a disk with power failures, for tests of `redb` databases. Writes that were not synced
-//! may survive in any combination, completely or in parts. Any operation can fail.
+//! File in memory that simulates a disk with power failures, for tests of `redb` databases. Writes that were
+//! not synced may survive in any combination, completely or in parts. Any operation can fail.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -120,8 +120,8 @@ impl State {
         io::Error::from_raw_os_error(number)
     }
 
-    /// Applies the fault that is set for this operation, if any. Only [`Fault::Once`] returns its error here. The other
-    /// faults set `lasting_error`, with which [`State::count_change`] fails from now on.
+    /// Applies the fault that is set for this operation, if any. Only [`Fault::Once`] returns its error here.
+    /// The other faults set `lasting_error`, with which [`State::count_change`] fails from now on.
     fn apply_fault(&mut self, operation: FailurePoint) -> io::Result<()> {
         let Some((_, fault)) = self.fault.take_if(|(at, _)| *at == operation) else { return Ok(()) };
         match fault {
@@ -262,8 +262,8 @@ impl LossyFile {
     }
 }
 
-/// Applies a random selection of changes. Writes survive independently of each other. Changes of the length survive in
-/// order, because the file system's journal contains them.
+/// Applies a random selection of changes. Writes survive independently of each other. Changes of the length
+/// survive in order, because the file system's journal contains them.
 fn apply_randomly(pending: &[Change], file: &mut Vec<u8>, mut random: RandomNumbers) {
     let lengths = pending.iter().filter(|change| matches!(change, Change::Length(_))).count() as u64;
     let mut remaining_lengths = random.below(lengths + 1);

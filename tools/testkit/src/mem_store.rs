@@ -1,5 +1,5 @@
-//! Raft log in memory. As in the real store, a transaction is applied completely or not at all, and data that is not
-//! durable is lost in a crash.
+//! Raft log in memory. As in the real store, a transaction is applied completely or not at all, and data that
+//! is not durable is lost in a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,8 @@ use wharf_controller::raft::{DiskSpace, Entry, HardState, Store, StoreError};
 struct Contents {
     /// Raft id of the replica, or `None` before the log is initialized.
     id: Option<u64>,
-    /// Number of times that the log was loaded. Replicas use it for ids that stay unique when they are restarted.
+    /// Number of times that the log was loaded. Replicas use it for ids that stay unique when they are
+    /// restarted.
     incarnation: u64,
     hard_state: HardState,
     snapshot: Option<SnapshotRecord>,
@@ -113,7 +114,9 @@ impl Store for MemStore {
         let id = contents.id.ok_or(StoreError::Empty)?;
         contents.incarnation += 1;
         // `terms` has the first index of each term, and `tail` the decoded entries.
-        let (mut terms, mut tail, mut last) = (Vec::new(), Vec::new(), contents.compacted);
+        let mut terms = Vec::new();
+        let mut tail = Vec::new();
+        let mut last = contents.compacted;
         for entry in contents.entries.values() {
             if entry.index != last.index + 1 || entry.term < last.term {
                 return Err(StoreError::Corrupted(format!("entry {} follows {}", entry.index, last.index)));
@@ -153,15 +156,16 @@ impl Store for MemStore {
         Ok(())
     }
 
-    /// Every write to memory is as quick as a small write to a disk, which the replica's main thread may do itself instead
-    /// of its writer thread.
+    /// Every write to memory is as quick as a small write to a disk, which the replica's main thread may do
+    /// itself instead of its writer thread.
     fn is_small_append(&self, _batch: &Batch) -> bool {
         true
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
         let contents = self.contents();
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for index in low..high {
             let entry = contents.entries.get(&index).ok_or(StoreError::Missing(format!("entry {index}")))?;
             bytes += entry.bytes.len() as u64;

@@ -37,7 +37,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),
     ("fuzz", "build cluster codec compose engine identity image notify proto proxy routes"),
-    // The tests on clusters use no library of a program, so that a change of a program does not compile them again.
+    // The tests on clusters use no library of a program, so that a change of a program does not compile them
+    // again.
     ("tests", "client cluster identity problems proto"),
     ("xtask", ""),
 ];
@@ -45,7 +46,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
 /// Crates of programs, which the tests of other crates must not use.
 const PROGRAMS: [&str; 4] = ["controller", "agent", "registry", "ctl"];
 
-/// Returns a message for each dependency that is not allowed. `metadata` contains only the packages of the workspace.
+/// Returns a message for each dependency that is not allowed. `metadata` contains only the packages of the
+/// workspace.
 pub fn check(metadata: &Metadata) -> Vec<String> {
     let mut problems = Vec::new();
     for package in &metadata.packages {

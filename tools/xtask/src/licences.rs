@@ -13,8 +13,8 @@ use std::{
 const PROGRAMS: [&str; 5] =
     ["wharf-ctl", "wharf-controller", "wharf-agent", "wharf-runtime", "wharf-registry"];
 
-/// Returns a list of the libraries with the names of their licences, followed by each licence text and the libraries
-/// that use it.
+/// Returns a list of the libraries with the names of their licences, followed by each licence text and the
+/// libraries that use it.
 ///
 /// # Errors
 /// If a library has no licence, or its files cannot be read.
@@ -44,8 +44,8 @@ pub fn list(metadata: &Metadata) -> Result<String> {
     Ok(list)
 }
 
-/// Returns the libraries that become part of a program, sorted by name. Libraries that only tests or build scripts use
-/// are omitted.
+/// Returns the libraries that become part of a program, sorted by name. Libraries that only tests or build
+/// scripts use are omitted.
 fn find_libraries(metadata: &Metadata) -> Result<Vec<&Package>> {
     let resolved = metadata.resolve.as_ref().context("cargo did not resolve the dependencies")?;
     let nodes: HashMap<&PackageId, _> = resolved.nodes.iter().map(|node| (&node.id, node)).collect();
@@ -67,7 +67,8 @@ fn find_libraries(metadata: &Metadata) -> Result<Vec<&Package>> {
     Ok(packages)
 }
 
-/// Returns the licence texts in the directory of a library. They are in files with names such as `LICENSE-MIT`.
+/// Returns the licence texts in the directory of a library. They are in files with names such as
+/// `LICENSE-MIT`.
 fn read_licence_texts(directory: &Path) -> Result<Vec<String>> {
     let mut texts = Vec::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {

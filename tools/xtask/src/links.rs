@@ -43,7 +43,8 @@ fn list_relative_links(text: &str) -> impl Iterator<Item = (usize, &str)> {
         .filter(|(_, link)| !link.contains("://"))
 }
 
-/// Returns the anchors of a page's headings: in lower case, without punctuation, and with hyphens instead of spaces.
+/// Returns the anchors of a page's headings: in lower case, without punctuation, and with hyphens instead of
+/// spaces.
 fn list_anchors(text: &str) -> impl Iterator<Item = String> {
     list_prose_lines(text).filter(|(_, line)| line.starts_with('#')).map(|(_, line)| {
         let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");

@@ -67,7 +67,8 @@ fn main() -> Result<()> {
         Some((.., Work::Script(script))) => {
             let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(script);
             let mut command = Command::new(&script);
-            // Some build scripts watch these variables of `cargo run`, so their crates would be compiled again.
+            // Some build scripts watch these variables of `cargo run`, so their crates would be compiled
+            // again.
             for (variable, _) in std::env::vars_os() {
                 if ["CARGO_PKG_", "CARGO_MANIFEST_"]
                     .iter()
@@ -88,8 +89,8 @@ fn print_licences() -> Result<()> {
     Ok(())
 }
 
-/// Checks the dependencies, the layers, the source files, the links and line widths of the documentation, and that pure crates use no
-/// clock, randomness or I/O. Prints every problem before it fails.
+/// Checks the dependencies, the layers, the source files, the links and line widths of the documentation, and
+/// that pure crates use no clock, randomness or I/O. Prints every problem before it fails.
 fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
     let root = metadata.workspace_root.as_std_path();

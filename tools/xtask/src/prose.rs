@@ -1,4 +1,5 @@
-//! Checks that Markdown pages are readable as text: prose has one width, and no cell of a table is a paragraph.
+//! Checks that Markdown pages are readable as text: prose has one width, and no cell of a table is a
+//! paragraph.
 
 use crate::{
     links::list_prose_lines,

@@ -1,6 +1,7 @@
-//! Checks that the crates `cluster`, `compose`, `routes` and `units` are pure: they use no clock, no randomness and no I/O. Their code
-//! must not contain certain names, and they may only depend on the libraries in a list. Because `cluster` is pure, all
-//! controllers calculate the same state from the same commands.
+//! Checks that the crates `cluster`, `compose`, `routes` and `units` are pure: they use no clock, no
+//! randomness and no I/O. Their code must not contain certain names, and they may only depend on the
+//! libraries in a list. Because `cluster` is pure, all controllers calculate the same state from the same
+//! commands.
 
 use crate::sources::{find_rust_files, read_code};
 use anyhow::Result;

@@ -1,5 +1,5 @@
-//! Checks that every source file starts with a module comment, is not too long, has no code examples in its comments, and no
-//! tests that never run.
+//! Checks that every source file starts with a module comment, is not too long, has no code examples in its
+//! comments, and no tests that never run.
 
 use anyhow::{Context, Result};
 use cargo_metadata::{Metadata, TargetKind};
@@ -38,7 +38,8 @@ pub fn check(metadata: &Metadata, root: &Path) -> Result<Vec<String>> {
     Ok(problems)
 }
 
-/// Returns a message for each file with unit tests of a library or program that `cargo test` skips (`test = false`).
+/// Returns a message for each file with unit tests of a library or program that `cargo test` skips
+/// (`test = false`).
 fn find_ignored_tests(metadata: &Metadata) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     for target in metadata.packages.iter().flat_map(|package| &package.targets).filter(|target| !target.test)
@@ -60,8 +61,8 @@ fn find_ignored_tests(metadata: &Metadata) -> Result<Vec<String>> {
     Ok(problems)
 }
 
-/// Returns the number of the first line of a code block in the documentation, unless it is marked as text. `cargo test`
-/// would compile each such block as a program, and needs minutes for all crates. `example!` in
+/// Returns the number of the first line of a code block in the documentation, unless it is marked as text.
+/// `cargo test` would compile each such block as a program, and needs minutes for all crates. `example!` in
 /// `crates/client/src/lib.rs` shows how to include an example that a test runs.
 fn find_code_example(text: &str) -> Option<usize> {
     let lines = text.lines().map(str::trim_start);
@@ -101,8 +102,8 @@ pub fn find_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the code of a file up to its unit tests, without comments, to search it for names. The line numbers stay the
-/// same. A string that contains `//`, such as a URL, is cut there.
+/// Returns the code of a file up to its unit tests, without comments, to search it for names. The line
+/// numbers stay the same. A string that contains `//`, such as a URL, is cut there.
 pub fn read_code(file: &Path) -> Result<String> {
     let text = read(file)?;
     let code = text.split(UNIT_TESTS).next().unwrap_or_default();

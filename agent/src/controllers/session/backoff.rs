@@ -1,5 +1,5 @@
-//! Computes the delay before the next attempt to start a session, so that many agents do not reconnect at the same
-//! time.
+//! Computes the delay before the next attempt to start a session, so that many agents do not reconnect at the
+//! same time.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -13,8 +13,8 @@ const FIRST_DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// Delay for a node that was removed from the cluster: an administrator has to act first.
 const REMOVED_NODE_DELAY: Duration = Duration::from_secs(15);
-/// Delays for a node whose identity is already in use in another session. That session may be an earlier one of this
-/// agent, which ends soon, or belong to a copy of the node, which keeps running.
+/// Delays for a node whose identity is already in use in another session. That session may be an earlier one
+/// of this agent, which ends soon, or belong to a copy of the node, which keeps running.
 const IDENTITY_IN_USE_DELAYS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(60);
 /// Number of redirects in a row that are followed without a delay.
 const MAX_FAST_REDIRECTS: u32 = 3;

@@ -8,7 +8,8 @@ use wharf_proto::v1::NetworkNews;
 /// Number of tasks from which an update takes no further ones. Each addition examines all of them.
 const MAX_TASKS: usize = 1000;
 
-/// Returns whether `next` can be added to `first`. Only changes of tasks can, because their order does not matter.
+/// Returns whether `next` can be added to `first`. Only changes of tasks can, because their order does not
+/// matter.
 pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
     let NetworkNews {
         sequence: _,

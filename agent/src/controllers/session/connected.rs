@@ -24,7 +24,8 @@ use crate::worker::{AssignmentChange, Conflicts, TaskDirectories};
 
 /// Interval at which the node's volumes are listed.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(5);
-/// Smallest number of heartbeats between two messages with measurements. Heartbeats become rarer in large clusters.
+/// Smallest number of heartbeats between two messages with measurements. Heartbeats become rarer in large
+/// clusters.
 const HEARTBEATS_PER_USAGE: u32 = 4;
 
 /// Distinguishes this process from another agent with the same identity.
@@ -38,11 +39,14 @@ struct ConnectedSession<'a> {
     node: String,
     /// Description of the machine. Marked as changed if the controller does not have the current one.
     description: watch::Receiver<NodeDescription>,
-    /// Volumes on this node, also empty ones. Marked as changed if the controller does not have the current list.
+    /// Volumes on this node, also empty ones. Marked as changed if the controller does not have the current
+    /// list.
     volumes: watch::Receiver<BTreeSet<String>>,
-    /// Directories that tasks use through bind mounts. Marked as changed if the controller does not have the current ones.
+    /// Directories that tasks use through bind mounts. Marked as changed if the controller does not have the
+    /// current ones.
     directories: watch::Receiver<BTreeMap<TaskId, TaskDirectories>>,
-    /// Conflicts in the directories of projects. Marked as changed if the controller does not have the current ones.
+    /// Conflicts in the directories of projects. Marked as changed if the controller does not have the
+    /// current ones.
     conflicts: watch::Receiver<Conflicts>,
     /// Status of the proxy. Marked as changed if the controller does not have the current one.
     proxy_status: watch::Receiver<Option<ProxyStatus>>,
@@ -54,8 +58,8 @@ struct ConnectedSession<'a> {
 }
 
 impl Session {
-    /// Starts a session with a controller, and runs it until it ends. Sets `was_connected` if the controller accepted
-    /// the session.
+    /// Starts a session with a controller, and runs it until it ends. Sets `was_connected` if the controller
+    /// accepted the session.
     pub(super) async fn run_session(
         &self,
         mut client: AgentApiClient<Channel>,
@@ -152,7 +156,8 @@ impl ConnectedSession<'_> {
     async fn run(mut self, mut exchange: Exchange<'_>) -> Result<Infallible, SessionError> {
         let mut volumes_interval = interval(VOLUMES_INTERVAL);
         volumes_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut history, mut next_usage) = (self.session.streams.watch_history(), Instant::now());
+        let mut history = self.session.streams.watch_history();
+        let mut next_usage = Instant::now();
         loop {
             tokio::select! {
                 due = exchange.wait() => {
@@ -214,10 +219,11 @@ impl ConnectedSession<'_> {
         }
     }
 
-    /// Removes the volume of a plugin in the background, because the plugin may take long or not run. This ends with the
-    /// session, and the next one requests it again.
+    /// Removes the volume of a plugin in the background, because the plugin may take long or not run. This
+    /// ends with the session, and the next one requests it again.
     fn start_plugin_removal(&self, name: String) {
-        let (worker, to_controller) = (self.session.worker.clone(), self.to_controller.clone());
+        let worker = self.session.worker.clone();
+        let to_controller = self.to_controller.clone();
         tokio::spawn(async move {
             tokio::select! {
                 names = worker.remove_plugin_volume(name) => {
@@ -290,8 +296,8 @@ impl ConnectedSession<'_> {
                         send(&self.to_controller, agent_message::Message::NetworkNewsFollowed(followed))
                             .await?;
                     }
-                    // The agent's router, which configures the node's networks, retries by itself. Controllers wait for the
-                    // confirmation for a limited time only.
+                    // The agent's router, which configures the node's networks, retries by itself.
+                    // Controllers wait for the confirmation for a limited time only.
                     Err(error) => {
                         tracing::error!(%error, "cannot apply the networks that the cluster wants on this node");
                     }
@@ -313,8 +319,8 @@ impl ConnectedSession<'_> {
             }
             Some(Message::Registries(registries)) => worker.registries().update(registries),
             Some(Message::RemoveVolumes(remove)) => {
-                // Users can move a volume to another node. The volumes in `brought_by` are removed only if the move with the
-                // given number has copied them to this node.
+                // Users can move a volume to another node. The volumes in `brought_by` are removed only if
+                // the move with the given number has copied them to this node.
                 let (of_plugins, others): (Vec<_>, Vec<_>) =
                     remove.names.into_iter().partition(|name| worker.is_plugin_volume(name));
                 of_plugins.into_iter().for_each(|name| self.start_plugin_removal(name));

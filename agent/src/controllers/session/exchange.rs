@@ -1,5 +1,5 @@
-//! The protocol of one session: its start, heartbeats, the order of assignments, and reports. It knows nothing about
-//! containers, so the nodes of benchmarks use it, too.
+//! The protocol of one session: its start, heartbeats, the order of assignments, and reports. It knows
+//! nothing about containers, so the nodes of benchmarks use it, too.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -25,8 +25,8 @@ use crate::tasks::reports::Reports;
 
 /// Time for a controller to answer the first message.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest message that is accepted. The full assignment of a node, or the tasks in the networks of a large cluster,
-/// can be large.
+/// Largest message that is accepted. The full assignment of a node, or the tasks in the networks of a large
+/// cluster, can be large.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// Number of messages that can wait to be sent.
 const MAX_QUEUED_MESSAGES: usize = 16;
@@ -53,8 +53,8 @@ pub struct Exchange<'a> {
     last_received: Instant,
     /// Sequence number of the last message with reports.
     last_report_sequence: u64,
-    /// Set unless the controller still has to acknowledge the message `last_report_sequence`. Until then, no other
-    /// reports are sent.
+    /// Set unless the controller still has to acknowledge the message `last_report_sequence`. Until then, no
+    /// other reports are sent.
     reports_acknowledged: bool,
 }
 
@@ -150,7 +150,8 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Does the work. Returns a received message, which the node has to apply. An assignment in it is in the right order.
+    /// Does the work. Returns a received message, which the node has to apply. An assignment in it is in the
+    /// right order.
     ///
     /// # Errors
     /// If the session has to end.
@@ -204,10 +205,11 @@ impl<'a> Exchange<'a> {
         Ok(message)
     }
 
-    /// Runs `work` while heartbeats continue for a limited time, so that a node with a slow disk stays connected. A node
-    /// whose disk hangs is declared down.
+    /// Runs `work` while heartbeats continue for a limited time, so that a node with a slow disk stays
+    /// connected. A node whose disk hangs is declared down.
     pub async fn keep_alive_during<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let (mut work, busy_until) = (pin!(work), Instant::now() + MAX_BUSY_TIME);
+        let mut work = pin!(work);
+        let busy_until = Instant::now() + MAX_BUSY_TIME;
         loop {
             tokio::select! {
                 biased;

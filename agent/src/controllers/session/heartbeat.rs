@@ -15,15 +15,15 @@ const INTERVAL_LIMITS: std::ops::RangeInclusive<Duration> =
 #[derive(Debug)]
 pub(super) struct Heartbeats {
     interval: Interval,
-    /// Time without a message after which the controller counts as unreachable. The controller answers every heartbeat,
-    /// and the agent waits for an answer as long as the controller waits for a heartbeat.
+    /// Time without a message after which the controller counts as unreachable. The controller answers every
+    /// heartbeat, and the agent waits for an answer as long as the controller waits for a heartbeat.
     pub(super) timeout: Duration,
 }
 
 impl Heartbeats {
-    /// Creates heartbeats. The controller declares the node down after `ttl_ms` without a heartbeat. The agent's own
-    /// timeout is the same, but at least three intervals, so that one late answer does not end the session. The first
-    /// heartbeat is due at once.
+    /// Creates heartbeats. The controller declares the node down after `ttl_ms` without a heartbeat. The
+    /// agent's own timeout is the same, but at least three intervals, so that one late answer does not end
+    /// the session. The first heartbeat is due at once.
     pub(super) fn new(interval_ms: u64, ttl_ms: u64) -> Self {
         let period =
             Duration::from_millis(interval_ms).clamp(*INTERVAL_LIMITS.start(), *INTERVAL_LIMITS.end());

@@ -39,7 +39,8 @@ pub(super) async fn report_load(
     mut queries: watch::Receiver<LoadQuery>,
     to_controller: mpsc::Sender<AgentMessage>,
 ) -> Infallible {
-    let (mut query, mut readings) = (LoadQuery::default(), VecDeque::new());
+    let mut query = LoadQuery::default();
+    let mut readings = VecDeque::new();
     let mut last: Option<LoadReport> = None;
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -84,7 +85,8 @@ pub(super) async fn report_load(
 }
 
 async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, (u64, u64)> {
-    let (runtime, mut tasks) = (worker.runtime(), BTreeMap::new());
+    let runtime = worker.runtime();
+    let mut tasks = BTreeMap::new();
     for task in worker.assignments() {
         // The call fails for a container that does not run.
         if task.service_id.parse::<ServiceId>().is_ok_and(|id| services.contains(&id.0))

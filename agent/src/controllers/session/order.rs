@@ -1,6 +1,6 @@
-//! Checks that changes of the assignment arrive in order and from the current leader. Each change has a generation: the
-//! leader's term, the number of the session, and a sequence number. After an error, the agent starts a new session, which
-//! begins with the full assignment. The functions are pure.
+//! Checks that changes of the assignment arrive in order and from the current leader. Each change has a
+//! generation: the leader's term, the number of the session, and a sequence number. After an error, the agent
+//! starts a new session, which begins with the full assignment. The functions are pure.
 
 use wharf_proto::v1::Generation;
 

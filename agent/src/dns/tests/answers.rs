@@ -62,8 +62,8 @@ fn names_resolve_to_services_and_tasks_in_the_networks_of_the_client() {
         (SHOP, A, "postgres", "10.64.0.2"),
         (SHOP, A, "db.example.com", "10.64.0.2"),
         (SHOP, A, "cache", "10.64.1.4, 10.64.2.4"),
-        // The first network that has a name determines its address. Later networks provide names that the first one
-        // lacks.
+        // The first network that has a name determines its address. Later networks provide names that the
+        // first one lacks.
         (SHOP, A, "web", "10.64.0.3"),
         (SHOP, A, "web.blog", "10.65.0.9"),
         // Tasks: all of a service, one by its slot, or those with a host name or alias.
@@ -85,8 +85,8 @@ fn names_resolve_to_services_and_tasks_in_the_networks_of_the_client() {
         (SHOP, A, "db.front", "forwarded"),
         (SHOP, A, "db.blog_default", "forwarded"),
         (SHOP, A, "cache.2", "10.64.2.4"),
-        // Names without reachable tasks, or without records of the requested type, still exist. `idle-vip` has a
-        // virtual IP, which doesn't depend on its tasks.
+        // Names without reachable tasks, or without records of the requested type, still exist. `idle-vip`
+        // has a virtual IP, which doesn't depend on its tasks.
         (SHOP, A, "idle-dnsrr", "no records"),
         (SHOP, A, "idle-vip", "10.64.0.6"),
         (SHOP, A, "tasks.idle-vip", "no records"),
@@ -97,9 +97,10 @@ fn names_resolve_to_services_and_tasks_in_the_networks_of_the_client() {
         (SHOP, A, "other-3", "forwarded"),
         (SHOP, AAAA, "db", "no records"),
         (SHOP, MX, "db", "no records"),
-        // SRV queries name the published port or the container port, and the answer contains the container port. `web`
-        // publishes port 80 as 8080/tcp and port 5353 as 53/udp. Ports that aren't published are returned unchanged. A
-        // query without a port finds all published ones. Names of ports, such as `_http`, are unknown to the cluster.
+        // SRV queries name the published port or the container port, and the answer contains the container
+        // port. `web` publishes port 80 as 8080/tcp and port 5353 as 53/udp. Ports that aren't published are
+        // returned unchanged. A query without a port finds all published ones. Names of ports, such as
+        // `_http`, are unknown to the cluster.
         (SHOP, SRV, "_8080._tcp.web", "0 0 80 web. at 10.64.0.3"),
         (SHOP, SRV, "_80._tcp.web", "0 0 80 web. at 10.64.0.3"),
         (SHOP, SRV, "_53._udp.web.1", "0 0 5353 web.1. at 10.64.1.3"),
@@ -108,8 +109,8 @@ fn names_resolve_to_services_and_tasks_in_the_networks_of_the_client() {
         (SHOP, SRV, "web.1", "0 0 5353 web.1., 0 0 80 web.1. at 10.64.1.3"),
         (SHOP, A, "_80._tcp.web", "no records"),
         (SHOP, SRV, "_http._tcp.web", "forwarded"),
-        // Reverse lookups. Unknown addresses in the cluster's networks don't exist. Other addresses, and names that
-        // stand for a range of addresses, are forwarded.
+        // Reverse lookups. Unknown addresses in the cluster's networks don't exist. Other addresses, and
+        // names that stand for a range of addresses, are forwarded.
         (SHOP, PTR, "3.1.64.10.in-addr.arpa", "web.1."),
         (SHOP, PTR, "2.0.64.10.in-addr.arpa", "db."),
         (SHOP, PTR, "1.1.64.10.in-addr.arpa", "host.wharf.internal."),
@@ -167,7 +168,8 @@ fn each_stack_finds_its_own_service_if_two_have_the_same_name() {
     let without_stack = index_for(None);
     assert_eq!(describe_answer(&without_stack, SHOP, A, "web"), "10.65.0.3, 10.65.0.9");
     assert_eq!(describe_answer(&without_stack, SHOP, A, "web.shop"), "10.65.0.3");
-    let (shop, blog) = (index_for(Some("shop")), index_for(Some("blog")));
+    let shop = index_for(Some("shop"));
+    let blog = index_for(Some("blog"));
     assert_eq!(describe_answer(&shop, SHOP, A, "web"), "10.65.0.3");
     assert_eq!(describe_answer(&blog, SHOP, A, "web"), "10.65.0.9");
     // A stack's own service isn't replaced by another stack's, even if it is unreachable now.

@@ -28,8 +28,8 @@ fn random_loopback_address() -> IpAddr {
     [127, fastrand::u8(1..255), fastrand::u8(..), fastrand::u8(1..255)].into()
 }
 
-/// Server, and a container that queries it. The container is in the network `back`, where the service `db` has the address
-/// 10.64.0.2.
+/// Server, and a container that queries it. The container is in the network `back`, where the service `db`
+/// has the address 10.64.0.2.
 struct TestServer {
     server: SocketAddr,
     client: IpAddr,
@@ -41,7 +41,8 @@ struct TestServer {
 
 impl TestServer {
     async fn new() -> TestServer {
-        let (server, client) = (SocketAddr::new(random_loopback_address(), 53), random_loopback_address());
+        let server = SocketAddr::new(random_loopback_address(), 53);
+        let client = random_loopback_address();
         let (sender, receiver) = watch::channel(Arc::new(dns_data(&[(client, &[BACK])])));
         let upstream = tempfile::tempdir().unwrap();
         let dns_server =
@@ -103,8 +104,9 @@ fn describe_response(answer: &Message) -> String {
     if data.is_empty() { format!("{:?}", answer.metadata.response_code) } else { data.join(" ") }
 }
 
-/// Name server that answers with the same address (`first_address`) for every name, except that `gone.example` doesn't
-/// exist and `long.example` has 200 addresses, from `first_address` on. It counts the datagrams that it receives.
+/// Name server that answers with the same address (`first_address`) for every name, except that
+/// `gone.example` doesn't exist and `long.example` has 200 addresses, from `first_address` on. It counts the
+/// datagrams that it receives.
 struct ExternalServer {
     address: IpAddr,
     query_count: Arc<AtomicUsize>,
@@ -199,8 +201,9 @@ async fn answers_that_exceed_a_datagram_are_sent_over_tcp() {
     let mut edns = Edns::new();
     edns.set_max_payload(1000);
     with_edns.set_edns(edns);
-    let (short, longer, whole) =
-        (test.query_udp(&plain).await, test.query_udp(&with_edns).await, test.query_tcp(&plain).await);
+    let short = test.query_udp(&plain).await;
+    let longer = test.query_udp(&with_edns).await;
+    let whole = test.query_tcp(&plain).await;
     assert!(short.metadata.truncation && short.to_vec().unwrap().len() <= 512);
     assert!(longer.metadata.truncation && longer.to_vec().unwrap().len() <= 1000);
     assert!(short.answers.len() > 20 && longer.answers.len() > short.answers.len());
@@ -229,7 +232,8 @@ async fn external_names_are_forwarded_and_cached() {
     // The container has name servers of its own, and one of them doesn't respond.
     let mut data = dns_data(&[(test.client, &[BACK])]);
     data.client_name_servers.insert(test.client, vec![random_loopback_address(), first.address]);
-    // Names without a dot are searched in its domains, unless the cluster knows them. `gone.example` does not exist.
+    // Names without a dot are searched in its domains, unless the cluster knows them. `gone.example` does not
+    // exist.
     data.client_search_domains.insert(test.client, vec!["example".to_owned(), "lan".to_owned()]);
     test.data.send(Arc::new(data)).unwrap();
     assert_eq!(test.resolve("other.example").await, "192.0.2.1");
@@ -249,7 +253,8 @@ async fn a_successor_takes_over_the_address() {
     let mut test = TestServer::new().await;
     for _ in 0..3 {
         let file = test.upstream.path().join("resolv.conf");
-        let (addresses, predecessor) = ([test.server], test.dns_server.take());
+        let addresses = [test.server];
+        let predecessor = test.dns_server.take();
         let next = DnsServer::start(&addresses, test.data.subscribe(), file);
         // The successor begins to bind the address before the predecessor releases it.
         let (next, ()) = tokio::join!(next, async move {
@@ -298,8 +303,8 @@ proptest! {
             let answer = Message::from_vec(&answer).unwrap();
             prop_assert_eq!(answer.metadata.id.to_be_bytes(), [bytes[0], bytes[1]]);
             prop_assert_eq!(answer.metadata.message_type, MessageType::Response);
-            // The first bit of the third byte marks a response. Responses are never answered: two servers would keep
-            // sending messages to each other.
+            // The first bit of the third byte marks a response. Responses are never answered: two servers
+            // would keep sending messages to each other.
             prop_assert!(bytes[2] < 0x80);
         }
     }

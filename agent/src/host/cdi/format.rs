@@ -1,5 +1,6 @@
-//! Format of CDI specifications (Container Device Interface), version 1.1, as JSON or YAML. Unknown fields are rejected: a
-//! container that lacks a part of what its device needs would fail in ways that are hard to understand.
+//! Format of CDI specifications (Container Device Interface), version 1.1, as JSON or YAML. Unknown fields
+//! are rejected: a container that lacks a part of what its device needs would fail in ways that are hard to
+//! understand.
 
 use std::collections::BTreeMap;
 

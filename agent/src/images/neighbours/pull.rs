@@ -27,7 +27,8 @@ use super::{NodeNeighbours, build_key, transfer};
 const MAX_ATTEMPTS: usize = 4;
 /// Longest time for an answer of the leader, including an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same without the registry. A new leader does not say that nobody has a blob before all nodes could connect to it.
+/// The same without the registry. A new leader does not say that nobody has a blob before all nodes could
+/// connect to it.
 const PATIENT_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -37,7 +38,8 @@ pub(super) struct PullNeighbours {
     /// Name as it is written in the task, which the leader compares.
     text: String,
     name: ImageName,
-    /// Both directions of the call to the leader. It starts with the first question, so a pull without downloads needs none.
+    /// Both directions of the call to the leader. It starts with the first question, so a pull without
+    /// downloads needs none.
     news: Mutex<Option<mpsc::UnboundedSender<PullNews>>>,
     answers: tokio::sync::Mutex<Option<Streaming<FoundNeighbour>>>,
     /// Set if the leader has refused or has not answered, so that further layers do not wait for it.
@@ -117,7 +119,8 @@ impl PullNeighbours {
         }
     }
 
-    /// Waits a while for the neighbour's check, so that the next attempt does not get the same bytes through the leader.
+    /// Waits a while for the neighbour's check, so that the next attempt does not get the same bytes through
+    /// the leader.
     async fn complain(&self, digest: Digest) {
         let Some(source) = self.sources.lock().remove(&digest) else { return };
         let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
@@ -131,7 +134,8 @@ impl PullNeighbours {
             let failed = request.failed.iter().filter(|neighbour| neighbour.is_relayed == is_relayed);
             failed.map(|neighbour| neighbour.id.clone()).collect()
         };
-        let (mut failed, failed_relayed) = (list_failed(false), list_failed(true));
+        let mut failed = list_failed(false);
+        let failed_relayed = list_failed(true);
         if failed_relayed.len() >= MAX_ATTEMPTS {
             return None;
         }
@@ -155,7 +159,8 @@ impl PullNeighbours {
         })
     }
 
-    /// Asks the current leader, and the next one if it is lost. Returns the answer and the connection on which it came.
+    /// Asks the current leader, and the next one if it is lost. Returns the answer and the connection on
+    /// which it came.
     async fn ask_until_answered(&self, question: &FindNeighbour) -> Option<(FoundNeighbour, Channel)> {
         let mut answers = self.answers.lock().await;
         let mut leader = self.node.leader.subscribe();

@@ -63,7 +63,8 @@ impl NodeNeighbours {
     pub(super) async fn serve(self: Arc<Self>, mut incoming: TlsIncoming) {
         let transfers = Arc::new(Semaphore::new(MAX_TRANSFERS));
         while let Some(Ok(connection)) = incoming.next().await {
-            let (neighbours, transfers) = (self.clone(), transfers.clone());
+            let neighbours = self.clone();
+            let transfers = transfers.clone();
             tokio::spawn(async move {
                 let remote = connection.peer().remote_addr();
                 if let Err(error) = neighbours.answer(connection, &transfers).await {
@@ -112,7 +113,8 @@ impl NodeNeighbours {
     async fn read_blob(&self, request: &BlobRequest) -> Result<BlobChunks> {
         let blob = request.blob.as_ref().context("the request names no blob")?;
         let name: ImageName = blob.image.parse()?;
-        let (target, digest) = (blob.target.parse()?, blob.digest.parse()?);
+        let target = blob.target.parse()?;
+        let digest = blob.digest.parse()?;
         if request.is_complaint {
             if self.images.remove_if_damaged(&name, target, digest).await? {
                 tracing::warn!(

@@ -26,7 +26,8 @@ fn start_node(
     id: &str,
     directory: &tempfile::TempDir,
 ) -> Arc<NodeNeighbours> {
-    let (root, digest) = (directory.path().join(format!("{role}-{id}")), Digest::of(CONTENT));
+    let root = directory.path().join(format!("{role}-{id}"));
+    let digest = Digest::of(CONTENT);
     let record = ImageRecord {
         name: "app".parse().unwrap(),
         target: digest,
@@ -44,7 +45,8 @@ fn start_node(
     ImageStore::open(&root.join("images")).unwrap().insert(record).unwrap();
     let images = Images::open(ImagesOptions::for_client(root)).unwrap();
     images.content().insert(CONTENT).unwrap();
-    let (key, identity) = (KeyAndRequest::generate().unwrap(), Identity::new("c1", role, id).unwrap());
+    let key = KeyAndRequest::generate().unwrap();
+    let identity = Identity::new("c1", role, id).unwrap();
     let lifetime = Duration::from_secs(3600);
     let certificate = authority.issue(&key.csr_pem, &identity, &[], SystemTime::now(), lifetime).unwrap();
     let credentials = Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem).unwrap();

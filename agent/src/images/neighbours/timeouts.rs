@@ -23,8 +23,8 @@ pub(super) struct MinThroughput {
 impl MinThroughput {
     /// Limit for a neighbour that has the whole blob.
     pub(super) const COMPLETE_BLOB: Self = Self::new(1_000_000, Duration::from_secs(10));
-    /// Limit for a neighbour that is still downloading. The window is longer than the neighbour's own, so that
-    /// the node nearest to a fault reacts first.
+    /// Limit for a neighbour that is still downloading. The window is longer than the neighbour's own, so
+    /// that the node nearest to a fault reacts first.
     pub(super) const PARTIAL_BLOB: Self = Self::new(1_000_000, Duration::from_secs(40));
     /// Limit while no registry can supply the blob. A slow neighbour is then better than none.
     pub(super) const LAST_RESORT: Self = Self::new(64_000, Duration::from_secs(60));
@@ -42,7 +42,8 @@ impl MinThroughput {
     pub(super) fn count(&mut self, bytes: usize, waited: Duration) -> bool {
         (self.received, self.waited) = (self.received + bytes, self.waited + waited);
         if self.received >= self.minimum {
-            (self.received, self.waited) = (0, Duration::ZERO);
+            self.received = 0;
+            self.waited = Duration::ZERO;
         }
         self.waited < self.window
     }
@@ -72,7 +73,8 @@ impl UnreachableNodes {
 mod tests {
     use super::*;
 
-    /// Returns the second in which a neighbour with this speed is given up, if that happens within ten minutes.
+    /// Returns the second in which a neighbour with this speed is given up, if that happens within ten
+    /// minutes.
     fn find_end(mut min_throughput: MinThroughput, bytes_per_second: usize) -> Option<u32> {
         (1..600).find(|_| !min_throughput.count(bytes_per_second, Duration::from_secs(1)))
     }
@@ -92,7 +94,8 @@ mod tests {
 
     #[test]
     fn two_silent_ports_end_all_attempts_for_ten_minutes() {
-        let (mut ports, now) = (UnreachableNodes::default(), Instant::now());
+        let mut ports = UnreachableNodes::default();
+        let now = Instant::now();
         ports.add("a".to_owned(), now);
         ports.add("a".to_owned(), now);
         assert_eq!(ports.list(now), Some(vec!["a".to_owned()]));

@@ -21,7 +21,8 @@ use wharf_proto::v1::{BlobRequest, RelayBlobRequest};
 use super::NodeNeighbours;
 use super::timeouts::MinThroughput;
 
-/// Longest time for a TCP connection. It is enough for one lost packet, and each pull behind a firewall may have to wait for it.
+/// Longest time for a TCP connection. It is enough for one lost packet, and each pull behind a firewall may
+/// have to wait for it.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Longest time without any message. A node that waits for its own source says so every second.
 const MAX_SILENCE: Duration = Duration::from_secs(10);

@@ -1,5 +1,5 @@
-//! Archives that clients of the Docker Engine API send or receive: images (`docker load` and `save`), and root file
-//! systems (`docker import`).
+//! Archives that clients of the Docker Engine API send or receive: images (`docker load` and `save`), and
+//! root file systems (`docker import`).
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -23,7 +23,8 @@ impl Action<'_> {
         let images = self.builder.images();
         for (image, mut names) in client.receive_input(|archive| images.load(archive)).await?? {
             let id = image.config_digest.to_string();
-            // No controller has checked these names. The client has to request each one, which is impossible with a digest.
+            // No controller has checked these names. The client has to request each one, which is impossible
+            // with a digest.
             let is_limited = self.limits.apply();
             names.retain(|name| !is_limited || name.digest().is_none());
             self.images.add(&image, if is_limited { &[] } else { &names }).await?;
@@ -31,9 +32,10 @@ impl Action<'_> {
                 self.reply(Reply::Loaded(id.clone())).await;
             }
             for name in names.iter().map(ImageName::familiar) {
-                let reply = match is_limited {
-                    true => Reply::Untagged(TagImage { source: id.clone(), name }),
-                    false => Reply::Loaded(name),
+                let reply = if is_limited {
+                    Reply::Untagged(TagImage { source: id.clone(), name })
+                } else {
+                    Reply::Loaded(name)
                 };
                 self.reply(reply).await;
             }

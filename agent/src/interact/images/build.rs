@@ -1,5 +1,6 @@
-//! Builds images from archives of the build contexts: for Docker's classic builder, and for clients of BuildKit. The latter
-//! are interactive: they send credentials and secrets when this node asks for them, and forward their SSH agents.
+//! Builds images from archives of the build contexts: for Docker's classic builder, and for clients of
+//! BuildKit. The latter are interactive: they send credentials and secrets when this node asks for them, and
+//! forward their SSH agents.
 
 mod context;
 mod grants;
@@ -33,7 +34,8 @@ impl Action<'_> {
         let context = self.receive_context(&request, request.dockerfile_text.as_deref(), client).await?;
         let mut contexts = BTreeMap::new();
         for name in &request.contexts {
-            // Only the main context has a Dockerfile. With a text, even an empty one, none is read from the archive.
+            // Only the main context has a Dockerfile. With a text, even an empty one, none is read from the
+            // archive.
             let context = self.receive_context(&request, Some(""), client).await?;
             contexts.insert(name.clone(), context.files);
         }
@@ -47,7 +49,9 @@ impl Action<'_> {
             self.reply(Reply::Instructions(instructions)).await;
             BuildAnswers::default()
         };
-        let (output, epoch, is_interactive) = (request.output(), request.epoch, request.interactive);
+        let output = request.output();
+        let epoch = request.epoch;
+        let is_interactive = request.interactive;
         let (ssh, messages) = SshAgents::new(answers.agents.clone());
         let spec = create_build_spec(request, answers, graph, context.files)?;
         let spec = BuildSpec { contexts, ssh, limits: self.limits.for_build(), ..spec };
@@ -56,8 +60,8 @@ impl Action<'_> {
         self.deliver(&built, &names, output, epoch).await
     }
 
-    /// Sends an event of the build to the client. Interactive clients learn how each step has ended, others only that the
-    /// result of a step came from the cache.
+    /// Sends an event of the build to the client. Interactive clients learn how each step has ended, others
+    /// only that the result of a step came from the cache.
     async fn report_event(&self, event: Event, is_interactive: bool) {
         let progress = match event {
             Event::Started { step, name, work } => {

@@ -27,10 +27,10 @@ impl PluginList {
         lists.into_iter().find(|list| list.name == name).ok_or_else(missing)
     }
 
-    /// Returns the configuration for a plugin: its own part of the list and the keys that the specification adds
-    /// ("Deriving execution configuration from plugin configuration"). `runtime` contains values for `runtimeConfig`,
-    /// of which the plugin gets those that its `capabilities` name. `previous` is the result of the plugin before it in
-    /// the list, or null.
+    /// Returns the configuration for a plugin: its own part of the list and the keys that the specification
+    /// adds ("Deriving execution configuration from plugin configuration"). `runtime` contains values for
+    /// `runtimeConfig`, of which the plugin gets those that its `capabilities` name. `previous` is the result
+    /// of the plugin before it in the list, or null.
     pub(super) fn plugin_config(&self, plugin: &PluginConfig, runtime: &Value, previous: &Value) -> Value {
         let mut config = plugin.0.clone();
         config.insert("cniVersion".to_owned(), self.version.clone().into());
@@ -79,7 +79,8 @@ impl PluginLists {
 
     /// Returns the names of the current lists. An invalid file is logged once.
     pub fn names(&mut self) -> Vec<String> {
-        let (mut names, mut invalid) = (Vec::new(), BTreeMap::new());
+        let mut names = Vec::new();
+        let mut invalid = BTreeMap::new();
         for (path, list) in read_lists(&self.directory) {
             match list {
                 Ok(list) if names.contains(&list.name) => {}

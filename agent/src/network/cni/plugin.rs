@@ -38,8 +38,8 @@ pub(super) struct PluginRun<'a> {
 }
 
 impl PluginRun<'_> {
-    /// Runs the plugin for the container with this id and returns its result, if it has one. The program is the first
-    /// one with the plugin's name in `directories`.
+    /// Runs the plugin for the container with this id and returns its result, if it has one. The program is
+    /// the first one with the plugin's name in `directories`.
     pub(super) async fn run(
         &self,
         container: &str,
@@ -88,8 +88,8 @@ impl PluginRun<'_> {
 
 /// Returns the first IPv4 address that a plugin's result assigns to the container, if there is one.
 pub(super) fn find_container_address(result: &Value) -> Option<Ipv4Addr> {
-    // Plugins also list interfaces of the node. Only interfaces inside the container have a `sandbox`. An address
-    // without an interface belongs to the container.
+    // Plugins also list interfaces of the node. Only interfaces inside the container have a `sandbox`. An
+    // address without an interface belongs to the container.
     let is_inside = |ip: &&Value| match ip["interface"].as_u64().and_then(|index| usize::try_from(index).ok())
     {
         Some(index) => result["interfaces"][index]["sandbox"].as_str().is_some_and(|path| !path.is_empty()),

@@ -1,5 +1,5 @@
-//! Configures the kernel's WireGuard through netlink. The device holds the current key and keeps working while no agent
-//! runs.
+//! Configures the kernel's WireGuard through netlink. The device holds the current key and keeps working
+//! while no agent runs.
 
 use std::fs;
 use std::io;
@@ -37,8 +37,8 @@ pub(super) struct KernelDevice<'a> {
 }
 
 impl<'a> KernelDevice<'a> {
-    /// Opens a connection to the kernel for the network namespace that the calling thread is in. `directory` holds
-    /// the next key.
+    /// Opens a connection to the kernel for the network namespace that the calling thread is in. `directory`
+    /// holds the next key.
     pub(super) fn open(directory: &'a Path) -> io::Result<Self> {
         let (connection, handle, _) = genetlink::new_connection()?;
         // The connection ends when the handle is dropped.
@@ -46,12 +46,12 @@ impl<'a> KernelDevice<'a> {
         Ok(KernelDevice { handle, directory })
     }
 
-    /// Sets the device's peers, and replaces this node's key after its `lifetime`. Without a lifetime, an existing key
-    /// is kept. Returns this node's keys, and the previous key if it was replaced.
+    /// Sets the device's peers, and replaces this node's key after its `lifetime`. Without a lifetime, an
+    /// existing key is kept. Returns this node's keys, and the previous key if it was replaced.
     ///
-    /// The device has only one key. So that other nodes accept a new key at once, they learn it in advance: when a key
-    /// comes into use, the next one is generated and reported. The age of the next key is therefore also the time for
-    /// which the current key has been in use.
+    /// The device has only one key. So that other nodes accept a new key at once, they learn it in advance:
+    /// when a key comes into use, the next one is generated and reported. The age of the next key is
+    /// therefore also the time for which the current key has been in use.
     ///
     /// # Errors
     /// If the kernel refuses an operation, or the directory cannot be written.
@@ -72,8 +72,8 @@ impl<'a> KernelDevice<'a> {
             (Some(key), Some((next, age))) if !is_due(age) => (key, next),
             // An earlier agent ended after it had replaced the key, and before it generated the next one.
             (Some(key), None) => (key, self.create_next_key().map_err(failed)?),
-            // The current key is too old, or the device is new and has no key. Other nodes may know a stored next key
-            // already, so it is preferred to a new one.
+            // The current key is too old, or the device is new and has no key. Other nodes may know a stored
+            // next key already, so it is preferred to a new one.
             (_, next) => {
                 let secret = next.map_or_else(generate_secret, |(next, _)| Ok(next)).map_err(failed)?;
                 self.replace_key(&secret, &current).await?;
@@ -92,10 +92,10 @@ impl<'a> KernelDevice<'a> {
         ))
     }
 
-    /// Replaces the device's key. From then on, the kernel uses existing sessions only to receive, and packets to other
-    /// nodes wait for a new handshake. So this function initiates the handshakes at once. They also show the other
-    /// nodes which key is in use. If the device has no session, no traffic waits, and the first packet to a node
-    /// initiates the handshake.
+    /// Replaces the device's key. From then on, the kernel uses existing sessions only to receive, and
+    /// packets to other nodes wait for a new handshake. So this function initiates the handshakes at once.
+    /// They also show the other nodes which key is in use. If the device has no session, no traffic waits,
+    /// and the first packet to a node initiates the handshake.
     async fn replace_key(
         &mut self,
         secret: &StaticSecret,
@@ -108,12 +108,10 @@ impl<'a> KernelDevice<'a> {
         ])
         .await?;
         let has_session = |peer: &KernelPeer| peer.last_handshake.is_some();
-        // `current` also contains the next keys of other nodes. A node may have started to use its next key just now,
-        // so handshakes are initiated with both of its keys.
-        let keys = match current.values().any(has_session) {
-            true => current.keys().copied().collect(),
-            false => Vec::new(),
-        };
+        // `current` also contains the next keys of other nodes. A node may have started to use its next key
+        // just now, so handshakes are initiated with both of its keys.
+        let keys =
+            if current.values().any(has_session) { current.keys().copied().collect() } else { Vec::new() };
         self.initiate_handshakes(&keys).await
     }
 
@@ -149,7 +147,9 @@ impl<'a> KernelDevice<'a> {
     async fn read_device(&mut self) -> Result<(Option<Key>, u16, KernelPeers), NetworkError> {
         let attributes = vec![WireguardAttribute::IfName(WIREGUARD_DEVICE.to_owned())];
         let message = WireguardMessage { cmd: WireguardCmd::GetDevice, attributes };
-        let (mut key, mut port, mut found) = (None, 0, KernelPeers::new());
+        let mut key = None;
+        let mut port = 0;
+        let mut found = KernelPeers::new();
         for attribute in self.send(message, NLM_F_REQUEST | NLM_F_DUMP).await? {
             match attribute {
                 WireguardAttribute::PublicKey(public) => key = Some(Key(public)),
@@ -187,8 +187,8 @@ impl<'a> KernelDevice<'a> {
         Ok(attributes)
     }
 
-    /// Reads the next key and its age. Returns `None` if the file is missing or damaged, or if the key in it is already
-    /// `in_use`.
+    /// Reads the next key and its age. Returns `None` if the file is missing or damaged, or if the key in it
+    /// is already `in_use`.
     fn read_next_key(&self, in_use: Option<Key>) -> io::Result<Option<(StaticSecret, Duration)>> {
         let file = self.directory.join(NEXT_KEY_FILE);
         let Some(bytes) = if_exists(fs::read(&file))? else { return Ok(None) };
@@ -201,7 +201,8 @@ impl<'a> KernelDevice<'a> {
 
     fn create_next_key(&self) -> io::Result<StaticSecret> {
         let secret = generate_secret()?;
-        // The file needs no fsync, because it is in the run directory, which does not survive a restart of the machine.
+        // The file needs no fsync, because it is in the run directory, which does not survive a restart of
+        // the machine.
         write_atomically(&self.directory.join(NEXT_KEY_FILE), &secret.to_bytes(), 0o600, Durability::None)?;
         Ok(secret)
     }
@@ -255,8 +256,8 @@ fn build_peer_message(change: &Change) -> WireguardPeer {
 
 /// Converts a peer from the kernel's message. Returns `None` if the message has no key.
 fn read_peer(peer: WireguardPeer) -> Option<(Key, KernelPeer)> {
-    let (mut key, mut state) =
-        (None, KernelPeer { endpoint: None, addresses: [].into(), last_handshake: None, keepalive: 0 });
+    let mut key = None;
+    let mut state = KernelPeer { endpoint: None, addresses: [].into(), last_handshake: None, keepalive: 0 };
     for attribute in peer.0 {
         match attribute {
             WireguardPeerAttribute::PublicKey(public) => key = Some(Key(public)),

@@ -1,9 +1,10 @@
 //! Decides on changes of the peers of the kernel's WireGuard device. The functions are pure.
 //!
-//! The kernel treats each key as a separate peer, and assigns each address to only one peer. So each key of a node is
-//! assigned the source address that the node uses with this key. The current key is also assigned the address to which
-//! other nodes send packets. Other nodes know a node's next key before it is in use. A handshake with the next key
-//! shows that it has become the current one, even if the controllers haven't reported that yet.
+//! The kernel treats each key as a separate peer, and assigns each address to only one peer. So each key of a
+//! node is assigned the source address that the node uses with this key. The current key is also assigned the
+//! address to which other nodes send packets. Other nodes know a node's next key before it is in use. A
+//! handshake with the next key shows that it has become the current one, even if the controllers haven't
+//! reported that yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddrV4};
@@ -30,8 +31,8 @@ pub(super) type KernelPeers = BTreeMap<Key, KernelPeer>;
 /// Change of one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
-    /// Set the addresses of a key. `handshake` is true if the key replaces another key of the same node. Traffic may
-    /// then be in progress, so a handshake must be initiated immediately.
+    /// Set the addresses of a key. `handshake` is true if the key replaces another key of the same node.
+    /// Traffic may then be in progress, so a handshake must be initiated immediately.
     Set { key: Key, endpoint: SocketAddrV4, addresses: BTreeSet<Ipv6Addr>, keepalive: u16, handshake: bool },
     /// Remove a key.
     Remove(Key),

@@ -42,11 +42,13 @@ impl ProcessClient<'_> {
         send_request(&self.0.directory.join(SOCKET), request).await
     }
 
-    /// Starts the process and waits until it accepts requests, or returns the reason why it cannot be started.
+    /// Starts the process and waits until it accepts requests, or returns the reason why it cannot be
+    /// started.
     async fn start_process(&self, node_address: Ipv4Addr) -> Result<()> {
         let EncryptionOptions { program, directory, tunnel_address, .. } = self.0;
         create_empty_directory(directory).with_context(|| format!("{}", directory.display()))?;
-        let (node_address, tunnel_address) = (node_address.to_string(), tunnel_address.to_string());
+        let node_address = node_address.to_string();
+        let tunnel_address = tunnel_address.to_string();
         let args =
             [OsStr::new("encrypt"), directory.as_os_str(), node_address.as_ref(), tunnel_address.as_ref()];
         // The process also runs without its handle, which is dropped.

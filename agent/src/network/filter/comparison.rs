@@ -11,8 +11,8 @@ use super::run_nft_in;
 use crate::network::NetworkError;
 use crate::network::rules::REACHED_SET;
 
-/// Runs `script` in an empty network namespace, and returns the entries in which the output of the command `list` there
-/// differs from `actual`. So `nft` prints both sides, in whatever form its version has.
+/// Runs `script` in an empty network namespace, and returns the entries in which the output of the command
+/// `list` there differs from `actual`. So `nft` prints both sides, in whatever form its version has.
 pub(super) async fn list_differences(
     script: &str,
     list: &str,
@@ -25,17 +25,21 @@ pub(super) async fn list_differences(
     let namespace = namespace
         .map_err(|error| NetworkError::Other(format!("cannot create a network namespace: {error}")))?;
     run_nft_in(Some(&namespace), script).await?;
-    let (expected, actual) = (list_entries(&run_nft_in(Some(&namespace), list).await?), list_entries(actual));
+    let expected = list_entries(&run_nft_in(Some(&namespace), list).await?);
+    let actual = list_entries(actual);
     let missing = expected.difference(&actual).map(|entry| format!("missing in {entry}"));
     Ok(missing.chain(actual.difference(&expected).map(|entry| format!("unexpected in {entry}"))).collect())
 }
 
 /// Returns the rules and elements of a listing, each after its chain or set. Only the order of rules matters.
 fn list_entries(listing: &str) -> BTreeSet<String> {
-    let (mut entries, mut owner, mut position) = (BTreeSet::new(), "", 0);
+    let mut entries = BTreeSet::new();
+    let mut owner = "";
+    let mut position = 0;
     for line in listing.lines().map(str::trim).filter(|line| !matches!(*line, "" | "}")) {
         if let Some(header) = line.strip_suffix(" {") {
-            (owner, position) = (header, 0);
+            owner = header;
+            position = 0;
             entries.insert(format!("the table: {header}"));
         } else if owner.starts_with("chain ") {
             position += 1;

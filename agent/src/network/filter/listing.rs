@@ -1,5 +1,5 @@
-//! Listings of the packet filter that the agent reads every few seconds. Running `nft` for them would start two processes
-//! each time, so a listing is kept until the kernel counts a change by another program.
+//! Listings of the packet filter that the agent reads every few seconds. Running `nft` for them would start
+//! two processes each time, so a listing is kept until the kernel counts a change by another program.
 
 use std::sync::Arc;
 

@@ -42,7 +42,8 @@ const PORT_REGISTER: u32 = 2;
 /// `NF_NAT_RANGE_PROTO_SPECIFIED`: the translation sets the port.
 const TRANSLATES_PORT: u32 = 2;
 
-/// Connection to the packet filter. It stays open, because closing it waits for the kernel's clean-up after transactions.
+/// Connection to the packet filter. It stays open, because closing it waits for the kernel's clean-up after
+/// transactions.
 #[derive(Debug)]
 pub(in crate::network) struct Nftables {
     table: String,
@@ -79,7 +80,8 @@ impl Nftables {
         }
     }
 
-    /// Returns the numbers of transactions in all tables of the network namespace, or `None` if the kernel does not tell.
+    /// Returns the numbers of transactions in all tables of the network namespace, or `None` if the kernel
+    /// does not tell.
     pub(super) fn count_transactions(&self) -> Option<Transactions> {
         let request = Message::new(libc::NFNL_SUBSYS_NFTABLES, libc::NFT_MSG_GETGEN, 0, &[]);
         let (socket, commits) = &mut *self.socket.lock();
@@ -140,8 +142,8 @@ impl Nftables {
     fn encode_element(&self, command: i32, key: &Key, value: &Value) -> Message {
         let encode_value =
             |attribute, bytes: &[u8]| encode_nested(attribute, &[encode_bytes(DATA_VALUE, bytes)]);
-        let (first, last) =
-            (encode_fields(&key.fields, RangeEnd::First), encode_fields(&key.fields, RangeEnd::Last));
+        let first = encode_fields(&key.fields, RangeEnd::First);
+        let last = encode_fields(&key.fields, RangeEnd::Last);
         let mut element = vec![encode_value(ELEMENT_KEY, &first)];
         match value {
             Value::Member | Value::Absent => {}
@@ -152,8 +154,8 @@ impl Nftables {
                 element.push(encode_nested(ELEMENT_DATA, &[encode_verdict(libc::NFT_GOTO, Some(chain))]));
             }
         }
-        // An interval of single values is two elements, of which the second is the first value after it. An interval of
-        // several fields is one element with a second key.
+        // An interval of single values is two elements, of which the second is the first value after it. An
+        // interval of several fields is one element with a second key.
         let mut end = None;
         if let [Field::Range(_)] = key.fields[..] {
             let flags = encode_number(ELEMENT_FLAGS, libc::NFT_SET_ELEM_INTERVAL_END as u32);
@@ -183,7 +185,8 @@ enum RangeEnd {
     Last,
 }
 
-/// Returns a key or a value as the kernel stores it. If there are several fields, each fills whole registers of four bytes.
+/// Returns a key or a value as the kernel stores it. If there are several fields, each fills whole registers
+/// of four bytes.
 fn encode_fields(fields: &[Field], end: RangeEnd) -> Vec<u8> {
     let mut bytes = Vec::new();
     for field in fields {
@@ -276,7 +279,8 @@ fn encode_selection(chain: &Chain, Selection { first, count }: Selection) -> Vec
         encode_number(LOOKUP_KEY_REGISTER, MAIN_REGISTER),
         encode_number(LOOKUP_VALUE_REGISTER, MAIN_REGISTER),
     ];
-    let (counter, lookup) = (encode_expression("numgen", &[counter]), encode_expression("lookup", &lookup));
+    let counter = encode_expression("numgen", &[counter]);
+    let lookup = encode_expression("lookup", &lookup);
     let family = if chain.ipv6 { libc::NFPROTO_IPV6 } else { libc::NFPROTO_IPV4 };
     let translation = encode_numbers(&[libc::NFT_NAT_DNAT as u32, family as u32, MAIN_REGISTER]);
     let Entrance::Port(protocol, port) = chain.entrance else {

@@ -42,10 +42,8 @@ fn change_container(inputs: &mut Inputs, random: &mut fastrand::Rng) {
     let mut attached = Attachment::new("/n".into(), [10, 201, 0, random.u8(2..99)].into());
     attached.addresses = task.addresses.clone();
     attached.ipv6.extend(random.bool().then_some(VNIS[0]));
-    let (host_ip, protocol) = (
-        random.bool().then_some([192, 168, 7, 1].into()),
-        if random.bool() { Protocol::Tcp } else { Protocol::Udp },
-    );
+    let host_ip = random.bool().then_some([192, 168, 7, 1].into());
+    let protocol = if random.bool() { Protocol::Tcp } else { Protocol::Udp };
     attached.ports.push(PublishedPort { host_ip, protocol, published: random.u16(9000..9004), target: 80 });
     // Several containers may have the same port, with ranges that overlap.
     let ranges = ["0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.0.9", "::/0", "fd00::/8", "fd00::1"];
@@ -62,7 +60,8 @@ fn single_changes_give_the_same_rules_as_the_whole_script() {
         let count_runs = || filter.nftables.count_transactions().unwrap().of_others;
         let runs = count_runs();
         for seed in 0..3 {
-            let (mut updates, mut random) = (RandomUpdates::new(seed), fastrand::Rng::with_seed(seed));
+            let mut updates = RandomUpdates::new(seed);
+            let mut random = fastrand::Rng::with_seed(seed);
             for step in 1..=200 {
                 inputs.view.apply_update(updates.create_update());
                 change_container(&mut inputs, &mut random);
@@ -105,7 +104,8 @@ fn the_tasks_of_a_large_service_get_equal_shares_while_their_number_changes() {
                 // Sending fails if the packet is dropped.
                 UdpSocket::bind(("10.64.9.0", port)).unwrap().send_to(b"x", "10.64.0.5:99").unwrap();
             }
-            let (mut shares, start) = (vec![0; count.into()], Instant::now());
+            let mut shares = vec![0; count.into()];
+            let start = Instant::now();
             while shares.iter().sum::<usize>() < total {
                 assert!(start.elapsed().as_secs() < 30, "{count} tasks: {shares:?}");
                 for (share, server) in shares.iter_mut().zip(&servers) {
@@ -120,7 +120,8 @@ fn the_tasks_of_a_large_service_get_equal_shares_while_their_number_changes() {
 #[test]
 fn a_large_change_runs_on_another_thread_and_survives_its_caller() {
     run_in_own_network(async {
-        let ((filter, _), mut inputs) = (open_filter().await, create_rules().inputs().clone());
+        let (filter, _) = open_filter().await;
+        let mut inputs = create_rules().inputs().clone();
         let tasks = (100..400).map(|id| create_task(id, 2)).collect();
         inputs.view.apply_update(NetworkNews { tasks, ..NetworkNews::default() });
         // The only other thread is busy until the caller is gone.

@@ -37,8 +37,8 @@ impl Iptables {
         if self.ipv6 { "ip6 filter" } else { "ip filter" }
     }
 
-    /// Returns the program that changes this table. The name without a suffix is preferred, because distributions with a
-    /// single backend may have no other.
+    /// Returns the program that changes this table. The name without a suffix is preferred, because
+    /// distributions with a single backend may have no other.
     pub(super) async fn find_program(self) -> Result<Program> {
         let name = if self.ipv6 { "ip6tables" } else { "iptables" };
         let uses_nftables = run_program(name, &["--version"], "").await?.contains("nf_tables");
@@ -61,7 +61,8 @@ impl Program {
 
     /// Applies changes in one transaction and leaves all other rules alone.
     pub(super) async fn apply(&self, commands: &str) -> Result<()> {
-        let (restore, input) = (format!("{self}-restore"), format!("*filter\n{commands}COMMIT\n"));
+        let restore = format!("{self}-restore");
+        let input = format!("*filter\n{commands}COMMIT\n");
         run_program(&restore, &["-w", LOCK_TIMEOUT, "--noflush"], &input).await.map(drop)
     }
 }

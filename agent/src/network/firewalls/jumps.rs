@@ -55,8 +55,9 @@ impl OwnChain {
         OwnChain { name: format!("{CHAIN_PREFIX}{bridge}"), hook: Hook::Forward, rules }
     }
 
-    /// Returns the chain that accepts what the node itself gets through the agent's interfaces. For IPv4, these are queries
-    /// to `dns_server` and the checks of paths. For IPv6, which has no `dns_server`, they are decrypted tunnel packets.
+    /// Returns the chain that accepts what the node itself gets through the agent's interfaces. For IPv4,
+    /// these are queries to `dns_server` and the checks of paths. For IPv6, which has no `dns_server`, they
+    /// are decrypted tunnel packets.
     pub(super) fn for_input(bridge: &str, dns_server: Option<SocketAddrV4>) -> Self {
         let accept =
             |protocol: &str, port: u16| format!("-p {protocol} -m {protocol} --dport {port} -j ACCEPT");
@@ -91,7 +92,8 @@ pub(super) struct Repair {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Nothing,
-    /// It logs packets, or chooses how all packets of a protocol are rejected. Such rules precede a final rejection.
+    /// It logs packets, or chooses how all packets of a protocol are rejected. Such rules precede a final
+    /// rejection.
     PreparesRejection,
     /// It accepts or rejects particular packets.
     Decides,
@@ -130,9 +132,12 @@ impl<'a> Listing<'a> {
         listing
     }
 
-    /// Returns the change that a chain of the agent needs; `None` if it is right, or if nothing drops its packets.
+    /// Returns the change that a chain of the agent needs; `None` if it is right, or if nothing drops its
+    /// packets.
     pub(super) fn plan_repair(&self, own: &OwnChain) -> Option<Repair> {
-        let (name, hook, jump) = (own.name.as_str(), own.hook.to_string(), own.format_jump());
+        let name = own.name.as_str();
+        let hook = own.hook.to_string();
+        let jump = own.format_jump();
         let rules = self.list_rules(&hook);
         let others = rules.iter().filter(|rule| **rule != jump);
         let effects: Vec<Effect> = others.map(|rule| self.find_effect(rule, 0)).collect();
@@ -143,12 +148,14 @@ impl<'a> Listing<'a> {
             return None;
         }
 
-        // The jump is right anywhere from `first` to `last`. So two agents of a machine do not compete for one place.
+        // The jump is right anywhere from `first` to `last`. So two agents of a machine do not compete for
+        // one place.
         let end = rejection.unwrap_or(effects.len());
         let decided =
             effects[..end].iter().rposition(|effect| *effect == Effect::Decides).map_or(0, |at| at + 1);
         let last = (decided..end).find(|at| rejects && effects[*at] != Effect::Nothing).unwrap_or(end);
-        // The chain for `INPUT` accepts so little that it goes first, before rules such as "deny from 10.0.0.0/8".
+        // The chain for `INPUT` accepts so little that it goes first, before rules such as "deny from
+        // 10.0.0.0/8".
         let (first, place) = if own.hook == Hook::Input { (0, 0) } else { (decided, last) };
         let jumps: Vec<usize> = (0..rules.len()).filter(|at| rules[*at] == jump).collect();
         let is_placed = matches!(jumps[..], [at] if (first..=last).contains(&at));
@@ -165,9 +172,10 @@ impl<'a> Listing<'a> {
         commands.extend(own.rules.iter().map(|rule| format!("-A {name} {rule}\n")));
         if !is_placed {
             commands += &format!("-D {hook} {jump}\n").repeat(jumps.len());
-            commands += &match place == effects.len() {
-                true => format!("-A {hook} {jump}\n"),
-                false => format!("-I {hook} {} {jump}\n", place + 1),
+            commands += &if place == effects.len() {
+                format!("-A {hook} {jump}\n")
+            } else {
+                format!("-I {hook} {} {jump}\n", place + 1)
             };
         }
         let is_reached = is_complete && jumps.first().is_some_and(|at| *at <= end);
@@ -176,7 +184,9 @@ impl<'a> Listing<'a> {
 
     /// Returns the commands that remove a chain of the agent and the jumps to it, if they exist.
     pub(super) fn plan_removal(&self, own: &OwnChain) -> String {
-        let (name, hook, jump) = (own.name.as_str(), own.hook.to_string(), own.format_jump());
+        let name = own.name.as_str();
+        let hook = own.hook.to_string();
+        let jump = own.format_jump();
         if !self.chains.contains_key(name) {
             return String::new();
         }
@@ -208,7 +218,8 @@ impl<'a> Listing<'a> {
     }
 
     fn find_chain_effect(&self, chain: &str, depth: usize) -> Effect {
-        let (mut effect, mut may_return) = (Effect::Nothing, false);
+        let mut effect = Effect::Nothing;
+        let mut may_return = false;
         for rule in self.list_rules(chain) {
             may_return |= parse_rule(rule).1 == "RETURN";
             match self.find_effect(rule, depth) {
@@ -224,7 +235,8 @@ impl<'a> Listing<'a> {
 
 /// Returns the scope of a rule, and its target, which is empty if the rule only counts.
 fn parse_rule(rule: &str) -> (Scope, &str) {
-    let (mut words, mut scope) = (split_words(rule), Scope::All);
+    let mut words = split_words(rule);
+    let mut scope = Scope::All;
     while let Some(word) = words.next() {
         let is_general = match word {
             "-j" | "-g" => return (scope, words.next().unwrap_or_default()),
@@ -246,7 +258,8 @@ fn parse_rule(rule: &str) -> (Scope, &str) {
 
 /// Splits a rule at the spaces that are outside of quotes.
 fn split_words(rule: &str) -> impl Iterator<Item = &str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     rule.split(move |character: char| {
         is_quoted ^= character == '"' && !is_escaped;
         is_escaped = character == '\\' && !is_escaped;

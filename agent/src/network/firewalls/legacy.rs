@@ -1,6 +1,6 @@
-//! Notices changes in the legacy backend of iptables without starting a process. This backend has no counter of
-//! transactions, so its table is read and hashed. The numbers are from `linux/netfilter_ipv4/ip_tables.h` and
-//! `linux/netfilter_ipv6/ip6_tables.h`.
+//! Notices changes in the legacy backend of iptables without starting a process. This backend has no counter
+//! of transactions, so its table is read and hashed. The numbers are from `linux/netfilter_ipv4/ip_tables.h`
+//! and `linux/netfilter_ipv6/ip6_tables.h`.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -30,9 +30,10 @@ pub(super) fn has_filter_table(ipv6: bool) -> bool {
 /// Returns a hash of the rules and policies in the table `filter`.
 pub(super) fn hash_filter_table(ipv6: bool) -> nix::Result<u64> {
     // The last two values are the places of `next_offset` and `counters` in `ip6t_entry` and `ipt_entry`.
-    let (family, level, length_at, counters_at) = match ipv6 {
-        true => (AddressFamily::Inet6, libc::SOL_IPV6, 142, 152),
-        false => (AddressFamily::Inet, libc::SOL_IP, 90, 96),
+    let (family, level, length_at, counters_at) = if ipv6 {
+        (AddressFamily::Inet6, libc::SOL_IPV6, 142, 152)
+    } else {
+        (AddressFamily::Inet, libc::SOL_IP, 90, 96)
     };
     let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
     let mut info = [0; INFO_BYTES];
@@ -43,7 +44,8 @@ pub(super) fn hash_filter_table(ipv6: bool) -> nix::Result<u64> {
     table[NAME_BYTES..NAME_BYTES + size.len()].copy_from_slice(&size);
     read_option(&socket, level, GET_ENTRIES, &mut table)?;
 
-    let (mut hasher, mut rules) = (DefaultHasher::new(), &table[ENTRIES_HEADER_BYTES..]);
+    let mut hasher = DefaultHasher::new();
+    let mut rules = &table[ENTRIES_HEADER_BYTES..];
     while let Some(length) = rules.get(length_at..).and_then(<[u8]>::first_chunk) {
         let (rule, rest) = rules.split_at_checked(u16::from_ne_bytes(*length).into()).ok_or(Errno::EPROTO)?;
         // The counters change with each packet.

@@ -1,8 +1,8 @@
-//! Finds out whether chains of nftables block containers, by following a packet through their rules. Pure. The input is
-//! the JSON of `nft` (libnftables-json(5)).
+//! Finds out whether chains of nftables block containers, by following a packet through their rules. Pure.
+//! The input is the JSON of `nft` (libnftables-json(5)).
 //!
-//! A wrong alarm would take a working node out of service. So a condition that is not understood may be true or false,
-//! and a chain counts as blocking only if it drops the packet in every case.
+//! A wrong alarm would take a working node out of service. So a condition that is not understood may be true
+//! or false, and a chain counts as blocking only if it drops the packet in every case.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,8 @@ impl Ruleset {
         for object in list_items(&listing["nftables"]) {
             if let Some(chain) = object.get("chain") {
                 let entry = chains.entry((name_table(chain, "table"), text(&chain["name"]))).or_default();
-                (entry.hook, entry.drops_by_default) = (text(&chain["hook"]), chain["policy"] == "drop");
+                entry.hook = text(&chain["hook"]);
+                entry.drops_by_default = chain["policy"] == "drop";
             } else if let Some(rule) = object.get("rule") {
                 let entry = chains.entry((name_table(rule, "table"), text(&rule["chain"]))).or_default();
                 entry.rules.push(list_items(&rule["expr"]).to_vec());
@@ -99,7 +100,8 @@ impl Ruleset {
         blocking.map(|((_, name), _)| name.as_str())
     }
 
-    /// Returns whether a rule requires that the route to a packet's source uses the interface that the packet came from.
+    /// Returns whether a rule requires that the route to a packet's source uses the interface that the packet
+    /// came from.
     pub(super) fn has_strict_reverse_path_filter(&self) -> bool {
         let statements = self.0.values().flat_map(|chain| &chain.rules).flatten();
         let mut flags =
@@ -149,7 +151,8 @@ enum Verdict<'a> {
 
 /// Returns the verdicts that a rule may give, each with whether it applies to the packet.
 fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(TruthValue, Verdict<'_>)> {
-    let (mut applies, mut verdicts) = (TruthValue::Yes, Vec::new());
+    let mut applies = TruthValue::Yes;
+    let mut verdicts = Vec::new();
     for statement in rule {
         if let Some(verdict) = parse_verdict(statement) {
             verdicts.push((applies, verdict));

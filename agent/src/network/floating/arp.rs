@@ -40,8 +40,8 @@ impl ArpSocket {
         Ok(ArpSocket { socket, broadcast })
     }
 
-    /// Asks who has `target`. With `target` as the sender, this is an announcement, which corrects the tables of all neighbours.
-    /// With the unspecified address, it is a probe, which changes none.
+    /// Asks who has `target`. With `target` as the sender, this is an announcement, which corrects the tables
+    /// of all neighbours. With the unspecified address, it is a probe, which changes none.
     pub(super) fn ask(&self, mac_address: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -> nix::Result<()> {
         let packet =
             [&FORMAT[..], &REQUEST, &mac_address, &sender.octets(), &[0; 6], &target.octets()].concat();
@@ -52,12 +52,14 @@ impl ArpSocket {
         }
     }
 
-    /// Reads the waiting packets. Returns the hardware address of a machine other than `own` that has sent one as `address`.
+    /// Reads the waiting packets. Returns the hardware address of a machine other than `own` that has sent
+    /// one as `address`.
     pub(super) fn find_other_user(&self, own: [u8; 6], address: Ipv4Addr) -> Option<[u8; 6]> {
         let mut found = None;
         for _ in 0..MAX_PACKETS {
             let mut packet = [0; 28];
-            // Besides an empty queue, the only error is that the link was down, which the caller checks itself.
+            // Besides an empty queue, the only error is that the link was down, which the caller checks
+            // itself.
             let Ok(length) = recv(self.socket.as_raw_fd(), &mut packet, MsgFlags::empty()) else { break };
             let sender: [u8; 6] = std::array::from_fn(|index| packet[8 + index]);
             if length == packet.len()

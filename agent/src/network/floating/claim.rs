@@ -1,7 +1,7 @@
 //! Decides when a node takes the floating address, and when it gives it up.
 //!
-//! All times are numbers of ticks. An agent that was not scheduled for a while has sent no probes meanwhile, so that time must
-//! not count as silence.
+//! All times are numbers of ticks. An agent that was not scheduled for a while has sent no probes meanwhile,
+//! so that time must not count as silence.
 //!
 //! ```text
 //! listening --the holder is silent--> probing --silent for this node's timeout--> holding
@@ -23,7 +23,8 @@ const SILENCE_TICKS: u32 = 12;
 /// Additional silence for each further rank, in which the node hears the announcement of a node with a lower
 /// rank.
 const RANK_TICKS: u32 = 2;
-/// Additional silence for a node without a session. Its view of the tasks may be old, so it comes after all others.
+/// Additional silence for a node without a session. Its view of the tasks may be old, so it comes after all
+/// others.
 const DISCONNECTED_TICKS: u32 = 7;
 /// Duration of a conflict after which the holder with the rank 0 yields. Holders with other ranks yield
 /// sooner.
@@ -82,7 +83,8 @@ impl Claim {
             return if self.silence > RENEWAL_TICKS { Action::Probe } else { Action::Wait };
         };
         self.conflict = if self.silence < RENEWAL_TICKS { self.conflict + 1 } else { 0 };
-        // One packet may be the last one of the previous holder, so a connected node waits whether the conflict lasts.
+        // One packet may be the last one of the previous holder, so a connected node waits whether the
+        // conflict lasts.
         let conflict_timeout = CONFLICT_TICKS.saturating_sub(rank.saturating_mul(RENEWAL_TICKS));
         if has_heard_other && (!is_connected || self.conflict > conflict_timeout) {
             *self = Claim::default();
@@ -104,8 +106,8 @@ mod tests {
     /// Nodes in one network, by their ranks: the claim of each, and whether it has a session.
     type Nodes = Vec<(Claim, bool)>;
 
-    /// Runs the nodes for five seconds, and returns the ranks of the holders after each tick. `has_stranger` adds a machine that
-    /// has the address, and only answers probes.
+    /// Runs the nodes for five seconds, and returns the ranks of the holders after each tick. `has_stranger`
+    /// adds a machine that has the address, and only answers probes.
     fn simulate(nodes: &mut Nodes, has_stranger: bool) -> Vec<Vec<usize>> {
         let mut heard = vec![false; nodes.len()];
         let list_holders =
@@ -114,7 +116,8 @@ mod tests {
             let mut next = vec![false; nodes.len()];
             for rank in 0..nodes.len() {
                 let (claim, is_connected) = &mut nodes[rank];
-                let (has_heard_other, is_connected) = (heard[rank], *is_connected);
+                let has_heard_other = heard[rank];
+                let is_connected = *is_connected;
                 match claim.tick(TickInput { has_heard_other, is_connected, rank: rank as u32 }) {
                     Action::Hold => (0..next.len()).for_each(|other| next[other] |= other != rank),
                     Action::Probe => {

@@ -1,5 +1,5 @@
-//! Creates and changes the links between the node and its containers (pairs of virtual Ethernet devices), with their
-//! addresses and routes.
+//! Creates and changes the links between the node and its containers (pairs of virtual Ethernet devices),
+//! with their addresses and routes.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
@@ -19,8 +19,8 @@ use crate::network::{NetworkError, netns};
 
 /// Name of the interface inside a container, as container images expect it.
 pub(in crate::network) const CONTAINER_INTERFACE: &str = "eth0";
-/// Kernel parameter that lets packets with loopback addresses use this interface. Containers reach the DNS server at
-/// such an address ([`DOCKER_DNS_ADDRESS`]).
+/// Kernel parameter that lets packets with loopback addresses use this interface. Containers reach the DNS
+/// server at such an address ([`DOCKER_DNS_ADDRESS`]).
 const ROUTE_LOCALNET: &str = "ipv4/conf/eth0/route_localnet";
 
 /// Both ends of a container's link.
@@ -41,8 +41,8 @@ pub(in crate::network) struct ContainerLink<'a> {
 }
 
 impl Netlink {
-    /// Creates a container's link: one end in this namespace and the other in the container's. Adds these routes and
-    /// their source addresses to the container.
+    /// Creates a container's link: one end in this namespace and the other in the container's. Adds these
+    /// routes and their source addresses to the container.
     pub(in crate::network) async fn connect_container(
         &self,
         link: &ContainerLink<'_>,
@@ -64,8 +64,8 @@ impl Netlink {
             .up()
             .build();
         let mut created = self.handle.link().add(message.clone()).execute().await;
-        // The kernel deletes the link of a removed namespace some time later. That of the container's previous start may
-        // still exist.
+        // The kernel deletes the link of a removed namespace some time later. That of the container's
+        // previous start may still exist.
         if created.as_ref().is_err_and(|error| has_errno(error, libc::EEXIST)) {
             if !self.delete_link(link.name).await? {
                 // Another program has renamed the node's end. Deleting either end deletes the pair.
@@ -128,8 +128,8 @@ impl Netlink {
                     build_gateway_route(dns_server, link.gateway.into(), interface),
                     *source,
                 );
-                // The local routing table contains a route for all loopback addresses. This route is more specific, so
-                // it takes precedence.
+                // The local routing table contains a route for all loopback addresses. This route is more
+                // specific, so it takes precedence.
                 route.attributes.push(RouteAttribute::Table(libc::RT_TABLE_LOCAL.into()));
                 container.replace_route(route, "the route to the DNS server").await?;
             }
@@ -145,16 +145,17 @@ impl Netlink {
     ) -> Result<(), NetworkError> {
         let container = Self::open_in(namespace)?;
         for address in addresses {
-            match is_added {
-                true => container.add_entry(Entry::host_address(1, *address)).await?,
-                false => container.remove_address(1, *address).await?,
+            if is_added {
+                container.add_entry(Entry::host_address(1, *address)).await?
+            } else {
+                container.remove_address(1, *address).await?
             }
         }
         Ok(())
     }
 
-    /// Returns whether a container has a route to the DNS server's loopback address. Agents of older versions did not
-    /// add this route.
+    /// Returns whether a container has a route to the DNS server's loopback address. Agents of older versions
+    /// did not add this route.
     pub(in crate::network) fn has_dns_route(namespace: &Path) -> Result<bool, NetworkError> {
         // The agent sets this parameter together with the route, so its value shows whether the route exists.
         let path = Path::new("/proc/sys/net").join(ROUTE_LOCALNET);
@@ -179,7 +180,8 @@ impl Netlink {
         address.ok_or_else(|| NetworkError::Other(format!("cannot {action}: it has none")))
     }
 
-    /// Sets the MTU of both ends of a container's link. The node's end, `name`, comes last, and so tells whether both have it.
+    /// Sets the MTU of both ends of a container's link. The node's end, `name`, comes last, and so tells
+    /// whether both have it.
     pub(in crate::network) async fn set_container_mtu(
         &self,
         name: &str,
@@ -200,7 +202,8 @@ impl Netlink {
     ) -> Result<(), NetworkError> {
         let container = Self::open_in(link.namespace)?;
         let interface = container.link_index(CONTAINER_INTERFACE).await?;
-        // The MTU depends on the container's networks: the tunnels between nodes need space for their headers.
+        // The MTU depends on the container's networks: the tunnels between nodes need space for their
+        // headers.
         self.set_container_mtu(link.name, link.namespace, link.mtu).await?;
         self.add_container_routes(link, &container, interface, routes).await?;
         for address in removed {
@@ -211,8 +214,8 @@ impl Netlink {
     }
 }
 
-/// Spares the kernel from making up IPv6 addresses for a new link, and from sending several packets to check and announce them. A
-/// container that joins a network with IPv6 later gets it again.
+/// Spares the kernel from making up IPv6 addresses for a new link, and from sending several packets to check
+/// and announce them. A container that joins a network with IPv6 later gets it again.
 fn disable_ipv6_on_both_ends(link: &ContainerLink<'_>) -> Result<(), NetworkError> {
     if !supports_ipv6() {
         return Ok(());
@@ -223,8 +226,8 @@ fn disable_ipv6_on_both_ends(link: &ContainerLink<'_>) -> Result<(), NetworkErro
     })
 }
 
-/// Returns the node's entries for an address of the container behind `link`. The neighbour entry is permanent, so no ARP
-/// request is needed, and no reply can be forged.
+/// Returns the node's entries for an address of the container behind `link`. The neighbour entry is
+/// permanent, so no ARP request is needed, and no reply can be forged.
 pub(in crate::network) fn list_container_entries(
     link: u32,
     address: IpAddr,

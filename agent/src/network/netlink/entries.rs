@@ -1,5 +1,5 @@
-//! Addresses, routes, neighbour entries and routing rules as values, which can be added to the kernel and compared with
-//! what the kernel has.
+//! Addresses, routes, neighbour entries and routing rules as values, which can be added to the kernel and
+//! compared with what the kernel has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -96,7 +96,8 @@ impl Netlink {
             Entry::Address { link, address, prefix_length } => {
                 let mut add = self.handle.address().add(link, address, prefix_length).replace();
                 if address.is_ipv6() {
-                    // No other node can have this address, so duplicate address detection would only cause a delay.
+                    // No other node can have this address, so duplicate address detection would only cause a
+                    // delay.
                     add.message_mut().header.flags |= AddressHeaderFlags::Nodad;
                 }
                 add.execute().await
@@ -135,8 +136,8 @@ impl Netlink {
             let request = || self.handle.neighbours().get().set_address_family(family).execute();
             entries.extend(self.list("neighbours", request).await?.iter().filter_map(read_neighbour));
         }
-        // A routing daemon may have added a million routes, which have other protocols. The kernel itself adds the route
-        // to the subnet of the bridge.
+        // A routing daemon may have added a million routes, which have other protocols. The kernel itself
+        // adds the route to the subnet of the bridge.
         let kinds = [
             (AddressFamily::Inet, RouteProtocol::Kernel),
             (AddressFamily::Inet, RouteProtocol::Static),
@@ -165,12 +166,14 @@ pub(super) fn find_local_address(message: &AddressMessage) -> Option<IpAddr> {
 }
 
 fn read_address(message: &AddressMessage) -> Option<Entry> {
-    let (link, prefix_length) = (message.header.index, message.header.prefix_len);
+    let link = message.header.index;
+    let prefix_length = message.header.prefix_len;
     Some(Entry::Address { link, address: find_local_address(message)?, prefix_length })
 }
 
 fn read_neighbour(message: &NeighbourMessage) -> Option<Entry> {
-    let (mut address, mut mac_address) = (None, None);
+    let mut address = None;
+    let mut mac_address = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::Destination(destination) => address = read_destination(destination),
@@ -178,7 +181,9 @@ fn read_neighbour(message: &NeighbourMessage) -> Option<Entry> {
             _ => {}
         }
     }
-    let (link, address, mac_address) = (message.header.ifindex, address?, mac_address?);
+    let link = message.header.ifindex;
+    let address = address?;
+    let mac_address = mac_address?;
     if message.header.family == AddressFamily::Bridge {
         return Some(Entry::TunnelEndpoint { link, mac_address, endpoint: address });
     }

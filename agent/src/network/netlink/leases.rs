@@ -37,8 +37,8 @@ impl Netlink {
         }))
     }
 
-    /// Adds a single address for some seconds, or renews it. Without a subnet, it is never the source of the machine's own
-    /// connections.
+    /// Adds a single address for some seconds, or renews it. Without a subnet, it is never the source of the
+    /// machine's own connections.
     pub(in crate::network) async fn lease_address(
         &self,
         link: u32,
@@ -46,7 +46,8 @@ impl Netlink {
         seconds: u32,
     ) -> Result<(), NetworkError> {
         let mut lifetime = CacheInfo::default();
-        (lifetime.ifa_preferred, lifetime.ifa_valid) = (seconds, seconds);
+        lifetime.ifa_preferred = seconds;
+        lifetime.ifa_valid = seconds;
         let mut add = self.handle.address().add(link, address.into(), 32).replace();
         let attributes = &mut add.message_mut().attributes;
         attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));

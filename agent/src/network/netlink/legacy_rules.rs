@@ -16,8 +16,9 @@ const LEGACY_MASK: u32 = 0xffff_0000;
 pub(in crate::network) struct LegacyRules(Vec<RuleMessage>);
 
 impl Netlink {
-    /// Adds the current rule for each rule of an earlier version, and returns the earlier rules. Both use the same routing
-    /// tables. So no reply is lost if the packet filter changes its marks before [`Netlink::remove_former_rules`].
+    /// Adds the current rule for each rule of an earlier version, and returns the earlier rules. Both use the
+    /// same routing tables. So no reply is lost if the packet filter changes its marks before
+    /// [`Netlink::remove_former_rules`].
     pub(in crate::network) async fn migrate_legacy_rules(&self) -> Result<LegacyRules, NetworkError> {
         let [skip, node, end] = LEGACY_PRIORITIES.map(RuleAttribute::Priority);
         let mut former = Vec::new();

@@ -19,12 +19,14 @@ pub struct MachineRoute {
     pub subnet: Subnet,
     /// True if it uses a link of the agent.
     pub is_own: bool,
-    /// True if a route of the agent with the same destination would replace it, because table and metric are the same.
+    /// True if a route of the agent with the same destination would replace it, because table and metric are
+    /// the same.
     pub is_replaceable: bool,
 }
 
 impl Netlink {
-    /// Returns the routes that lead to other machines or to containers. `is_own_link` recognises the agent's links by name.
+    /// Returns the routes that lead to other machines or to containers. `is_own_link` recognises the agent's
+    /// links by name.
     pub(in crate::network) async fn list_machine_routes(
         &self,
         is_own_link: impl Fn(&str) -> bool,
@@ -32,7 +34,8 @@ impl Netlink {
         let request = || self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
         let routes = self.list("routes", request).await?;
         let links = self.list("links", || self.handle.link().get().execute()).await?;
-        let (mut own_links, mut other_links) = (BTreeSet::new(), BTreeSet::new());
+        let mut own_links = BTreeSet::new();
+        let mut other_links = BTreeSet::new();
         for link in links {
             let has_own_name = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::IfName(name) if is_own_link(name));
             let set =
@@ -40,7 +43,8 @@ impl Netlink {
             set.insert(link.header.index);
         }
         let convert = |route: &RouteMessage| {
-            let (mut is_own, mut has_metric) = (false, false);
+            let mut is_own = false;
+            let mut has_metric = false;
             for attribute in &route.attributes {
                 match attribute {
                     RouteAttribute::Oif(link) if own_links.contains(link) => is_own = true,

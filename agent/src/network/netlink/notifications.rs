@@ -1,4 +1,5 @@
-//! Follows the kernel's notifications about links, addresses, routes, neighbours, routing rules and some sysctls.
+//! Follows the kernel's notifications about links, addresses, routes, neighbours, routing rules and some
+//! sysctls.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -35,8 +36,8 @@ const GROUPS: [u32; 10] = [
 /// Size of the largest notification that is read completely. A larger one counts as relevant.
 const MAX_NOTIFICATION_BYTES: usize = 4096;
 
-/// Selects the notifications that may concern the agent. Other links renew their addresses, routes and neighbours all the
-/// time.
+/// Selects the notifications that may concern the agent. Other links renew their addresses, routes and
+/// neighbours all the time.
 #[derive(Debug, Default)]
 pub(in crate::network) struct NotificationFilter {
     /// Indexes of the agent's links.

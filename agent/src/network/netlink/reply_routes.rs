@@ -1,6 +1,7 @@
-//! Policy routing for replies to connections that another node accepted on a published port. That node forwards them
-//! without changing the client's address. A direct reply would come from an address that the client does not know, so
-//! each such node has its own packet mark, and replies with this mark go back through that node.
+//! Policy routing for replies to connections that another node accepted on a published port. That node
+//! forwards them without changing the client's address. A direct reply would come from an address that the
+//! client does not know, so each such node has its own packet mark, and replies with this mark go back
+//! through that node.
 
 use std::fmt;
 
@@ -37,7 +38,8 @@ pub(in crate::network) struct ReplyRule {
 pub(in crate::network) enum RuleKind {
     /// Follows the rules for replies, and does nothing.
     End,
-    /// Makes other packets jump to `End`. Otherwise the kernel would compare each packet with one rule per node.
+    /// Makes other packets jump to `End`. Otherwise the kernel would compare each packet with one rule per
+    /// node.
     Skip,
     /// Sends replies to the routing table of the node with this position in the ingress network.
     Node(u16),
@@ -63,7 +65,8 @@ impl ReplyRule {
             RuleKind::End => "nop".to_owned(),
             RuleKind::Skip => format!("fwmark 0/{SKIP_MASK:#x} goto {}", PRIORITY + 1),
             RuleKind::Node(position) => {
-                let (mark, table) = (REPLY_MARK + u32::from(position), calculate_reply_table(position));
+                let mark = REPLY_MARK + u32::from(position);
+                let table = calculate_reply_table(position);
                 format!("fwmark {mark:#x}/{REPLY_MASK:#x} table {table}")
             }
         };
@@ -80,7 +83,8 @@ impl ReplyRule {
             // Without a mark, the masked bits must be 0.
             RuleKind::Skip => (RuleAction::Goto, vec![FwMask(SKIP_MASK), Goto(PRIORITY + 1)]),
             RuleKind::Node(position) => {
-                let (mark, table) = (REPLY_MARK + u32::from(position), calculate_reply_table(position));
+                let mark = REPLY_MARK + u32::from(position);
+                let table = calculate_reply_table(position);
                 (RuleAction::ToTable, vec![FwMark(mark), FwMask(REPLY_MASK), Table(table)])
             }
         };
@@ -96,7 +100,8 @@ impl ReplyRule {
         built.attributes.iter().all(|attribute| listed.attributes.contains(attribute)).then_some(rule)
     }
 
-    /// Returns the agent's rule that has the same action as a listed rule, whatever its priority and mark are.
+    /// Returns the agent's rule that has the same action as a listed rule, whatever its priority and mark
+    /// are.
     pub(super) fn guess_from_action(listed: &RuleMessage) -> Option<Self> {
         let find_position = |attribute: &RuleAttribute| match attribute {
             RuleAttribute::Table(table) => u16::try_from(table.checked_sub(FIRST_TABLE)?).ok(),

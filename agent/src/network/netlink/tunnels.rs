@@ -56,11 +56,11 @@ impl Netlink {
         // A device left by a previous agent has routes that this agent doesn't know.
         self.delete_link(name).await?;
         let message = match transport {
-            // The inner packets have checksums of their own, and few network cards can compute both (RFC 7348, section
-            // 5).
+            // The inner packets have checksums of their own, and few network cards can compute both (RFC
+            // 7348, section 5).
             VxlanTransport::Direct(local) => LinkVxlan::new(name, vni).local(local).udp_csum(false),
-            // The VXLAN device is bound to the WireGuard device, and the kernel deletes both together. The remote
-            // address `::` only selects IPv6: the forwarding entries contain the nodes' addresses.
+            // The VXLAN device is bound to the WireGuard device, and the kernel deletes both together. The
+            // remote address `::` only selects IPv6: the forwarding entries contain the nodes' addresses.
             VxlanTransport::Wireguard => LinkVxlan::new(name, vni)
                 .remote6(Ipv6Addr::UNSPECIFIED)
                 .dev(self.link_index(wireguard::WIREGUARD_DEVICE).await?),
@@ -78,7 +78,8 @@ impl Netlink {
         self.link_index(name).await
     }
 
-    /// Removes the route through the VXLAN device `device_index` to another node's subnet, and the node's `endpoint`.
+    /// Removes the route through the VXLAN device `device_index` to another node's subnet, and the node's
+    /// `endpoint`.
     pub(in crate::network) async fn remove_peer_route(
         &self,
         device_index: u32,
@@ -108,7 +109,8 @@ impl Netlink {
         ignore_missing(removed, &format!("remove the tunnel endpoint {endpoint}"))
     }
 
-    /// Removes the route to an address of another node's container that is not in `peer_subnet`, the node's subnet.
+    /// Removes the route to an address of another node's container that is not in `peer_subnet`, the node's
+    /// subnet.
     pub(in crate::network) async fn remove_address_route(
         &self,
         device_index: u32,
@@ -137,8 +139,9 @@ impl Netlink {
         };
         match found {
             Ok(Some(link)) if is_wireguard(&link) => return Ok(KernelWireguard::Existing),
-            // A device of another kind belongs to the process that encrypts on nodes whose kernel has no WireGuard. This
-            // function is only called if that process doesn't respond. Deleting its device makes the process exit.
+            // A device of another kind belongs to the process that encrypts on nodes whose kernel has no
+            // WireGuard. This function is only called if that process doesn't respond. Deleting its device
+            // makes the process exit.
             Ok(_) => drop(self.delete_link(name).await?),
             Err(error) if has_errno(&error, libc::ENODEV) => {}
             Err(error) => return Err(failed(format!("find link {name}"))(error)),
@@ -172,8 +175,8 @@ pub(in crate::network) fn list_wireguard_entries(
 ) -> Vec<Entry> {
     let route =
         Route { source: Some(device.source.into()), ..Route::on_link(wireguard::node_addresses(), link) };
-    // Nothing is sent to these addresses. But a reverse path filter, as firewalld has by default, drops packets from an address
-    // to which no route leads back.
+    // Nothing is sent to these addresses. But a reverse path filter, as firewalld has by default, drops
+    // packets from an address to which no route leads back.
     let way_back = Route::on_link(wireguard::key_addresses(), link);
     let addresses = [device.address, device.source].map(|address| Entry::host_address(link, address.into()));
     addresses.into_iter().chain([route, way_back].map(Entry::Route)).collect()

@@ -1,7 +1,9 @@
-//! Checks that another node forwards packets from its tunnel. The node itself answers pings, also if it forwards nothing.
+//! Checks that another node forwards packets from its tunnel. The node itself answers pings, also if it
+//! forwards nothing.
 //!
-//! The check connects to an address of the node's subnet that no container has. The node routes the packet like one for a
-//! container, and passes it through all forward chains. The agent's chain is the last one, and refuses the connection.
+//! The check connects to an address of the node's subnet that no container has. The node routes the packet
+//! like one for a container, and passes it through all forward chains. The agent's chain is the last one, and
+//! refuses the connection.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,8 +14,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::ping::{ATTEMPTS, INTERVAL};
 use crate::network::rules::VXLAN_PORT;
 
-/// Returns whether a connection to an unused address is answered. Any port would do; that of the tunnels tells the reader of
-/// a firewall's log who connects.
+/// Returns whether a connection to an unused address is answered. Any port would do; that of the tunnels
+/// tells the reader of a firewall's log who connects.
 ///
 /// # Errors
 /// If the node cannot open a socket.

@@ -1,5 +1,5 @@
-//! Checks a path with ICMP echo requests (RFC 792) through its tunnel. They take the way of the containers' packets, and the other
-//! node's kernel answers them, also without an agent.
+//! Checks a path with ICMP echo requests (RFC 792) through its tunnel. They take the way of the containers'
+//! packets, and the other node's kernel answers them, also without an agent.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -42,15 +42,16 @@ pub(in crate::network) async fn check_path(target: ProbeTarget) -> io::Result<Op
     let (size, forwards) =
         tokio::join!(find_largest_size(&socket, &target), is_forwarded(target.unused_address));
     let (Some(size), true) = (size, forwards?) else { return Ok(Some(PathFault::Broken)) };
-    // Routers split the larger packets of a tunnel. They arrive, but at a cost, and some firewalls drop the parts.
+    // Routers split the larger packets of a tunnel. They arrive, but at a cost, and some firewalls drop the
+    // parts.
     let route_mtu = outside.and_then(|socket| u32::try_from(getsockopt(&socket, IpMtu).ok()?).ok());
     let excess = route_mtu.map_or(0, |mtu| target.link_mtu.saturating_sub(mtu));
     let size = size.min(target.max_size.saturating_sub(excess)).max(MIN_SIZE);
     Ok((size < target.max_size).then_some(PathFault::Narrow(size)))
 }
 
-/// Sends a datagram of the largest size beside the tunnel, which routers must not split. One that cannot pass it on reports its
-/// MTU to the returned socket (RFC 1191). The other node ignores the datagram.
+/// Sends a datagram of the largest size beside the tunnel, which routers must not split. One that cannot pass
+/// it on reports its MTU to the returned socket (RFC 1191). The other node ignores the datagram.
 fn ask_routers(target: &ProbeTarget) -> Option<std::net::UdpSocket> {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.set_nonblocking(true).ok()?;
@@ -60,11 +61,13 @@ fn ask_routers(target: &ProbeTarget) -> Option<std::net::UdpSocket> {
     Some(socket)
 }
 
-/// Opens a socket for ICMP whose packets are neither split nor limited by the MTU of a route, so that it notices a repair.
+/// Opens a socket for ICMP whose packets are neither split nor limited by the MTU of a route, so that it
+/// notices a repair.
 fn open_socket() -> io::Result<UdpSocket> {
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
-    let (mode, length) = (libc::IP_PMTUDISC_PROBE, size_of::<libc::c_int>() as libc::socklen_t);
+    let mode = libc::IP_PMTUDISC_PROBE;
+    let length = size_of::<libc::c_int>() as libc::socklen_t;
     // SAFETY: the option takes an integer, to which the pointer refers until the call returns.
     let result = unsafe {
         libc::setsockopt(
@@ -84,7 +87,8 @@ fn open_socket() -> io::Result<UdpSocket> {
 
 /// Returns the size of the largest request that gets a reply.
 async fn find_largest_size(socket: &UdpSocket, target: &ProbeTarget) -> Option<u32> {
-    // The socket then gets no packets of other machines. Without a route this fails, and so would every request.
+    // The socket then gets no packets of other machines. Without a route this fails, and so would every
+    // request.
     socket.connect((target.address, 0)).await.ok()?;
     let max = target.max_size;
     if ping_once(socket, &[max].into()).await == Some(max) {
@@ -109,7 +113,8 @@ async fn find_largest_size(socket: &UdpSocket, target: &ProbeTarget) -> Option<u
 
 /// Sends requests of these sizes until the result is clear. Returns the largest size that got a reply.
 async fn ping(socket: &UdpSocket, sizes: &BTreeSet<u32>) -> Option<u32> {
-    let (mut largest, mut answered) = (None, 0);
+    let mut largest = None;
+    let mut answered = 0;
     for _ in 0..ATTEMPTS {
         let found = ping_once(socket, sizes).await;
         largest = largest.max(found);
@@ -127,7 +132,9 @@ async fn ping_once(socket: &UdpSocket, sizes: &BTreeSet<u32>) -> Option<u32> {
         // A request that this node cannot send is lost like any other.
         let _ = socket.send(&build_request(*size)).await;
     }
-    let (deadline, mut largest, mut packet) = (Instant::now() + INTERVAL, None, [0; 68]);
+    let deadline = Instant::now() + INTERVAL;
+    let mut largest = None;
+    let mut packet = [0; 68];
     while largest.as_ref() != sizes.last()
         && let Ok(received) = timeout_at(deadline, socket.recv(&mut packet)).await
     {

@@ -15,7 +15,8 @@ use super::{DNS_PORT, NodePort, OWN_DNS_PORT, protocol_name};
 const LISTENING: &str = "0A";
 const UNCONNECTED: &str = "07";
 
-/// Returns the ports whose programs would lose connections if the port was published. The node's DNS server is at `gateway`.
+/// Returns the ports whose programs would lose connections if the port was published. The node's DNS server
+/// is at `gateway`.
 pub(in crate::network) fn list_listening_ports(gateway: Ipv4Addr) -> BTreeSet<NodePort> {
     let mut ports = BTreeSet::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
@@ -38,7 +39,8 @@ fn read_table(
     let is_tcp = protocol == Protocol::Tcp;
     let sockets = lines.skip(1).filter_map(move |line| {
         let mut fields = line.split_whitespace();
-        let (address, state) = (parse_address(fields.nth(1)?)?, fields.nth(1)?);
+        let address = parse_address(fields.nth(1)?)?;
+        let state = fields.nth(1)?;
         Some((address, state == if is_tcp { LISTENING } else { UNCONNECTED }))
     });
     sockets

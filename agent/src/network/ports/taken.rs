@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::NodePort;
 
-/// Longest time for which a program keeps a port without listening. An SSH server must get its port back after a restart.
+/// Longest time for which a program keeps a port without listening. An SSH server must get its port back
+/// after a restart.
 pub(crate) const MAX_ABSENCE: Duration = Duration::from_secs(60);
 
 /// Ports that programs of the node keep.
@@ -20,13 +21,15 @@ struct Listener {
 }
 
 impl TakenPorts {
-    /// Continues with the ports of an earlier agent process. After a start of the machine, their programs may not run yet.
+    /// Continues with the ports of an earlier agent process. After a start of the machine, their programs may
+    /// not run yet.
     pub(super) fn restore(ports: &BTreeSet<NodePort>, now: Instant) -> Self {
         TakenPorts(ports.iter().map(|port| (*port, Listener { since: None, last_seen: now })).collect())
     }
 
-    /// Records whether a program listens at a port, and returns whether the port is left to it. A program may be absent for
-    /// as long as it was present, so that a container that is just being replaced delays its successor only briefly.
+    /// Records whether a program listens at a port, and returns whether the port is left to it. A program may
+    /// be absent for as long as it was present, so that a container that is just being replaced delays its
+    /// successor only briefly.
     pub(super) fn observe(&mut self, port: NodePort, is_listening: bool, now: Instant) -> bool {
         if is_listening {
             self.0.entry(port).or_insert(Listener { since: Some(now), last_seen: now }).last_seen = now;
@@ -56,7 +59,8 @@ mod tests {
 
     #[test]
     fn a_program_keeps_its_port_while_it_restarts() {
-        let (port, start) = ((Protocol::Tcp, 22), Instant::now());
+        let port = (Protocol::Tcp, 22);
+        let start = Instant::now();
         let run = |mut taken: TakenPorts, steps: &[(u64, bool, bool)]| {
             for (second, is_listening, is_taken) in steps {
                 let now = start + Duration::from_secs(*second);

@@ -14,15 +14,15 @@ use crate::network::sysctl::Sysctl;
 use crate::network::view::CniNetwork;
 use crate::network::{AttachOptions, Attachment, Network, NetworkError, RequestedNetwork};
 
-/// Longest wait for the description of a task's networks. It usually arrives before the task, unless the agent has just
-/// started.
+/// Longest wait for the description of a task's networks. It usually arrives before the task, unless the
+/// agent has just started.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longest wait for another task of the node to release an address or a port.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Number of attempts to bind a port. A port that was released just now may still seem to be in use, because a process
-/// that the agent has just started holds copies of the agent's sockets until it calls exec.
+/// Number of attempts to bind a port. A port that was released just now may still seem to be in use, because
+/// a process that the agent has just started holds copies of the agent's sockets until it calls exec.
 const BIND_ATTEMPTS: u32 = 20;
 /// Time between two of these attempts.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(25);
@@ -60,8 +60,8 @@ impl Router {
         Ok(attached)
     }
 
-    /// Waits until the controllers have described these networks. If some are still unknown after the timeout, the
-    /// caller reports them.
+    /// Waits until the controllers have described these networks. If some are still unknown after the
+    /// timeout, the caller reports them.
     pub(super) async fn wait_until_networks_are_known(&self, networks: &[RequestedNetwork<'_>]) {
         let mut dns_data = self.dns_data();
         let known =
@@ -69,8 +69,8 @@ impl Router {
         let _ = timeout(NETWORK_TIMEOUT, known).await;
     }
 
-    /// Detaches a task, even if it was only partly attached. After a failure, its addresses and ports stay allocated,
-    /// because they may still be in use, and the next call tries again.
+    /// Detaches a task, even if it was only partly attached. After a failure, its addresses and ports stay
+    /// allocated, because they may still be in use, and the next call tries again.
     pub(super) async fn detach_task(&self, task: TaskId) -> Result<(), NetworkError> {
         let containers = self.kernel_watch.containers.read().await;
         let Some(attached) = self.state.lock().begin_removal(task, self.node) else { return Ok(()) };
@@ -79,8 +79,8 @@ impl Router {
         // This comes first, so that packets to a task on another node are never rejected for lack of a route.
         self.restore_peer_routes(&attached).await;
         if self.state.lock().view().tasks.contains_key(&task) {
-            // The task runs on another node. Its closed sockets here keep the namespace alive for a while, and with it the routes
-            // to its link.
+            // The task runs on another node. Its closed sockets here keep the namespace alive for a while,
+            // and with it the routes to its link.
             self.netlink.delete_link(&format!("{LINK_PREFIX}{task}")).await?;
         }
         self.disconnect_task(task, &attached).await?;
@@ -89,8 +89,8 @@ impl Router {
         Ok(())
     }
 
-    /// Allocates ports and addresses for a task. Waits if another task has yet to release them, for example the task
-    /// that this one replaces.
+    /// Allocates ports and addresses for a task. Waits if another task has yet to release them, for example
+    /// the task that this one replaces.
     async fn allocate(&self, task: TaskId, options: &AttachOptions<'_>) -> Result<Attachment, NetworkError> {
         let deadline = Instant::now() + options.release_timeout.unwrap_or(RELEASE_TIMEOUT);
         let mut attempts = 0;
@@ -114,8 +114,8 @@ impl Router {
         }
     }
 
-    /// Creates a task's namespace and its link to the node, connects it to its CNI networks, and makes its names and
-    /// ports available. `mac_address` is the hardware address of the container's interface.
+    /// Creates a task's namespace and its link to the node, connects it to its CNI networks, and makes its
+    /// names and ports available. `mac_address` is the hardware address of the container's interface.
     async fn connect_task(
         &self,
         task: TaskId,
@@ -198,8 +198,8 @@ impl Router {
         for vni in attached.cni_addresses.keys() {
             self.cni.disconnect(task, &attached.netns, *vni).await;
         }
-        // The kernel deletes the links of removed namespaces in batches, with their routes. Deleting a single link
-        // takes 30 ms, during which no other link can be created on the machine.
+        // The kernel deletes the links of removed namespaces in batches, with their routes. Deleting a single
+        // link takes 30 ms, during which no other link can be created on the machine.
         let namespaces = self.namespaces.clone();
         tokio::task::spawn_blocking(move || namespaces.remove(task))
             .await
@@ -208,8 +208,8 @@ impl Router {
     }
 }
 
-/// Makes the published ports of a container reachable at the node's `localhost`: by default, the kernel drops packets
-/// of other links that belong to connections from loopback addresses.
+/// Makes the published ports of a container reachable at the node's `localhost`: by default, the kernel drops
+/// packets of other links that belong to connections from loopback addresses.
 pub(super) fn allow_ports_on_localhost(link: &str, attached: &Attachment) -> Result<(), NetworkError> {
     if !attached.accepts_connections() {
         return Ok(());

@@ -1,6 +1,6 @@
-//! Changes the networks of running containers. A container has one interface for all networks that the node routes,
-//! with an address in each of them, so a change only adds and removes addresses and routes. Plugins (CNI) connect it to
-//! the other networks.
+//! Changes the networks of running containers. A container has one interface for all networks that the node
+//! routes, with an address in each of them, so a change only adds and removes addresses and routes. Plugins
+//! (CNI) connect it to the other networks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,8 +13,8 @@ use super::{LINK_PREFIX, Router};
 use crate::network::{Attachment, NetworkError, RequestedNetwork};
 
 impl Router {
-    /// Connects an attached task to exactly these networks. Returns its new attachment. After an error, the worker repeats
-    /// the call.
+    /// Connects an attached task to exactly these networks. Returns its new attachment. After an error, the
+    /// worker repeats the call.
     pub(super) async fn set_task_networks(
         &self,
         task: TaskId,
@@ -76,14 +76,15 @@ impl Router {
         filtered.and(self.save_attachment(task))
     }
 
-    /// Stores the current attachment of a task, unless the task was detached. The lock ensures that no earlier attachment
-    /// replaces a later one.
+    /// Stores the current attachment of a task, unless the task was detached. The lock ensures that no
+    /// earlier attachment replaces a later one.
     pub(super) fn save_attachment(&self, task: TaskId) -> Result<(), NetworkError> {
         let state = self.state.lock();
         state.attached().get(&task).map_or(Ok(()), |attached| self.attachment_store.save(task, attached))
     }
 
-    /// Connects a container to exactly these networks, which the node itself routes. CNI networks are not affected.
+    /// Connects a container to exactly these networks, which the node itself routes. CNI networks are not
+    /// affected.
     async fn set_routed_networks(
         &self,
         task: TaskId,

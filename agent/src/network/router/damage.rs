@@ -1,5 +1,6 @@
-//! Handles damage to the node's network that the agent cannot repair. The node reports the cause, and stops answering the
-//! checks of paths. So the other nodes avoid its tasks, whatever their version is, and also without controllers.
+//! Handles damage to the node's network that the agent cannot repair. The node reports the cause, and stops
+//! answering the checks of paths. So the other nodes avoid its tasks, whatever their version is, and also
+//! without controllers.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use crate::network::NetworkError;
 use crate::network::filter::run_nft;
 use crate::network::rules::delete_table_command;
 
-/// Number of failed repairs in a row that count as damage. A single one may have collided with another program.
+/// Number of failed repairs in a row that count as damage. A single one may have collided with another
+/// program.
 const FAILURES_TO_REPORT: u32 = 2;
 
 /// Part of the network that is repaired independently.
@@ -60,8 +62,8 @@ impl Router {
             !failures.is_empty()
         };
         let is_damaged = self.find_damage().is_some();
-        // The fence of a previous agent stays until a repair has succeeded. A fence is written again after each failure,
-        // because another program may have flushed the packet filter.
+        // The fence of a previous agent stays until a repair has succeeded. A fence is written again after
+        // each failure, because another program may have flushed the packet filter.
         let needs_change = is_damaged || !has_failures && *is_fenced != Some(false);
         if !needs_change {
             return;
@@ -77,10 +79,11 @@ impl Router {
         }
     }
 
-    /// Makes the node ignore pings through its tunnels, or answer them again. The rule has a table of its own, because the
-    /// agent's main table may be what is damaged.
+    /// Makes the node ignore pings through its tunnels, or answer them again. The rule has a table of its
+    /// own, because the agent's main table may be what is damaged.
     pub(super) async fn set_fence(&self, is_fenced: bool) -> Result<(), NetworkError> {
-        let (table, tunnels) = (format!("{}_fence", self.bridge.name), self.bridge.tunnel_group());
+        let table = format!("{}_fence", self.bridge.name);
+        let tunnels = self.bridge.tunnel_group();
         let mut script = delete_table_command(&table);
         if is_fenced {
             script += &format!(

@@ -10,21 +10,23 @@ use super::ticks::wait_for_tick;
 
 /// Interval between checks. It leaves a second for a repair, which is then complete 5 s after a change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
-/// Pause after a comparison of the agent's whole table, as a multiple of its duration. It limits the cost on a large node on which
-/// another program changes its own rules all the time.
+/// Pause after a comparison of the agent's whole table, as a multiple of its duration. It limits the cost on
+/// a large node on which another program changes its own rules all the time.
 const PAUSE_FACTOR: u32 = 20;
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// Interval between comparisons while no other program changes anything. They find mistakes in the agent's own changes.
+/// Interval between comparisons while no other program changes anything. They find mistakes in the agent's
+/// own changes.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Router {
-    /// Returns why containers lack their network or names: a firewall blocks them, or the DNS server cannot start.
+    /// Returns why containers lack their network or names: a firewall blocks them, or the DNS server cannot
+    /// start.
     pub fn find_firewall_or_dns_trouble(&self) -> Option<String> {
         self.firewalls.trouble().or_else(|| self.dns_server.get()?.trouble())
     }
 
-    /// Repairs all packet filters periodically. This does not wait for changes of the networks, which can take long. Never
-    /// returns.
+    /// Repairs all packet filters periodically. This does not wait for changes of the networks, which can
+    /// take long. Never returns.
     pub(super) async fn maintain_packet_filters(&self) {
         let mut compared_at = Instant::now();
         let mut pause = Duration::ZERO;

@@ -6,7 +6,8 @@ use crate::network::address::DOCKER_DNS_ADDRESS;
 use crate::network::netlink::Netlink;
 
 impl Router {
-    /// Adds the route to the DNS server to containers that an older version of the agent connected without it.
+    /// Adds the route to the DNS server to containers that an older version of the agent connected without
+    /// it.
     pub(super) async fn add_missing_dns_routes(&self) {
         for (task, attached) in self.attachments() {
             let result = match Netlink::has_dns_route(&attached.netns) {

@@ -1,5 +1,5 @@
-//! Blocks the network of a container while it moves, and carries its entries in the kernel's connection tracking over to its new
-//! node.
+//! Blocks the network of a container while it moves, and carries its entries in the kernel's connection
+//! tracking over to its new node.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,10 +18,11 @@ use crate::network::moving::{MovingNetwork, ServiceConnection};
 use crate::network::netlink::Netlink;
 use crate::network::{Attachment, NetworkError, netns};
 
-/// Removes the table in a container's namespace. The first command creates a missing one, which `nft` cannot delete.
+/// Removes the table in a container's namespace. The first command creates a missing one, which `nft` cannot
+/// delete.
 const UNBLOCK: &str = "table inet wharf_move\ndelete table inet wharf_move\n";
-/// A sender doubles its delay after each lost packet, and would wait up to twice as long as the pause. An ICMP error undoes this
-/// for an open connection (RFC 6069). For a new connection, it would be final.
+/// A sender doubles its delay after each lost packet, and would wait up to twice as long as the pause. An
+/// ICMP error undoes this for an open connection (RFC 6069). For a new connection, it would be final.
 const BLOCK: &str = "table inet wharf_move {
   chain input {
     type filter hook input priority raw; policy drop;
@@ -152,14 +153,15 @@ async fn add_connection(
     let select = |from: SocketAddr, to: SocketAddr| {
         format!("-p tcp -s {} -d {} --sport {} --dport {}", from.ip(), to.ip(), from.port(), to.port())
     };
-    // If another entry is in the way, the kernel gives the client another port, and the server resets the connection. With
-    // `--src-nat`, the insertion fails instead.
+    // If another entry is in the way, the kernel gives the client another port, and the server resets the
+    // connection. With `--src-nat`, the insertion fails instead.
     let insert = format!(
         "-I {} --dst-nat {task} --src-nat {client} --state ESTABLISHED -u SEEN_REPLY,ASSURED -t {CONNECTION_TIMEOUT}",
         select(client, service)
     );
     let mut inserted = run_conntrack(&insert).await?;
-    // The server creates its entry again with each packet. The other two are left from earlier times, and are rare.
+    // The server creates its entry again with each packet. The other two are left from earlier times, and are
+    // rare.
     let obstacles = [(server, client), (client, server), (client, service)].into_iter();
     for (from, to) in obstacles.chain(std::iter::repeat_n((server, client), INSERT_ATTEMPTS)) {
         if inserted.status.success() {
@@ -193,8 +195,8 @@ fn read_first_error(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("it failed without a message").to_owned()
 }
 
-/// Parses a line of a listing, which describes the client's packets first, and then the replies. Returns `None` unless the
-/// connection is open, and only its destination was translated.
+/// Parses a line of a listing, which describes the client's packets first, and then the replies. Returns
+/// `None` unless the connection is open, and only its destination was translated.
 fn parse_connection(line: &str) -> Option<ServiceConnection> {
     let find = |name: &str, number: usize| {
         line.split_whitespace().filter_map(|field| field.strip_prefix(name)).nth(number)
@@ -202,8 +204,10 @@ fn parse_connection(line: &str) -> Option<ServiceConnection> {
     let find_end = |address: &str, port: &str, number: usize| {
         Some(SocketAddr::new(find(address, number)?.parse().ok()?, find(port, number)?.parse().ok()?))
     };
-    let (client, service) = (find_end("src=", "sport=", 0)?, find_end("dst=", "dport=", 0)?);
-    let (task, reply_to) = (find_end("src=", "sport=", 1)?, find_end("dst=", "dport=", 1)?);
+    let client = find_end("src=", "sport=", 0)?;
+    let service = find_end("dst=", "dport=", 0)?;
+    let task = find_end("src=", "sport=", 1)?;
+    let reply_to = find_end("dst=", "dport=", 1)?;
     let is_open = !line.split_whitespace().any(|word| matches!(word, "TIME_WAIT" | "CLOSE"));
     (is_open && task != service && reply_to == client).then_some(ServiceConnection {
         client,
@@ -224,7 +228,8 @@ mod tests {
                  sport=5432 dport=40000 [ASSURED] mark=0 use=1"
             ))
         };
-        let (client, service) = ("10.64.4.2:40000".parse().unwrap(), "10.64.0.5:5432".parse().unwrap());
+        let client = "10.64.4.2:40000".parse().unwrap();
+        let service = "10.64.0.5:5432".parse().unwrap();
         let expected = ServiceConnection { client, service, task: "10.64.5.2".parse().unwrap() };
         assert_eq!(parse("ESTABLISHED", "10.64.5.2", "10.64.4.2"), Some(expected));
         assert_eq!(parse("TIME_WAIT", "10.64.5.2", "10.64.4.2"), None);

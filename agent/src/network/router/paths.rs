@@ -21,8 +21,9 @@ const ROUND: Duration = Duration::from_secs(1);
 impl Router {
     /// Checks the paths in turn, and tells `report` the nodes that this node does not reach. Never returns.
     pub async fn watch_paths(&self, report: impl Fn(BTreeSet<NodeId>)) {
-        let (mut schedule, mut checks, mut rounds) =
-            (Schedule::default(), FuturesUnordered::new(), interval_at(find_next_tick(ROUND), ROUND));
+        let mut schedule = Schedule::default();
+        let mut checks = FuturesUnordered::new();
+        let mut rounds = interval_at(find_next_tick(ROUND), ROUND);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut faults = self.state.lock().view().path_faults.clone();
         loop {

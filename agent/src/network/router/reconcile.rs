@@ -27,12 +27,13 @@ use crate::network::{Attachment, NetworkError};
 
 /// Interval between retries of failed updates, and between checks of the keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Number of peers whose routes are added at once. The kernel's answers must fit into the buffer of the socket.
+/// Number of peers whose routes are added at once. The kernel's answers must fit into the buffer of the
+/// socket.
 const PARALLEL_ROUTES: usize = 32;
 
 impl Router {
-    /// Applies an update from the controllers. If this function succeeds, the kernel's configuration matches the
-    /// update.
+    /// Applies an update from the controllers. If this function succeeds, the kernel's configuration matches
+    /// the update.
     ///
     /// # Errors
     /// If the kernel refuses an operation. The rest of the update is applied nevertheless, and
@@ -112,8 +113,8 @@ impl Router {
         file.save(view)
     }
 
-    /// Takes over the networks of a previous agent process. Devices are kept; the routes to their peers are added
-    /// again.
+    /// Takes over the networks of a previous agent process. Devices are kept; the routes to their peers are
+    /// added again.
     pub(super) async fn restore_networks(&self) -> Result<(), NetworkError> {
         let mut networks = choose_networks(self.state.lock().view(), supports_ipv6());
         let expected: Vec<String> =
@@ -126,8 +127,8 @@ impl Router {
         networks.retain(|vni, network| network.is_local || devices.contains(&network.device_name(*vni)));
         networks.values_mut().for_each(|network| network.peers.clear());
         *self.configured_networks.lock().await = networks;
-        // Routes to peers need links that are up. A process without the node's address, as for a reset, has no peers, and would
-        // take the tunnels for damage.
+        // Routes to peers need links that are up. A process without the node's address, as for a reset, has
+        // no peers, and would take the tunnels for damage.
         let has_address = self.underlay.lock().address.is_some();
         if has_address {
             // The maintenance reports what cannot be repaired.
@@ -149,7 +150,8 @@ impl Router {
         }
     }
 
-    /// Configures encryption for the nodes of encrypted networks. Returns whether the WireGuard device was created.
+    /// Configures encryption for the nodes of encrypted networks. Returns whether the WireGuard device was
+    /// created.
     async fn configure_encryption(&self) -> Result<bool, NetworkError> {
         let Underlay { address, mtu } = *self.underlay.lock();
         let (Some(encryption), Some(address)) = (&self.encryption, address) else { return Ok(false) };
@@ -160,8 +162,8 @@ impl Router {
         }
     }
 
-    /// Logs each node that encrypted networks cannot reach because its key is missing. A node that has just joined such
-    /// a network has no key for a moment, so it is only logged after the second check in a row.
+    /// Logs each node that encrypted networks cannot reach because its key is missing. A node that has just
+    /// joined such a network has no key for a moment, so it is only logged after the second check in a row.
     fn log_missing_keys(&self) {
         let nodes = find_nodes_without_keys(self.state.lock().view());
         let mut missing_keys = self.missing_keys.lock();
@@ -218,9 +220,9 @@ impl Router {
         let mut failure = self.configure_ipv6().await.err();
         match self.configure_encryption().await {
             Ok(false) => {}
-            // The devices of encrypted networks were deleted with the previous WireGuard device. Networks that are
-            // still desired are forgotten here, so that they are created again. Networks that are no longer desired
-            // stay recorded, so that their routes are removed.
+            // The devices of encrypted networks were deleted with the previous WireGuard device. Networks
+            // that are still desired are forgotten here, so that they are created again. Networks that are no
+            // longer desired stay recorded, so that their routes are removed.
             Ok(true) => {
                 current.retain(|vni, network| !network.encrypted || !desired.contains_key(vni));
                 current
@@ -246,7 +248,8 @@ impl Router {
             matches!((a, b), (Step::AddRoute(vni, device, _), Step::AddRoute(other_vni, other_device, _))
                 if (vni, device) == (other_vni, other_device))
         };
-        // Requests that are sent together share the wake-ups of threads, which cost more than the kernel's work.
+        // Requests that are sent together share the wake-ups of threads, which cost more than the kernel's
+        // work.
         for steps in steps.chunk_by(share_device).flat_map(|steps| steps.chunks(PARALLEL_ROUTES)) {
             let device = OnceCell::new();
             let results = join_all(steps.iter().map(|step| self.run_step(step, desired, &device))).await;
@@ -306,7 +309,8 @@ impl Router {
         device: &OnceCell<Option<u32>>,
     ) -> Result<(), NetworkError> {
         match step {
-            // The route of an address that moves is replaced. Without one, its packets would be rejected for a moment.
+            // The route of an address that moves is replaced. Without one, its packets would be rejected for
+            // a moment.
             _ if step.is_replaced_in(desired) => Ok(()),
             Step::AddNetwork(vni, network) => self.add_network(*vni, network).await,
             Step::RemoveNetwork(vni, network) => self.remove_network(*vni, network).await,
@@ -380,7 +384,8 @@ impl Router {
         network: &NetworkConfig,
         transport: VxlanTransport,
     ) -> Result<u32, NetworkError> {
-        let (name, address) = (network.device_name(vni), network.node_subnet.network_address());
+        let name = network.device_name(vni);
+        let address = network.node_subnet.network_address();
         let mtu = calculate_network_mtu(self.underlay.lock().mtu, network.encrypted, network.ipv6);
         let device = Vxlan {
             name: &name,
@@ -443,7 +448,8 @@ fn list_device_names(vni: u32, network: &NetworkConfig) -> BTreeSet<String> {
     [network.device_name(vni), network.select_tunnel(true).device_name(vni)].into()
 }
 
-/// Records a completed step. The `peer` of a step has no fixed addresses, because each of them has its own step.
+/// Records a completed step. The `peer` of a step has no fixed addresses, because each of them has its own
+/// step.
 fn record_step(current: &mut NetworkConfigs, desired: &NetworkConfigs, step: Step) {
     match step {
         // The routes through it show that it exists.

@@ -1,5 +1,5 @@
-//! Compares the node's networks with the kernel, and repairs what other programs have changed. An idle node only reads some
-//! sysctls: the comparison runs after the kernel has reported a change.
+//! Compares the node's networks with the kernel, and repairs what other programs have changed. An idle node
+//! only reads some sysctls: the comparison runs after the kernel has reported a change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,18 +22,20 @@ use crate::network::{Attachment, Network, NetworkError};
 
 /// Time from a notification to the comparison. Most changes consist of several steps.
 const SETTLE_TIME: Duration = Duration::from_millis(100);
-/// Pause after a comparison, as a multiple of its duration. It limits the cost on a large node that changes all the time.
+/// Pause after a comparison, as a multiple of its duration. It limits the cost on a large node that changes
+/// all the time.
 const PAUSE_FACTOR: u32 = 20;
 /// Limits of this pause. The longest one also follows a failed repair.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// Interval between checks of the sysctls, most of which change without a notification. It leaves a second for the repair,
-/// which is then complete 5 s after the change.
+/// Interval between checks of the sysctls, most of which change without a notification. It leaves a second
+/// for the repair, which is then complete 5 s after the change.
 const SYSCTL_INTERVAL: Duration = Duration::from_secs(4);
-/// Number of checks of the sysctls after which everything is compared, in case the kernel has not reported a change.
+/// Number of checks of the sysctls after which everything is compared, in case the kernel has not reported a
+/// change.
 const CHECKS_PER_COMPARISON: u32 = 75;
-/// Number of rounds of a repair. The entries of a link are compared only after the link exists, and a tunnel may need
-/// another link.
+/// Number of rounds of a repair. The entries of a link are compared only after the link exists, and a tunnel
+/// may need another link.
 const ROUNDS: u32 = 4;
 /// Number of differences that a line of the log names.
 const LOGGED_DIFFERENCES: usize = 5;
@@ -45,17 +47,19 @@ pub(super) struct KernelWatch {
     notifications: Notifications,
     /// Notified after a change of the agent's own state that needs a comparison.
     pub(super) requested: Notify,
-    /// Locked for reading while a container loses addresses or its link, and for writing by a repair, which must not bring
-    /// them back.
+    /// Locked for reading while a container loses addresses or its link, and for writing by a repair, which
+    /// must not bring them back.
     pub(super) containers: RwLock<()>,
     /// Hardware addresses of the containers' interfaces.
     pub(super) mac_addresses: Mutex<BTreeMap<TaskId, [u8; 6]>>,
 }
 
 impl KernelWatch {
-    /// Subscribes to the kernel's notifications, and reads the hardware addresses of a previous agent's containers.
+    /// Subscribes to the kernel's notifications, and reads the hardware addresses of a previous agent's
+    /// containers.
     pub(super) async fn open(attached: &BTreeMap<TaskId, Attachment>) -> io::Result<Self> {
-        let (netlink, mut mac_addresses) = (Netlink::open_filtering()?, BTreeMap::new());
+        let netlink = Netlink::open_filtering()?;
+        let mut mac_addresses = BTreeMap::new();
         for (task, attached) in attached {
             // A container whose link was deleted gets the default address.
             let read = netlink.read_container_mac_address(&attached.netns).await;
@@ -111,7 +115,8 @@ impl Router {
         }
     }
 
-    /// Makes the kernel have everything that the agent has set up. Returns the last comparison, which has no differences.
+    /// Makes the kernel have everything that the agent has set up. Returns the last comparison, which has no
+    /// differences.
     pub(super) async fn repair_networks(&self) -> Result<Findings, NetworkError> {
         // This comes first, because a link with a small MTU has no IPv6.
         if let Err(error) = self.update_mtus().await {
@@ -122,10 +127,12 @@ impl Router {
         if findings.differences.is_empty() {
             return Ok(findings);
         }
-        // The agent itself may have changed something meanwhile. Only a comparison that keeps it from that is certain.
+        // The agent itself may have changed something meanwhile. Only a comparison that keeps it from that is
+        // certain.
         let _containers = self.kernel_watch.containers.write().await;
         let mut networks = self.configured_networks.lock().await;
-        let (mut round, mut failure) = (0, None);
+        let mut round = 0;
+        let mut failure = None;
         loop {
             let kernel = self.kernel_watch.netlink.read_config().await?;
             let findings = self.compare(&kernel, &networks);
@@ -137,7 +144,8 @@ impl Router {
             if round == 0 && !self.damage.has_failed(Part::Routing) {
                 log_differences(&findings.differences, &kernel);
             }
-            (round, failure) = (round + 1, None);
+            round = round + 1;
+            failure = None;
             for difference in &findings.differences {
                 if let Err(error) = self.repair_difference(difference, &mut networks).await {
                     let describe =

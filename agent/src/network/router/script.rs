@@ -1,5 +1,6 @@
-//! Writes the node's networks as a shell script, for `wharf-agent --network-plan`: to read, to compare with the
-//! kernel's configuration, or to run. The other modules of the router make the same settings and explain them.
+//! Writes the node's networks as a shell script, for `wharf-agent --network-plan`: to read, to compare with
+//! the kernel's configuration, or to run. The other modules of the router make the same settings and explain
+//! them.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -29,7 +30,8 @@ use crate::network::view::{ClusterView, PeerNode};
 use crate::network::wireguard::WIREGUARD_DEVICE;
 use crate::network::{Attachment, NetworkError};
 
-/// Returns a shell script that sets up the same networks as [`super::Router::open`] would now. Changes nothing.
+/// Returns a shell script that sets up the same networks as [`super::Router::open`] would now. Changes
+/// nothing.
 ///
 /// # Errors
 /// If the current configuration cannot be read.
@@ -45,7 +47,8 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
         let routes = attached.routes_with_source(&view);
         containers.insert(task, Container { attached, mac_address, routes });
     }
-    // If the options do not contain this node's address, it is the source address of connections to other nodes.
+    // If the options do not contain this node's address, it is the source address of connections to other
+    // nodes.
     let peers = view.networks.values().flat_map(|network| network.peers.values());
     let peers: Vec<String> =
         peers.map(|peer| SocketAddr::new(peer.address, VXLAN_PORT).to_string()).collect();
@@ -158,27 +161,32 @@ impl Script {
 
     /// Writes the commands that configure a network, without the routes to its peers.
     fn write_network(&self, output: &mut String, vni: u32, network: &NetworkConfig) -> fmt::Result {
-        // In a network of the cluster, the node's own address is the network address of its subnet, which no container has.
-        let (name, address) = (&self.bridge.name, network.node_subnet.network_address());
+        // In a network of the cluster, the node's own address is the network address of its subnet, which no
+        // container has.
+        let name = &self.bridge.name;
+        let address = network.node_subnet.network_address();
         writeln!(
             output,
             "\n# Network {vni}: {}; this node's part is {}.",
             network.subnet, network.node_subnet
         )?;
-        // A network on this node alone has no tunnel device. `remote ::` only selects IPv6: `write_peer_route` adds the
-        // addresses of the other nodes.
-        let endpoint =
-            self.node_address.filter(|_| !network.is_local).map(|address| match network.encrypted {
-                false => format!("local {address}"),
-                true => format!("remote :: dev {WIREGUARD_DEVICE}"),
-            });
+        // A network on this node alone has no tunnel device. `remote ::` only selects IPv6:
+        // `write_peer_route` adds the addresses of the other nodes.
+        let endpoint = self.node_address.filter(|_| !network.is_local).map(|address| {
+            if network.encrypted {
+                format!("remote :: dev {WIREGUARD_DEVICE}")
+            } else {
+                format!("local {address}")
+            }
+        });
         if network.encrypted {
             writeln!(output, "# The WireGuard device {WIREGUARD_DEVICE} is created by the agent.")?;
         }
         match endpoint {
             None => write_node_addresses(output, address, network, name)?,
             Some(endpoint) => {
-                let (device, group) = (network.device_name(vni), self.bridge.tunnel_group());
+                let device = network.device_name(vni);
+                let group = self.bridge.tunnel_group();
                 let mtu = calculate_network_mtu(self.underlay_mtu, network.encrypted, network.ipv6);
                 writeln!(
                     output,
@@ -211,8 +219,9 @@ impl Script {
     /// Writes the commands that connect a container to the node.
     fn write_container(&self, output: &mut String, task: TaskId, container: &Container) -> fmt::Result {
         let Container { attached, mac_address, routes } = container;
-        let (link, group, gateway) =
-            (format!("{LINK_PREFIX}{task}"), self.bridge.group, self.bridge.subnet.gateway());
+        let link = format!("{LINK_PREFIX}{task}");
+        let group = self.bridge.group;
+        let gateway = self.bridge.subnet.gateway();
         let enter = format!("nsenter --net={}", attached.netns.display());
         let mtu = calculate_container_mtu(attached, self.underlay_mtu, &self.view);
         let container_mac = format_mac_address(*mac_address);
@@ -266,13 +275,15 @@ impl Script {
     }
 }
 
-/// Writes the route to another node's subnet of a network, and the route for replies to connections that the other node
-/// accepted.
+/// Writes the route to another node's subnet of a network, and the route for replies to connections that the
+/// other node accepted.
 fn write_peer_route(output: &mut String, vni: u32, network: &NetworkConfig, peer: &PeerNode) -> fmt::Result {
     if network.is_local {
         return Ok(());
     }
-    let (device, peer_subnet, endpoint) = (network.device_name(vni), peer.subnet, peer.address);
+    let device = network.device_name(vni);
+    let peer_subnet = peer.subnet;
+    let endpoint = peer.address;
     let mac_address = format_mac_address(derive_mac_address(peer_subnet.network_address()));
     writeln!(output, "bridge fdb replace {mac_address} dev {device} dst {endpoint} self permanent")?;
     for node in dual_stack_addresses(peer_subnet.network_address(), network.ipv6) {
@@ -285,7 +296,8 @@ fn write_peer_route(output: &mut String, vni: u32, network: &NetworkConfig, peer
         writeln!(output, "ip route replace {range} via {node} dev {device} onlink proto static{mtu}")?;
         if network.is_ingress {
             let position = calculate_position(network.subnet, peer_subnet);
-            let (family, table) = (ip_family(node), calculate_reply_table(position));
+            let family = ip_family(node);
+            let table = calculate_reply_table(position);
             writeln!(
                 output,
                 "ip {family} route replace default via {node} dev {device} onlink table {table} proto static"

@@ -1,5 +1,5 @@
-//! State of a node's networks: the attached tasks with their addresses and ports, and the latest update from the
-//! controllers.
+//! State of a node's networks: the attached tasks with their addresses and ports, and the latest update from
+//! the controllers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,19 +21,22 @@ use crate::network::{AttachOptions, Attachment, NetworkError, RequestedNetwork};
 /// State of a node's networks.
 pub(super) struct State {
     attached: OrdMap<TaskId, Attachment>,
-    /// Attachments that are being created or removed, or whose removal has failed. They are not in `attached`, but their
-    /// addresses and ports stay allocated until [`State::release`].
+    /// Attachments that are being created or removed, or whose removal has failed. They are not in
+    /// `attached`, but their addresses and ports stay allocated until [`State::release`].
     incomplete: BTreeMap<TaskId, Attachment>,
     /// Addresses for containers that are in no network of the cluster.
     node_pool: AddressPool,
-    /// Addresses for this node's containers in each of the cluster's networks, by VNI (VXLAN network identifier).
+    /// Addresses for this node's containers in each of the cluster's networks, by VNI (VXLAN network
+    /// identifier).
     network_pools: BTreeMap<u32, AddressPool>,
     ports: PortAllocator<SocketBinder>,
     /// Set if the programs of the machine are in another network namespace.
     is_rootless: bool,
-    /// Networks, services and tasks of the cluster, as the controllers reported them, without the `withdrawn` tasks.
+    /// Networks, services and tasks of the cluster, as the controllers reported them, without the `withdrawn`
+    /// tasks.
     view: ClusterView,
-    /// Tasks of this node that have ended, although the controllers still report them as reachable. They may start again.
+    /// Tasks of this node that have ended, although the controllers still report them as reachable. They may
+    /// start again.
     withdrawn: BTreeMap<TaskId, TaskEndpoint>,
     detours: UnreachableTasks,
 }
@@ -108,7 +111,8 @@ impl State {
             DnsData { view: self.detours.avoid_broken_paths(&self.view), ..DnsData::default() };
         let ingress = self.view.find_network(INGRESS_NETWORK).map(|(vni, _)| vni);
         for (task, attached) in &self.attached {
-            // Earlier versions stored no stack. The stack of such a task is known only while the task is reachable.
+            // Earlier versions stored no stack. The stack of such a task is known only while the task is
+            // reachable.
             let service_stack =
                 || Some(self.view.services.get(&self.view.tasks.get(task)?.service)?.stack.as_str());
             let stack =
@@ -140,7 +144,8 @@ impl State {
     /// Applies an update from the controllers.
     pub(super) fn apply_update(&mut self, update: NetworkNews) -> FormerTasks {
         // Packets may still be on their way to tasks that this node has withdrawn.
-        let (mut healthy, starting) = (self.view.tasks.clone(), self.view.starting_tasks.clone());
+        let mut healthy = self.view.tasks.clone();
+        let starting = self.view.starting_tasks.clone();
         for (id, task) in &self.withdrawn {
             healthy.insert(*id, task.clone());
             self.view.tasks.remove(id);
@@ -165,7 +170,8 @@ impl State {
         if has_services {
             self.set_ingress_ports(&list_ingress_ports(&self.view));
         }
-        let (mut former, mut reachable) = (FormerTasks::default(), BTreeSet::new());
+        let mut former = FormerTasks::default();
+        let mut reachable = BTreeSet::new();
         for (before, after, is_healthy) in
             [(&healthy, &self.view.tasks, true), (&starting, &self.view.starting_tasks, false)]
         {
@@ -193,7 +199,8 @@ impl State {
     }
 
     fn update_pools(&mut self) {
-        let (attached, incomplete) = (&self.attached, &self.incomplete);
+        let attached = &self.attached;
+        let incomplete = &self.incomplete;
         self.network_pools.retain(|vni, pool| {
             self.view.networks.get(vni).is_some_and(|network| network.node_subnet == pool.subnet())
         });
@@ -225,7 +232,8 @@ impl State {
         move || gateway.map(list_listening_ports).unwrap_or_default()
     }
 
-    /// Allocates the ports and addresses of a task: all of them or none. [`State::insert`] completes the attachment.
+    /// Allocates the ports and addresses of a task: all of them or none. [`State::insert`] completes the
+    /// attachment.
     pub(super) fn allocate(
         &mut self,
         task: TaskId,
@@ -249,9 +257,9 @@ impl State {
         }
     }
 
-    /// Allocates an address in each requested network. A task that is in no network, or only in the ingress network,
-    /// also gets an address in the node's own subnet. If one address is not available, the others are released. The task
-    /// gets its `previous` addresses, by VNI, if they are free.
+    /// Allocates an address in each requested network. A task that is in no network, or only in the ingress
+    /// network, also gets an address in the node's own subnet. If one address is not available, the others
+    /// are released. The task gets its `previous` addresses, by VNI, if they are free.
     fn allocate_addresses(
         &mut self,
         netns: PathBuf,
@@ -295,28 +303,29 @@ impl State {
         Ok(attached)
     }
 
-    /// Returns the VNIs of the networks where a container has an IPv6 address as well. The first one provides the
-    /// source address for IPv6 connections to the outside, if possible in the same network as for IPv4.
+    /// Returns the VNIs of the networks where a container has an IPv6 address as well. The first one provides
+    /// the source address for IPv6 connections to the outside, if possible in the same network as for IPv4.
     fn ipv6_networks(&self, attached: &Attachment) -> Vec<u32> {
         let networks = attached.addresses.iter().filter_map(|(vni, address)| {
             let network = self.view.networks.get(vni)?;
-            // The lowest rank comes first. The ingress network and internal networks come last, and the network of the
-            // IPv4 source address comes before others.
+            // The lowest rank comes first. The ingress network and internal networks come last, and the
+            // network of the IPv4 source address comes before others.
             let rank =
                 (network.name == INGRESS_NETWORK, network.internal, *address != attached.address, *vni);
             (network.ipv6 || network.name == INGRESS_NETWORK).then_some(rank)
         });
         let mut networks: Vec<_> = networks.collect();
         networks.sort_unstable();
-        // Published ports of a container with IPv6 are reachable by IPv6 as well, but the ingress network alone gives a
-        // container no IPv6 address.
+        // Published ports of a container with IPv6 are reachable by IPv6 as well, but the ingress network
+        // alone gives a container no IPv6 address.
         if networks.first().is_none_or(|(ingress, ..)| *ingress) {
             return Vec::new();
         }
         networks.into_iter().map(|(.., vni)| vni).collect()
     }
 
-    /// Sorts networks by preference for connections to the outside, which are impossible from internal networks.
+    /// Sorts networks by preference for connections to the outside, which are impossible from internal
+    /// networks.
     fn sort_by_preference<'a>(&self, networks: &[RequestedNetwork<'a>]) -> Vec<RequestedNetwork<'a>> {
         let mut networks = networks.to_vec();
         networks.sort_by_key(|(name, _)| {
@@ -348,7 +357,8 @@ impl State {
         Ok((vni, address))
     }
 
-    /// Allocates the addresses that a container needs to be in exactly these networks. Returns `None` if it already is.
+    /// Allocates the addresses that a container needs to be in exactly these networks. Returns `None` if it
+    /// already is.
     pub(super) fn begin_change(
         &mut self,
         task: TaskId,
@@ -409,8 +419,8 @@ impl State {
         Ok(Some(NetworkChange { previous, new_attachment: target, removed_addresses }))
     }
 
-    /// Completes a change: releases the addresses that the container has lost. Returns the new attachment, or `None` if
-    /// the task was detached meanwhile.
+    /// Completes a change: releases the addresses that the container has lost. Returns the new attachment, or
+    /// `None` if the task was detached meanwhile.
     pub(super) fn complete_change(&mut self, task: TaskId, change: NetworkChange) -> Option<Attachment> {
         self.attached.get(&task)?;
         self.release_lost_addresses(&change.previous, &change.new_attachment);
@@ -425,8 +435,9 @@ impl State {
         }
     }
 
-    /// Stores the attachment of a task after a change of its networks, except for its links, which another request may have
-    /// changed meanwhile. Returns what is stored, or `None` if the task was detached meanwhile.
+    /// Stores the attachment of a task after a change of its networks, except for its links, which another
+    /// request may have changed meanwhile. Returns what is stored, or `None` if the task was detached
+    /// meanwhile.
     pub(super) fn replace(&mut self, task: TaskId, attached: Attachment) -> Option<Attachment> {
         let links = self.attached.get(&task)?.links.clone();
         let attached = Attachment { links, ..attached };
@@ -469,9 +480,9 @@ impl State {
         true
     }
 
-    /// Begins to remove the attachment of a task, and returns it. The task is no longer reachable, whatever the controllers
-    /// report. Also returns attachments that are incomplete, because an
-    /// earlier call has failed or was cancelled. Returns `None` if nothing of the task is left.
+    /// Begins to remove the attachment of a task, and returns it. The task is no longer reachable, whatever
+    /// the controllers report. Also returns attachments that are incomplete, because an earlier call has
+    /// failed or was cancelled. Returns `None` if nothing of the task is left.
     pub(super) fn begin_removal(&mut self, task: TaskId, node: Option<NodeId>) -> Option<Attachment> {
         if let Some(attached) = self.attached.remove(&task) {
             // After a move, or a failed one, the task stays reachable on the other node.
@@ -565,7 +576,8 @@ mod tests {
         let subnet = "10.80.1.0/24".parse().unwrap();
         let mut state = State::new(subnet, BTreeMap::new(), ClusterView::default(), false);
         state.apply_update(NetworkNews { full: true, networks, ..NetworkNews::default() });
-        let (task, netns) = (TaskId(7), PathBuf::from("/run/7"));
+        let task = TaskId(7);
+        let netns = PathBuf::from("/run/7");
         let options = AttachOptions { networks: &[("back", None)], ..AttachOptions::default() };
         let attached = state.allocate(task, netns, &options).unwrap();
         state.insert(task, attached);

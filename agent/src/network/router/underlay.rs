@@ -1,4 +1,5 @@
-//! Follows the network between the nodes: adapts tunnels and containers when the node's address or an MTU changes.
+//! Follows the network between the nodes: adapts tunnels and containers when the node's address or an MTU
+//! changes.
 
 use std::net::Ipv4Addr;
 
@@ -50,7 +51,8 @@ impl Router {
     /// Corrects the MTU of tunnels and of running containers.
     pub(super) async fn update_mtus(&self) -> Result<(), NetworkError> {
         self.read_underlay_mtu().await?;
-        let (mtu, mut result) = (self.underlay.lock().mtu, Ok(()));
+        let mtu = self.underlay.lock().mtu;
+        let mut result = Ok(());
         let networks = self.configured_networks.lock().await;
         let links = self.netlink.list_links().await?;
         for ((vni, network), encrypted) in

@@ -1,8 +1,8 @@
 //! Stores the view for the next agent process: a whole view, and a journal of the changes since.
 //!
-//! The first line of the journal is the checksum of the whole view. So a journal is ignored after that view was
-//! replaced, also by a version that knows no journal. Each further line is one change. Both files are in the run
-//! directory, which does not survive a restart of the machine, so they need no fsync.
+//! The first line of the journal is the checksum of the whole view. So a journal is ignored after that view
+//! was replaced, also by a version that knows no journal. Each further line is one change. Both files are in
+//! the run directory, which does not survive a restart of the machine, so they need no fsync.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -16,8 +16,8 @@ use crate::network::view::{ClusterView, ViewChange};
 /// Names of the files.
 const WHOLE_VIEW: &str = "networks.json";
 const JOURNAL: &str = "networks.journal";
-/// Size to which the journal may always grow. Otherwise it grows to the size of the whole view, so that writing that
-/// again costs no more than the changes did.
+/// Size to which the journal may always grow. Otherwise it grows to the size of the whole view, so that
+/// writing that again costs no more than the changes did.
 const MIN_JOURNAL_BYTES: usize = 64 << 10;
 
 /// Files of the view.
@@ -35,8 +35,8 @@ impl ViewFile {
         ViewFile { directory: directory.to_owned(), stored: None, room: 0 }
     }
 
-    /// Loads the latest view that an agent process stored since the machine was started. Without one, the node has no
-    /// networks until the controllers describe them again.
+    /// Loads the latest view that an agent process stored since the machine was started. Without one, the
+    /// node has no networks until the controllers describe them again.
     pub(super) fn load(&self) -> ClusterView {
         let whole = fs::read(self.directory.join(WHOLE_VIEW)).unwrap_or_default();
         let Ok(mut view) = serde_json::from_slice(&whole) else { return ClusterView::default() };
@@ -87,8 +87,10 @@ mod tests {
     #[test]
     fn the_next_agent_finds_the_last_complete_change() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut file, mut view) = (ViewFile::new(directory.path()), ClusterView::default());
-        let (mut updates, journal) = (RandomUpdates::new(1), directory.path().join(JOURNAL));
+        let mut file = ViewFile::new(directory.path());
+        let mut view = ClusterView::default();
+        let mut updates = RandomUpdates::new(1);
+        let journal = directory.path().join(JOURNAL);
         let count_changes = || fs::read_to_string(&journal).unwrap().lines().count() - 1;
         for step in 0.. {
             let previous = view.clone();

@@ -1,5 +1,5 @@
-//! Elements and chains of the table that change while the agent runs, and their text for `nft`. `filter/nftables.rs`
-//! encodes the same things for netlink.
+//! Elements and chains of the table that change while the agent runs, and their text for `nft`.
+//! `filter/nftables.rs` encodes the same things for netlink.
 
 use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
@@ -69,7 +69,8 @@ pub(in crate::network) struct Chain {
     pub(super) service: ServiceId,
     pub(in crate::network) entrance: Entrance,
     pub(in crate::network) ipv6: bool,
-    /// Set if it has only the tasks of this node. Such a chain is the greater one, so it is used while it exists.
+    /// Set if it has only the tasks of this node. Such a chain is the greater one, so it is used while it
+    /// exists.
     pub(super) is_local: bool,
 }
 
@@ -129,7 +130,8 @@ pub(super) fn format_element(key: &Key, value: &Value) -> String {
 
 /// Returns the rule that selects a target for each new connection.
 pub(super) fn format_rule(chain: &Chain, Selection { first, count }: Selection) -> String {
-    let (family, map) = (choose_suffix(chain.ipv6), chain.format_map_name());
+    let family = choose_suffix(chain.ipv6);
+    let map = chain.format_map_name();
     let translation = format!("dnat ip{family} to numgen inc mod {count} offset {first} map @{map}");
     match chain.entrance {
         Entrance::VirtualIp(_) => translation,
@@ -155,7 +157,8 @@ impl Display for Field {
 
 impl Display for Chain {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (family, service) = (choose_suffix(self.ipv6), self.service);
+        let family = choose_suffix(self.ipv6);
+        let service = self.service;
         match self.entrance {
             Entrance::VirtualIp(vni) => write!(f, "service{family}-{vni}-{service}")?,
             Entrance::Port(protocol, port) => {

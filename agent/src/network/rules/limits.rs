@@ -1,5 +1,6 @@
-//! Elements that limit published ports to source addresses. The kernel rejects ranges that overlap, and a task that is being
-//! replaced may still have a port of another service. So the elements of all limited ports are computed together.
+//! Elements that limit published ports to source addresses. The kernel rejects ranges that overlap, and a
+//! task that is being replaced may still have a port of another service. So the elements of all limited ports
+//! are computed together.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -53,7 +54,8 @@ pub(super) fn list_needs(inputs: &Inputs) -> Vec<Need> {
     });
     let mut keys = Vec::new();
     for run in runs {
-        let (((address, protocol, first), limit), ((.., last), _)) = (&run[0], &run[run.len() - 1]);
+        let ((address, protocol, first), limit) = &run[0];
+        let ((.., last), _) = &run[run.len() - 1];
         let (limited, allowed) = if address.is_some() {
             ("limited_on", "allowed_on")
         } else {

@@ -1,5 +1,5 @@
-//! Decides what each network, node, service, task and container needs in the table. No need depends on other tasks or
-//! nodes, so a change of one of them is planned without looking at the rest.
+//! Decides what each network, node, service, task and container needs in the table. No need depends on other
+//! tasks or nodes, so a change of one of them is planned without looking at the rest.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -50,7 +50,8 @@ pub(super) enum Need {
     Element(Key, Value),
     /// Address that a chain selects.
     Target(Chain, IpAddr),
-    /// Canary that a chain selects while it has other targets, after the percentage that all its canaries get together.
+    /// Canary that a chain selects while it has other targets, after the percentage that all its canaries get
+    /// together.
     Canary(Chain, u32, IpAddr),
     /// Address that gets UDP packets to a published port.
     UdpTarget(u16, IpAddr),
@@ -105,7 +106,8 @@ impl Inputs {
 
     /// Returns the needs of an owner; none if it does not exist.
     pub(super) fn list_needs(&self, owner: Owner) -> Vec<Need> {
-        let (view, mut needs) = (&self.view, Needs { inputs: self, list: Vec::new() });
+        let view = &self.view;
+        let mut needs = Needs { inputs: self, list: Vec::new() };
         match owner {
             Owner::Networks => needs.add_networks(),
             Owner::Limits => return super::limits::list_needs(self),
@@ -156,7 +158,8 @@ impl Needs<'_> {
         self.list.push(Need::Element(Key::new(set, ipv6, key), value));
     }
 
-    /// Makes the element `key` of a map lead to a chain, and the chain to a task. A canary alone needs no chain.
+    /// Makes the element `key` of a map lead to a chain, and the chain to a task. A canary alone needs no
+    /// chain.
     fn add_target(
         &mut self,
         map: &'static str,
@@ -186,9 +189,10 @@ impl Needs<'_> {
         self.add_element("connected_subnets", false, &[range, range], Value::Member);
         for network in view.networks.values() {
             for own in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
-                let (ipv6, range) = (own.is_ipv6(), Field::Range(Cidr::of_subnet(network.subnet, own)));
-                // Containers do not reach each other through the ingress network, which only carries connections to
-                // published ports.
+                let ipv6 = own.is_ipv6();
+                let range = Field::Range(Cidr::of_subnet(network.subnet, own));
+                // Containers do not reach each other through the ingress network, which only carries
+                // connections to published ports.
                 if network.name != INGRESS_NETWORK {
                     self.add_element("connected_subnets", ipv6, &[range, range], Value::Member);
                     self.add_element(
@@ -206,7 +210,8 @@ impl Needs<'_> {
     }
 
     fn add_peer(&mut self, network: &NodeNetwork, peer: &PeerNode) {
-        // Packets between nodes use IPv4 only. Anybody could send plain ones with the address of another site.
+        // Packets between nodes use IPv4 only. Anybody could send plain ones with the address of another
+        // site.
         if peer.address.is_ipv4() && peer.way == PeerPath::Plain {
             self.add_element("peers", false, &[Field::Address(peer.address)], Value::Member);
         }
@@ -259,7 +264,8 @@ impl Needs<'_> {
             service.networks.iter().filter(|(vni, _)| !service.dnsrr && view.networks.contains_key(vni));
         for (vni, member) in networks {
             for (virtual_ip, target) in both_addresses(member.address).zip(view.task_addresses(task, *vni)) {
-                let (entrance, ipv6) = (Entrance::VirtualIp(*vni), target.is_ipv6());
+                let entrance = Entrance::VirtualIp(*vni);
+                let ipv6 = target.is_ipv6();
                 let chain = Chain { service: task.service, entrance, ipv6, is_local: false };
                 self.add_target("services", &[Field::Address(virtual_ip)], chain, task, target);
             }
@@ -275,7 +281,8 @@ impl Needs<'_> {
         for address in inputs.view.task_addresses(task, vni) {
             let ipv6 = address.is_ipv6();
             let answering = attached.and_then(|attached| find_answering_address(attached, vni, address));
-            // Tasks of this node also answer the packets that other nodes accept at a port that is taken here.
+            // Tasks of this node also answer the packets that other nodes accept at a port that is taken
+            // here.
             if let Some(answering) = answering
                 && service.list_ports().any(|(_, protocol, _)| protocol == Protocol::Udp)
             {
@@ -301,7 +308,8 @@ impl Needs<'_> {
     fn add_published_ports(&mut self, attached: &Attachment) {
         let addresses = [Some(IpAddr::from(attached.address)), attached.ipv6_address().map(IpAddr::from)];
         for port in &attached.ports {
-            let (protocol, published) = (Field::Protocol(port.protocol), Field::Port(port.published));
+            let protocol = Field::Protocol(port.protocol);
+            let published = Field::Port(port.published);
             for address in addresses.into_iter().flatten() {
                 if port.protocol == Protocol::Udp {
                     self.list.push(Need::UdpTarget(port.published, address));

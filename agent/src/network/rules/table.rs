@@ -1,5 +1,5 @@
-//! Fixed part of the agent's nftables table. Its chains refer to maps and sets whose elements change while the agent
-//! runs.
+//! Fixed part of the agent's nftables table. Its chains refer to maps and sets whose elements change while
+//! the agent runs.
 
 use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
 use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};
@@ -12,38 +12,42 @@ const METADATA_NETWORK: &str = "169.254.0.0/16";
 /// IPv6 addresses of the metadata services of AWS and Google Cloud.
 const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
 
-/// Builds the fixed part of the table. Each packet passes these chains several times on its way from node to node, so
-/// conditions that are cheap and apply to most packets come first. `fib daddr type local` selects packets to addresses
-/// of the node. `fib saddr . iif oif 0` selects packets whose source address is not reached through the interface that
-/// they came from. The priority -100 is the one that `dstnat` stands for, a name that `nft` only accepts in the hook
-/// `prerouting`. Each network as a whole is routed to the bridge `name`, so only packets to addresses without a container
-/// leave through it. If the rules of `GUARD_CHAIN` are missing, another program has flushed the table.
+/// Builds the fixed part of the table. Each packet passes these chains several times on its way from node to
+/// node, so conditions that are cheap and apply to most packets come first. `fib daddr type local` selects
+/// packets to addresses of the node. `fib saddr . iif oif 0` selects packets whose source address is not
+/// reached through the interface that they came from. The priority -100 is the one that `dstnat` stands for,
+/// a name that `nft` only accepts in the hook `prerouting`. Each network as a whole is routed to the bridge
+/// `name`, so only packets to addresses without a container leave through it. If the rules of `GUARD_CHAIN`
+/// are missing, another program has flushed the table.
 ///
 /// The sets and maps contain (those for IPv6 end with `6`):
 ///
 /// * `peers`: addresses of the other nodes of this site
 /// * `container_subnets`: subnets of all networks that the node routes
-/// * `connected_subnets`: pairs of subnets; containers in the first one may connect to those in the second one
+/// * `connected_subnets`: pairs of subnets; containers in the first one may connect to those in the second
+///   one
 /// * `internal_subnets`: subnets whose containers cannot connect to the outside
 /// * `no_metadata`: addresses of containers that must not reach the metadata service of the machine's cloud
 /// * `hairpin_clients`: pairs of another node's address and the subnet of its containers
 /// * `services`, `ingress`: chain that selects a task, by virtual IP or by port that every node publishes
 /// * `targets`: addresses of the tasks that these chains select (see [`targets`](super::targets))
 /// * `reached`: tasks on other nodes to which connections were led, with their protocol. The kernel adds them
-/// * `origin_marks`, `origin_zones`: connection mark and conntrack zone of another node, by its hardware address in the
-///   ingress network. Replies to connections that the other node accepted get its mark, which routes them back to it
-/// * `published`, `published6`, `published_on`: address and port of the container for each port that is published on
-///   this node only; `published_on` is for ports on a single address of the node
+/// * `origin_marks`, `origin_zones`: connection mark and conntrack zone of another node, by its hardware
+///   address in the ingress network. Replies to connections that the other node accepted get its mark, which
+///   routes them back to it
+/// * `published`, `published6`, `published_on`: address and port of the container for each port that is
+///   published on this node only; `published_on` is for ports on a single address of the node
 /// * `idle_ports`: TCP ports that every node publishes for services without tasks
-/// * `udp_addresses`: address from which a container of this node answers UDP packets, by its address in the ingress
-///   network (see [`udp`](super::udp))
+/// * `udp_addresses`: address from which a container of this node answers UDP packets, by its address in the
+///   ingress network (see [`udp`](super::udp))
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
-/// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these addresses;
-///   `limited_on` and `allowed_on` are for ports on a single address of the node
+/// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these
+///   addresses; `limited_on` and `allowed_on` are for ports on a single address of the node
 pub(super) fn render_table(bridge: &BridgeConfig) -> String {
     let BridgeConfig { name, subnet, dns_port, group, guarded_ports } = bridge;
     // Interface groups: `group` contains the links to containers, and `tunnels` the tunnels to other nodes.
-    let (gateway, tunnels) = (subnet.gateway(), bridge.tunnel_group());
+    let gateway = subnet.gateway();
+    let tunnels = bridge.tunnel_group();
     let gateway6 = ipv6_of(gateway);
     let shift = ORIGIN_MASK.trailing_zeros();
     let mark_reply = format!("meta mark set ct mark >> {shift} meta mark set meta mark or {REPLY_MARK:#x}");
@@ -286,8 +290,8 @@ table inet {name} {{
     )
 }
 
-/// Returns the `nft` commands that delete the table. The first one creates the table if it is missing, because `nft`
-/// cannot delete a missing table.
+/// Returns the `nft` commands that delete the table. The first one creates the table if it is missing,
+/// because `nft` cannot delete a missing table.
 pub(in crate::network) fn delete_table_command(name: &str) -> String {
     format!("table inet {name}\ndelete table inet {name}\n")
 }

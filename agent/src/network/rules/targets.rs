@@ -1,12 +1,13 @@
 //! Positions of the targets of one chain.
 //!
-//! All chains share one map of targets. Each has a block of its keys, and its rule counts through the used ones. These
-//! have no gaps, so the last target takes the position of a removed one. A change of one target therefore changes at most
-//! two elements and the rule. Only a chain with canaries has a longer round, which is computed again for each change.
+//! All chains share one map of targets. Each has a block of its keys, and its rule counts through the used
+//! ones. These have no gaps, so the last target takes the position of a removed one. A change of one target
+//! therefore changes at most two elements and the rule. Only a chain with canaries has a longer round, which
+//! is computed again for each change.
 //!
-//! For each new rule, the kernel examines the whole map and all chains. So a chain with many targets keeps its rules while
-//! their number changes little. Its first rule counts through a few more keys than are used. A connection that gets an
-//! unused one passes on to a second rule, which counts through a few less.
+//! For each new rule, the kernel examines the whole map and all chains. So a chain with many targets keeps
+//! its rules while their number changes little. Its first rule counts through a few more keys than are used.
+//! A connection that gets an unused one passes on to a second rule, which counts through a few less.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,8 +19,8 @@ use crate::network::canaries::mix_canaries;
 
 /// Number of keys in a block. Further targets get no connections until others are removed.
 const BLOCK_SIZE: usize = 1 << 16;
-/// Number of targets for each one that may come or go without new rules. The last targets, which the second rule leaves
-/// out, then get up to 3 % fewer connections.
+/// Number of targets for each one that may come or go without new rules. The last targets, which the second
+/// rule leaves out, then get up to 3 % fewer connections.
 const TARGETS_PER_MARGIN: usize = 64;
 
 /// Targets of a chain.
@@ -94,7 +95,8 @@ impl ChainTargets {
         Some((key, Value::Data(vec![Field::Address(target)])))
     }
 
-    /// Adds and removes targets, and returns the changes of elements. `canaries` are all canaries, each after its share.
+    /// Adds and removes targets, and returns the changes of elements. `canaries` are all canaries, each after
+    /// its share.
     pub(super) fn update(
         &mut self,
         added: &[IpAddr],
@@ -108,7 +110,8 @@ impl ChainTargets {
         let canaries: Vec<IpAddr> = canaries.iter().map(|(_, canary)| *canary).collect();
         self.mixed = percent.map(|percent| mix_canaries(&self.list, &canaries, percent));
         self.fit_counts();
-        let (round, mut changes) = (self.get_round(), Vec::new());
+        let round = self.get_round();
+        let mut changes = Vec::new();
         if let Some(old) = old_round {
             before = (0..old.len().max(round.len()))
                 .map(|position| (position, old.get(position).copied()))

@@ -1,9 +1,9 @@
 //! Targets of UDP packets to published ports.
 //!
-//! A server that listens on all addresses of its container answers from the address that its route to the client has,
-//! whichever address got the packet. If these differ, the answer belongs to no known connection, and its source is not
-//! translated back. So packets to published ports go to the source address of the container's default route, which is
-//! that of its answers to all clients outside the cluster's networks.
+//! A server that listens on all addresses of its container answers from the address that its route to the
+//! client has, whichever address got the packet. If these differ, the answer belongs to no known connection,
+//! and its source is not translated back. So packets to published ports go to the source address of the
+//! container's default route, which is that of its answers to all clients outside the cluster's networks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,8 +16,9 @@ use crate::network::attachment::Attachment;
 /// Addresses of containers that get the UDP packets to a port of the node, by the port.
 pub(in crate::network) type UdpTargets = BTreeMap<u16, OrdSet<IpAddr>>;
 
-/// Returns the address from which a container of this node answers UDP packets, if it has the address `ingress` in the
-/// ingress network `vni`. Other nodes only know the latter, so the container's own node translates it.
+/// Returns the address from which a container of this node answers UDP packets, if it has the address
+/// `ingress` in the ingress network `vni`. Other nodes only know the latter, so the container's own node
+/// translates it.
 pub(super) fn find_answering_address(attached: &Attachment, vni: u32, ingress: IpAddr) -> Option<IpAddr> {
     let default_sources = [Some(attached.address.into()), attached.ipv6_address().map(IpAddr::from)];
     both_addresses(*attached.addresses.get(&vni)?).zip(default_sources).find(|(from, _)| *from == ingress)?.1

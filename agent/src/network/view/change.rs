@@ -28,8 +28,8 @@ pub(crate) struct ViewChange {
 }
 
 impl ViewChange {
-    /// Returns the change that turns `old` into `new`. Returns `None` if something rare has changed that may concern
-    /// every entry, such as the settings of a network.
+    /// Returns the change that turns `old` into `new`. Returns `None` if something rare has changed that may
+    /// concern every entry, such as the settings of a network.
     pub(crate) fn between(old: &ClusterView, new: &ClusterView) -> Option<Self> {
         let ClusterView {
             networks,

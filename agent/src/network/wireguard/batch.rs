@@ -1,6 +1,6 @@
-//! Buffer for the encrypted datagrams that the encryption process sends to other nodes if the kernel has no WireGuard.
-//! Consecutive datagrams of equal length for the same node are sent in one system call, and the kernel splits them again
-//! (UDP generic segmentation offload).
+//! Buffer for the encrypted datagrams that the encryption process sends to other nodes if the kernel has no
+//! WireGuard. Consecutive datagrams of equal length for the same node are sent in one system call, and the
+//! kernel splits them again (UDP generic segmentation offload).
 
 use std::io::IoSlice;
 use std::net::{SocketAddrV4, UdpSocket};
@@ -33,8 +33,8 @@ struct Group {
 }
 
 impl Batch {
-    /// Adds a datagram. `fill` writes it into a buffer of `max_length` bytes and returns its length. If this is 0,
-    /// nothing is added.
+    /// Adds a datagram. `fill` writes it into a buffer of `max_length` bytes and returns its length. If this
+    /// is 0, nothing is added.
     pub(super) fn push(
         &mut self,
         to: SocketAddrV4,
@@ -79,7 +79,8 @@ impl Batch {
             if bytes.len() > group.length {
                 // The conversion cannot fail, because the length of a datagram fits into 16 bits.
                 let length = u16::try_from(group.length).unwrap_or(u16::MAX);
-                let (to, parts) = (SockaddrIn::from(group.to), [IoSlice::new(bytes)]);
+                let to = SockaddrIn::from(group.to);
+                let parts = [IoSlice::new(bytes)];
                 let segments = [ControlMessage::UdpGsoSegments(&length)];
                 if sendmsg(socket.as_raw_fd(), &parts, &segments, MsgFlags::empty(), Some(&to)).is_ok() {
                     continue;
@@ -118,8 +119,8 @@ mod tests {
             std::net::SocketAddr::V6(other) => panic!("{other}"),
         });
         let mut batch = Batch::default();
-        // Receiver and length of each datagram. A new group starts after a shorter datagram, for another receiver, and
-        // with a longer datagram. The empty datagram is left out.
+        // Receiver and length of each datagram. A new group starts after a shorter datagram, for another
+        // receiver, and with a longer datagram. The empty datagram is left out.
         let sent = [(0, 300), (0, 300), (0, 200), (0, 200), (1, 200), (1, 0), (0, 300), (0, 301)];
         for (n, (to, length)) in sent.iter().enumerate() {
             batch.push(addresses[*to], 1500, |buffer| {

@@ -1,8 +1,9 @@
 //! Decides where the encryption process sends the datagrams for a node: to its known address, to the source
 //! address of its datagrams, or to a relay. This module performs no I/O.
 //!
-//! A datagram for a relay has the [`Tag`] of its receiver in the three bytes that WireGuard reserves after the message type. The
-//! relay passes it on as it is, and cannot decrypt it. So a relay needs no other port, and takes nothing from the MTU.
+//! A datagram for a relay has the [`Tag`] of its receiver in the three bytes that WireGuard reserves after
+//! the message type. The relay passes it on as it is, and cannot decrypt it. So a relay needs no other port,
+//! and takes nothing from the MTU.
 
 use std::net::{Ipv6Addr, SocketAddrV4};
 use std::ops::Range;
@@ -27,7 +28,8 @@ const RELAY_KEEPALIVE: Duration = Duration::from_secs(2);
 /// Time after the last packet in which two nodes behind NAT look for a direct way, or keep it open.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
-/// Short name of a node for relays. If several nodes have the same, all get the datagram, and one can decrypt it.
+/// Short name of a node for relays. If several nodes have the same, all get the datagram, and one can decrypt
+/// it.
 pub(super) type Tag = [u8; 3];
 
 /// Returns the tag of the node with this address on the device.
@@ -80,7 +82,8 @@ impl Endpoints {
         }
     }
 
-    /// Returns the address from which the node was heard, unless two of its keepalives in a row were lost since.
+    /// Returns the address from which the node was heard, unless two of its keepalives in a row were lost
+    /// since.
     pub(super) fn find_live(&self, now: Instant) -> Option<SocketAddrV4> {
         let (address, time) = self.heard?;
         (now.duration_since(time) < self.keepalive_interval() * 3).then_some(address)
@@ -91,8 +94,8 @@ impl Endpoints {
         if self.peer.way.has_fixed_endpoint() { Some(self.peer.endpoint) } else { self.find_live(now) }
     }
 
-    /// Returns the known address of the node, or else all at which it may be. Many routers keep the port of a datagram, so two
-    /// nodes that send to each other's router open a direct way.
+    /// Returns the known address of the node, or else all at which it may be. Many routers keep the port of a
+    /// datagram, so two nodes that send to each other's router open a direct way.
     pub(super) fn list_candidates(&self, now: Instant) -> Vec<SocketAddrV4> {
         if let Some(address) = self.find_direct(now) {
             return vec![address];
@@ -102,8 +105,8 @@ impl Endpoints {
         heard.into_iter().chain(known.filter(|address| Some(*address) != heard)).collect()
     }
 
-    /// Returns whether a keepalive is due, and counts it as sent. Two nodes that a relay connects send none while they are idle, so
-    /// the cost does not grow with the square of their number.
+    /// Returns whether a keepalive is due, and counts it as sent. Two nodes that a relay connects send none
+    /// while they are idle, so the cost does not grow with the square of their number.
     pub(super) fn take_keepalive(&mut self, situation: PathConditions) -> bool {
         let is_within = |time: Option<Instant>, limit| {
             time.is_some_and(|time| situation.now.duration_since(time) < limit)
@@ -119,8 +122,8 @@ impl Endpoints {
         is_due
     }
 
-    /// Returns whether the node is not heard although it should be. It may have lost the session, and cannot reach this node to
-    /// begin another.
+    /// Returns whether the node is not heard although it should be. It may have lost the session, and cannot
+    /// reach this node to begin another.
     pub(super) fn is_silent(&self, situation: PathConditions) -> bool {
         self.find_live(situation.now).is_none() && self.find_relay(situation).is_none()
     }
@@ -129,8 +132,8 @@ impl Endpoints {
         situation.relay.filter(|_| self.peer.way == PeerPath::Relayed)
     }
 
-    /// Adds a datagram for the node to `out`, as [`Batch::push`] does. If its address is not known, a handshake goes to all
-    /// candidates.
+    /// Adds a datagram for the node to `out`, as [`Batch::push`] does. If its address is not known, a
+    /// handshake goes to all candidates.
     pub(super) fn push(
         &self,
         situation: PathConditions,

@@ -1,6 +1,7 @@
-//! Encryption process: WireGuard in user space, for kernels without it, and for relays and their clients. The agent starts the process, and it keeps
-//! running when the agent stops, so that traffic continues. It has no privileges except access to its device and its
-//! sockets. It generates the keys, and the private ones never leave it.
+//! Encryption process: WireGuard in user space, for kernels without it, and for relays and their clients. The
+//! agent starts the process, and it keeps running when the agent stops, so that traffic continues. It has no
+//! privileges except access to its device and its sockets. It generates the keys, and the private ones never
+//! leave it.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, IoSliceMut, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4, UdpSocket};
@@ -28,11 +29,13 @@ use crate::host::subprocess::{drop_privileges, open_null, report_ready};
 
 /// User and group id that no account has: systemd leaves this range unassigned.
 const UNUSED_ID: u32 = 1_900_007_482;
-/// Size in bytes of the largest packet, and of the largest batch of datagrams that the kernel returns in one call.
+/// Size in bytes of the largest packet, and of the largest batch of datagrams that the kernel returns in one
+/// call.
 const BUFFER_SIZE: usize = 1 << 16;
 /// Maximum number of packets to read from the device before the socket is checked.
 const PACKETS_PER_READ: usize = 64;
-/// Interval between calls of [`Sessions::run_timers`], which repeat handshakes and renew sessions, in milliseconds.
+/// Interval between calls of [`Sessions::run_timers`], which repeat handshakes and renew sessions, in
+/// milliseconds.
 const TIMER_INTERVAL: u8 = 250;
 /// Size of the socket buffers in bytes: enough for a few milliseconds of a fast link.
 const SOCKET_BUFFER_SIZE: usize = 4 << 20;
@@ -144,7 +147,8 @@ fn handle_request(
             let key = sessions.lock().public_key();
             return writeln!(stream, "{}", serde_json::to_string(&key)?);
         }
-        // The node has another address now, so the agent starts another process. Or there is nothing to encrypt.
+        // The node has another address now, so the agent starts another process. Or there is nothing to
+        // encrypt.
         Request::SetPeers { .. } | Request::Stop => std::process::exit(0),
     };
     let mut out = Batch::default();
@@ -163,7 +167,8 @@ fn handle_request(
 /// Transfers packets between the device and the other nodes until the device is deleted.
 fn forward_packets(device: &mut TunDevice, socket: &UdpSocket, sessions: &Mutex<Sessions>) -> io::Result<()> {
     let mut out = Batch::default();
-    let (mut buffer, mut datagrams) = (vec![0; BUFFER_SIZE], vec![0; BUFFER_SIZE]);
+    let mut buffer = vec![0; BUFFER_SIZE];
+    let mut datagrams = vec![0; BUFFER_SIZE];
     // The kernel reports the length of the received datagrams here.
     let mut control_buffer = nix::cmsg_space!(i32);
     let mut last_timer_run = Instant::now();
@@ -208,8 +213,8 @@ fn forward_packets(device: &mut TunDevice, socket: &UdpSocket, sessions: &Mutex<
     }
 }
 
-/// Receives datagrams from one node. Returns the sender, the number of bytes, and the length of each datagram except
-/// the last one, which may be shorter.
+/// Receives datagrams from one node. Returns the sender, the number of bytes, and the length of each datagram
+/// except the last one, which may be shorter.
 fn receive(
     socket: &UdpSocket,
     buffer: &mut [u8],

@@ -1,4 +1,5 @@
-//! Passes datagrams on between nodes that do not reach each other (see `endpoints.rs`). This module performs no I/O.
+//! Passes datagrams on between nodes that do not reach each other (see `endpoints.rs`). This module performs
+//! no I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddrV4;

@@ -1,9 +1,9 @@
 //! WireGuard keys of this node and of others, and the sessions between them. This module performs no I/O.
 //!
-//! Traffic continues while a node replaces its key. The node accepts packets for its newest key and for the previous
-//! one, and reports only the newest key to the controllers. When another node receives the new key from them, it
-//! initiates a handshake with this key. After the handshake, both nodes use the new session. Nodes need not act at
-//! the same time.
+//! Traffic continues while a node replaces its key. The node accepts packets for its newest key and for the
+//! previous one, and reports only the newest key to the controllers. When another node receives the new key
+//! from them, it initiates a handshake with this key. After the handshake, both nodes use the new session.
+//! Nodes need not act at the same time.
 
 #[cfg(test)]
 mod tests;
@@ -37,8 +37,8 @@ const COOKIE_REPLY: u8 = 3;
 /// Maximum number of packets that wait for a session with a node.
 const MAX_WAITING_PACKETS: usize = 64;
 
-/// Sessions of this node with other nodes. The functions add datagrams to the parameter `out`, and the caller sends
-/// them.
+/// Sessions of this node with other nodes. The functions add datagrams to the parameter `out`, and the caller
+/// sends them.
 pub(super) struct Sessions {
     /// This node's address on the WireGuard device.
     address: Ipv6Addr,
@@ -58,7 +58,8 @@ pub(super) struct Sessions {
 struct LocalKey {
     secret: StaticSecret,
     public: PublicKey,
-    /// Counts handshakes with this key. Above [`HANDSHAKES_PER_SECOND`], it demands a proof of the sender's address.
+    /// Counts handshakes with this key. Above [`HANDSHAKES_PER_SECOND`], it demands a proof of the sender's
+    /// address.
     limiter: Arc<RateLimiter>,
     created: Instant,
 }
@@ -100,7 +101,8 @@ impl LocalKey {
 }
 
 impl Session {
-    /// Returns the time since the last handshake, or `None` if there was none or the session has expired since.
+    /// Returns the time since the last handshake, or `None` if there was none or the session has expired
+    /// since.
     fn handshake_age(&self) -> Option<Duration> {
         self.tunnel.time_since_last_handshake()
     }
@@ -114,8 +116,8 @@ impl Session {
     }
 }
 
-/// Returns a node's session with the latest handshake. The other node probably selects the same session, and accepts packets of
-/// any session.
+/// Returns a node's session with the latest handshake. The other node probably selects the same session, and
+/// accepts packets of any session.
 fn find_latest(sessions: &mut [Session]) -> Option<&mut Session> {
     let connected = sessions.iter_mut().filter_map(|session| Some((session.handshake_age()?, session)));
     connected.min_by_key(|(age, _)| *age).map(|(_, session)| session)
@@ -135,7 +137,8 @@ impl RemoteNode {
 }
 
 impl Sessions {
-    /// Generates the first key of this node. There are no other nodes until [`Sessions::set_peers`] is called.
+    /// Generates the first key of this node. There are no other nodes until [`Sessions::set_peers`] is
+    /// called.
     ///
     /// # Errors
     /// If the system provides no random numbers.
@@ -157,9 +160,9 @@ impl Sessions {
         self.local_keys.last().map(LocalKey::public_key)
     }
 
-    /// Generates a new key if the newest one is older than `lifetime`. A node has at most two keys. While another node
-    /// still uses the older one, no key is generated: that node has lost its connection to the controllers and will
-    /// learn the newest key later.
+    /// Generates a new key if the newest one is older than `lifetime`. A node has at most two keys. While
+    /// another node still uses the older one, no key is generated: that node has lost its connection to the
+    /// controllers and will learn the newest key later.
     ///
     /// # Errors
     /// If the system provides no random numbers.
@@ -187,7 +190,8 @@ impl Sessions {
         for (address, peer) in peers {
             let Some(node) = self.nodes.get_mut(&address) else {
                 // The first packet initiates a handshake.
-                let (sessions, waiting) = (Vec::new(), VecDeque::new());
+                let sessions = Vec::new();
+                let waiting = VecDeque::new();
                 self.nodes
                     .insert(address, RemoteNode { endpoints: Endpoints::new(*peer), sessions, waiting });
                 continue;
@@ -214,8 +218,8 @@ impl Sessions {
         self.initiate_handshakes(to, out);
     }
 
-    /// Decrypts a datagram from another node. Returns the packet in it, if it contains one for this node. `buffer` must
-    /// be as large as the datagram.
+    /// Decrypts a datagram from another node. Returns the packet in it, if it contains one for this node.
+    /// `buffer` must be as large as the datagram.
     pub(super) fn decrypt<'a>(
         &mut self,
         datagram: &mut [u8],
@@ -232,7 +236,8 @@ impl Sessions {
             datagram[TAG_BYTES].copy_from_slice(&NO_TAG);
         }
         let datagram = &*datagram;
-        // The lowest 8 bits of a receiver index belong to `boringtun`, and the others are the index of the session.
+        // The lowest 8 bits of a receiver index belong to `boringtun`, and the others are the index of the
+        // session.
         let index = match Tunn::parse_incoming_packet(datagram).ok()? {
             Packet::HandshakeInit(handshake) => self.accept_handshake(&handshake, datagram, from, out)?,
             Packet::HandshakeResponse(response) => response.receiver_idx >> 8,
@@ -242,8 +247,8 @@ impl Sessions {
         let address = *self.nodes_by_index.get(&index)?;
         let node = self.nodes.get_mut(&address)?;
         let session = node.sessions.iter_mut().find(|session| session.index == index)?;
-        // The other node sends from its address on the device. If it uses the kernel's WireGuard, it has an address for each
-        // key instead.
+        // The other node sends from its address on the device. If it uses the kernel's WireGuard, it has an
+        // address for each key instead.
         let sources = [address, derive_key_address(session.remote)];
         let result = session.tunnel.decapsulate(Some((*from.ip()).into()), datagram, buffer);
         // Cookies prove nothing about a sender: anybody can cause or repeat one.
@@ -280,8 +285,8 @@ impl Sessions {
         packet
     }
 
-    /// Runs the timers of all sessions: they renew sessions that are in use, let others expire, repeat handshakes
-    /// without a response and send keepalives. Must be called several times per second.
+    /// Runs the timers of all sessions: they renew sessions that are in use, let others expire, repeat
+    /// handshakes without a response and send keepalives. Must be called several times per second.
     pub(super) fn run_timers(&mut self, now: Instant, out: &mut Batch) {
         let list_live = |way| {
             let nodes = self.nodes.iter().filter(move |(_, node)| node.endpoints.peer.way == way);
@@ -331,8 +336,8 @@ impl Sessions {
         }
     }
 
-    /// Finds the node that initiated a handshake, and the key that it used. Returns the index of the session between
-    /// that key and the key of this node that the handshake is for.
+    /// Finds the node that initiated a handshake, and the key that it used. Returns the index of the session
+    /// between that key and the key of this node that the handshake is for.
     fn accept_handshake(
         &mut self,
         handshake: &HandshakeInit<'_>,
@@ -346,7 +351,8 @@ impl Sessions {
                 Ok(_) => {
                     let parsed =
                         parse_handshake_anon(&local_key.secret, &local_key.public, handshake).ok()?;
-                    let (local, remote) = (local_key.public_key(), Key(parsed.peer_static_public));
+                    let local = local_key.public_key();
+                    let remote = Key(parsed.peer_static_public);
                     let has_key = |node: &RemoteNode| {
                         node.endpoints.peer.keys.all().any(|key| key == remote)
                             || node.sessions.iter().any(|session| session.remote == remote)
@@ -397,7 +403,8 @@ impl Sessions {
             self.next_index = (self.next_index + 1) & 0xff_ffff;
         }
         let index = self.next_index;
-        let (secret, limiter) = (local_key.secret.clone(), local_key.limiter.clone());
+        let secret = local_key.secret.clone();
+        let limiter = local_key.limiter.clone();
         // The session has no preshared key. Its keepalives come from `send_keepalives`.
         let tunnel = Tunn::new(secret, PublicKey::from(remote.0), None, None, index, Some(limiter));
         node.sessions.push(Session { index, local, remote, tunnel });
@@ -405,8 +412,8 @@ impl Sessions {
         Some(index)
     }
 
-    /// Removes sessions whose keys are outdated: immediately if this node has deleted its key, and after the session
-    /// has expired if another node has replaced its key.
+    /// Removes sessions whose keys are outdated: immediately if this node has deleted its key, and after the
+    /// session has expired if another node has replaced its key.
     fn remove_outdated_sessions(&mut self) {
         let keys: Vec<Key> = self.local_keys.iter().map(LocalKey::public_key).collect();
         for node in self.nodes.values_mut() {

@@ -1,14 +1,14 @@
-//! TUN device, through which the kernel and the encryption process exchange IP packets. This process implements WireGuard
-//! if the kernel has none. UDP packets for the kernel are merged, because it handles one large packet faster than many
-//! small ones.
+//! TUN device, through which the kernel and the encryption process exchange IP packets. This process
+//! implements WireGuard if the kernel has none. UDP packets for the kernel are merged, because it handles one
+//! large packet faster than many small ones.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 
-/// Length in bytes of the header before each packet (`struct virtio_net_hdr`). All its bytes are zero, except before
-/// packets that are merged into one.
+/// Length in bytes of the header before each packet (`struct virtio_net_hdr`). All its bytes are zero, except
+/// before packets that are merged into one.
 const VIRTIO_HEADER: usize = 10;
 /// Length of the IPv6 header in bytes.
 const IPV6_HEADER: usize = 40;
@@ -73,8 +73,8 @@ impl TunDevice {
         }
     }
 
-    /// Writes the remaining packets to the device. Packets that cannot be written are dropped; IP does not guarantee
-    /// delivery.
+    /// Writes the remaining packets to the device. Packets that cannot be written are dropped; IP does not
+    /// guarantee delivery.
     pub(super) fn flush(&mut self) {
         if self.merged.packets > 1 {
             let written = self.file.write(self.merged.finish());
@@ -93,8 +93,8 @@ impl AsFd for TunDevice {
     }
 }
 
-/// UDP packets over IPv6 that are merged into one. They have equal headers and equal lengths, except that the last one
-/// may be shorter.
+/// UDP packets over IPv6 that are merged into one. They have equal headers and equal lengths, except that the
+/// last one may be shorter.
 #[derive(Debug, Default)]
 struct MergedPackets {
     /// The header for the device, the headers of the first packet, and the payloads of all packets.
@@ -110,7 +110,8 @@ impl MergedPackets {
         self.bytes.clear();
         self.bytes.resize(VIRTIO_HEADER, 0);
         self.bytes.extend(packet);
-        (self.packets, self.length) = (1, packet.len().saturating_sub(HEADERS));
+        self.packets = 1;
+        self.length = packet.len().saturating_sub(HEADERS);
     }
 
     /// Adds a packet if it can be merged with the previous ones. Returns whether it was added.
@@ -140,7 +141,8 @@ impl MergedPackets {
     fn finish(&mut self) -> &[u8] {
         let (header, packet) = self.bytes.split_at_mut(VIRTIO_HEADER);
         // The total is limited to `MAX_BYTES`, so the lengths fit into 16 bits.
-        let (length, size) = ((packet.len() - IPV6_HEADER) as u16, self.length as u16);
+        let length = (packet.len() - IPV6_HEADER) as u16;
+        let size = self.length as u16;
         packet[4..6].copy_from_slice(&length.to_be_bytes());
         packet[IPV6_HEADER + 4..IPV6_HEADER + 6].copy_from_slice(&length.to_be_bytes());
         // Checksum of the pseudo header. The kernel adds the payload and complements the result.
@@ -187,8 +189,8 @@ mod tests {
         assert!(merged.add(&packet(1, b"bbb")) && merged.add(&packet(1, b"c")));
         assert!(!merged.add(&packet(1, b"d")), "a shorter packet must be the last one");
         let bytes = merged.finish();
-        // Flag, type, and four fields of 16 bits: length of the headers, length of each payload, and the start and the
-        // offset of the checksum.
+        // Flag, type, and four fields of 16 bits: length of the headers, length of each payload, and the
+        // start and the offset of the checksum.
         assert_eq!(bytes[..VIRTIO_HEADER], [1, 5, 48, 0, 3, 0, 40, 0, 6, 0]);
         assert!(bytes.ends_with(b"aaabbbc"));
         // Lengths, and the sum of addresses, length and protocol: 16 * 0x0707 + 15 + 17.

@@ -1,5 +1,5 @@
-//! Decides when to check a container's health, and whether it is healthy. The functions are pure: the caller passes
-//! the time.
+//! Decides when to check a container's health, and whether it is healthy. The functions are pure: the caller
+//! passes the time.
 //!
 //! ```text
 //! Starting --a check passes--> Healthy
@@ -21,9 +21,9 @@ const EARLY_DELAY_DIVISOR: u32 = 5;
 
 /// Tracks a container's health by the results of its checks.
 ///
-/// Follows Docker's rules. Each check, also the first one, runs `interval` after the previous one, or after the start.
-/// Until the start period ends or a check passes, the interval is `start_interval`, and failures do not count.
-/// `retries` failures in a row make the container unhealthy.
+/// Follows Docker's rules. Each check, also the first one, runs `interval` after the previous one, or after
+/// the start. Until the start period ends or a check passes, the interval is `start_interval`, and failures
+/// do not count. `retries` failures in a row make the container unhealthy.
 #[derive(Debug, Clone)]
 pub struct HealthTracker {
     interval: Duration,
@@ -50,8 +50,8 @@ impl HealthTracker {
         }
     }
 
-    /// Adds checks between the regular checks until the container is healthy. Their failures do not count, so a slow program has as
-    /// much time as without them.
+    /// Adds checks between the regular checks until the container is healthy. Their failures do not count, so
+    /// a slow program has as much time as without them.
     pub fn check_early(&mut self) {
         self.next_regular_check = (self.health == Health::Starting).then_some(self.interval);
     }
@@ -122,7 +122,8 @@ mod tests {
         assert_eq!(HealthTracker::new(&check(0), Health::Starting).delay(ms(0)), ms(10_000));
         // In the start period, the shorter `start_interval` applies.
         assert_eq!(HealthTracker::new(&check(60_000), Health::Starting).delay(ms(0)), ms(2_000));
-        // An agent that restarts continues with the last known health. A healthy container has left its start period.
+        // An agent that restarts continues with the last known health. A healthy container has left its start
+        // period.
         assert_eq!(HealthTracker::new(&check(60_000), Health::Healthy).delay(ms(5_000)), ms(10_000));
     }
 
@@ -143,7 +144,8 @@ mod tests {
     #[test]
     fn early_checks_find_a_healthy_container_soon_and_leave_a_slow_one_its_time() {
         let run = |healthy_from: Duration| {
-            let (mut tracker, mut age) = (HealthTracker::new(&check(0), Health::Starting), ms(0));
+            let mut tracker = HealthTracker::new(&check(0), Health::Starting);
+            let mut age = ms(0);
             tracker.check_early();
             while tracker.health() == Health::Starting {
                 age += tracker.delay(age);

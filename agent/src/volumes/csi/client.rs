@@ -22,8 +22,8 @@ use wharf_proto::v1::{
 
 /// Time for a call that changes something. A plugin goes on with its work, and a later call gets the result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time for a call that may copy all data of a volume. The driver for NFS would start again with each call, and write one archive
-/// twice at the same time.
+/// Time for a call that may copy all data of a volume. The driver for NFS would start again with each call,
+/// and write one archive twice at the same time.
 const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Time for a call that only asks.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,7 +48,8 @@ impl Plugin {
         Ok(Plugin { channel, _socket: socket })
     }
 
-    /// Returns the capabilities of a ready plugin, and its view of the node. The task and the process id are left empty.
+    /// Returns the capabilities of a ready plugin, and its view of the node. The task and the process id are
+    /// left empty.
     pub(crate) async fn describe(&self, role: CsiRole) -> Result<CsiPlugin> {
         self.read_description(role).await.map_err(|status| anyhow!(describe_error(&status)))
     }
@@ -56,10 +57,10 @@ impl Plugin {
     /// Fails if the plugin is not ready.
     pub(crate) async fn probe(&self) -> Result<()> {
         let answer = query(IdentityClient::new(self.channel.clone()).probe(Empty {})).await;
-        match answer.map_err(|status| anyhow!(describe_error(&status)))?.ready.is_none_or(|ready| ready.value)
-        {
-            true => Ok(()),
-            false => bail!("it is still starting"),
+        if answer.map_err(|status| anyhow!(describe_error(&status)))?.ready.is_none_or(|ready| ready.value) {
+            Ok(())
+        } else {
+            bail!("it is still starting")
         }
     }
 
@@ -88,7 +89,9 @@ impl Plugin {
 
     /// Makes a call that is neither a mount nor an unmount.
     pub(super) async fn call_controller(&self, call: &CsiCall) -> Result<CsiReply, Status> {
-        let (mut client, id, secrets) = (self.controller(), call.id.clone(), call.secrets.clone());
+        let mut client = self.controller();
+        let id = call.id.clone();
+        let secrets = call.secrets.clone();
         let mut reply = CsiReply::default();
         match call.action.clone() {
             Some(Action::CreateVolume(create)) => return self.create_volume(call, &create).await,
@@ -99,7 +102,8 @@ impl Plugin {
                     send_within(COPY_TIMEOUT, request, |request| client.create_snapshot(request)).await?;
                 let snapshot =
                     answer.snapshot.filter(|snapshot| !snapshot.id.is_empty()).ok_or_else(no_id_error)?;
-                (reply.id, reply.incomplete) = (snapshot.id, !snapshot.ready);
+                reply.id = snapshot.id;
+                reply.incomplete = !snapshot.ready;
             }
             Some(Action::DeleteVolume(_)) => {
                 change(csi::DeleteRequest { id, secrets }, |request| client.delete_volume(request)).await?;
@@ -133,8 +137,8 @@ impl Plugin {
         let spec = read_spec(call)?;
         let timeout = if create.snapshot.is_empty() { CALL_TIMEOUT } else { COPY_TIMEOUT };
         let send = |capability| {
-            let (request, mut client) =
-                (create_volume_request(call, create, &spec, capability), self.controller());
+            let request = create_volume_request(call, create, &spec, capability);
+            let mut client = self.controller();
             send_within(timeout, request, |request| async move { client.create_volume(request).await })
         };
         let (answer, fs_type) = try_uses(&spec, &create.default_fs_type, send).await?;
@@ -170,8 +174,8 @@ impl Plugin {
             volume_context: call.context.clone(),
         };
         let stage = |capability| {
-            let (request, mut client) =
-                (csi::StageRequest { capability: Some(capability), ..request.clone() }, self.node());
+            let request = csi::StageRequest { capability: Some(capability), ..request.clone() };
+            let mut client = self.node();
             change(request, |request| async move { client.node_stage_volume(request).await })
         };
         try_uses(&read_spec(call)?, "", stage).await.map(drop)
@@ -196,8 +200,8 @@ impl Plugin {
             volume_context: call.context.clone(),
         };
         let publish = |capability| {
-            let (request, mut client) =
-                (csi::PublishRequest { capability: Some(capability), ..request.clone() }, self.node());
+            let request = csi::PublishRequest { capability: Some(capability), ..request.clone() };
+            let mut client = self.node();
             change(request, |request| async move { client.node_publish_volume(request).await })
         };
         try_uses(&spec, "", publish).await.map(drop)
@@ -272,8 +276,8 @@ fn no_id_error() -> Status {
     Status::internal("the driver's answer has no id")
 }
 
-/// Sends a request with each way to describe the use of a volume, the best first, until the driver does not call it invalid.
-/// Returns the answer, and `default_fs_type` if the driver has accepted that.
+/// Sends a request with each way to describe the use of a volume, the best first, until the driver does not
+/// call it invalid. Returns the answer, and `default_fs_type` if the driver has accepted that.
 async fn try_uses<'a, T, F>(
     spec: &CsiSpec,
     default_fs_type: &'a str,
@@ -285,7 +289,8 @@ where
     // With `onewriter`, the writer may be on any node. The leader admits only one.
     let modes: &[AccessMode] = match (spec.is_for_one_node(), spec.sharing == CsiSharing::ReadOnly) {
         (true, false) => &[AccessMode::SingleNodeWriter],
-        // The drivers of Hetzner and EBS have no mode for readers. The volume is published read-only in any case.
+        // The drivers of Hetzner and EBS have no mode for readers. The volume is published read-only in any
+        // case.
         (true, true) => &[AccessMode::SingleNodeReader, AccessMode::SingleNodeWriter],
         (false, false) => &[AccessMode::MultiNodeWriter],
         (false, true) => &[AccessMode::MultiNodeReader],
@@ -328,15 +333,17 @@ fn create_volume_request(
     }
 }
 
-/// Returns where a volume has to be, if its first task is in `place`. A driver without places must get no requirement.
+/// Returns where a volume has to be, if its first task is in `place`. A driver without places must get no
+/// requirement.
 fn require_places(spec: &CsiSpec, place: &Topology) -> Option<csi::TopologyRequirement> {
     if place.is_empty() {
         return None;
     }
     // Without a list of the user, the volume may be in the preferred places.
-    let mut requisite: Vec<&Topology> = match spec.requisite.is_empty() {
-        true => [place].into_iter().chain(spec.preferred.iter().filter(|other| *other != place)).collect(),
-        false => spec.requisite.iter().collect(),
+    let mut requisite: Vec<&Topology> = if spec.requisite.is_empty() {
+        [place].into_iter().chain(spec.preferred.iter().filter(|other| *other != place)).collect()
+    } else {
+        spec.requisite.iter().collect()
     };
     let has_task = |other: &Topology| is_reachable(std::slice::from_ref(other), place);
     requisite.sort_by_key(|other| {

@@ -1,5 +1,5 @@
-//! Directories in which plugins mount volumes. A mounted file system may hang or be broken, so the code here reads the table of
-//! mounts instead of entering them. It never deletes files.
+//! Directories in which plugins mount volumes. A mounted file system may hang or be broken, so the code here
+//! reads the table of mounts instead of entering them. It never deletes files.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::host::mount_table::read_mounts;
 
-/// Subdirectory of the volumes' directory with one for each driver. Plugins remember these paths, so they stay the same in all
-/// versions.
+/// Subdirectory of the volumes' directory with one for each driver. Plugins remember these paths, so they
+/// stay the same in all versions.
 const DRIVERS_DIR: &str = ".csi";
 
 /// Makes a driver's directory a shared mount, so that the mounts of its container appear on the node. Blocks.
@@ -20,7 +20,8 @@ pub(super) fn share_directory(volumes: &Path, driver: &str) -> io::Result<PathBu
     // Two plugins of a driver may start at the same time.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
-    let (directory, none) = (volumes.join(DRIVERS_DIR).join(driver), None::<&str>);
+    let directory = volumes.join(DRIVERS_DIR).join(driver);
+    let none = None::<&str>;
     DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
     if !is_mount_point(&directory) {
         mount(Some(&directory), &directory, none, MsFlags::MS_BIND, none)?;

@@ -57,7 +57,8 @@ struct Merge<'a> {
 }
 
 impl DirectoryCopy {
-    /// Merges the project's files into a copy that exists. After an interruption, the next call completes the work.
+    /// Merges the project's files into a copy that exists. After an interruption, the next call completes the
+    /// work.
     ///
     /// # Errors
     /// If the disk cannot be read or written.
@@ -230,7 +231,9 @@ impl Merge<'_> {
 
     /// `is_in_use` is true if the path must stay as it is on the disk.
     fn update(&self, path: &str, entry: &ProjectEntry, is_in_use: bool) -> io::Result<()> {
-        let (old, content, found) = (self.base.get(path), describe(entry), self.find(path)?);
+        let old = self.base.get(path);
+        let content = describe(entry);
+        let found = self.find(path)?;
         if content == Content::Directory {
             return self.update_directory(path, entry, found);
         }
@@ -288,8 +291,8 @@ impl Merge<'_> {
         directory.map_or(Ok(()), |file| fs::set_permissions(file.path(), Permissions::from_mode(entry.mode)))
     }
 
-    /// Gives an entry that belongs to root to the user who writes there. A program that starts as root may change to the user
-    /// who owns the entry in the project.
+    /// Gives an entry that belongs to root to the user who writes there. A program that starts as root may
+    /// change to the user who owns the entry in the project.
     fn hand_over(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
         let owner = match self.delivery.writer {
             Some((0, _)) => entry.owner.map(|owner| (owner.user, owner.group)),

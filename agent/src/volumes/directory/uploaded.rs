@@ -16,7 +16,8 @@ use super::{Content, DeliveredEntry, RECORD_NAME, Record};
 /// count as written.
 const MAX_ENTRIES: usize = 10_000;
 
-/// Writes the record for the `_data` of a complete upload, which no container can reach yet. It reads no file's content.
+/// Writes the record for the `_data` of a complete upload, which no container can reach yet. It reads no
+/// file's content.
 ///
 /// # Errors
 /// If the disk cannot be read or written.
@@ -33,7 +34,8 @@ pub fn record_upload(data: &Path) -> io::Result<()> {
                 waiting.extend(entry?.file_name().to_str().map(|name| join_paths(&path, name)));
             }
         } else if let Some(content) = describe(&location, &path, &found)? {
-            // No version has an empty lineage, so none removes these files: they may be the only copy of the data.
+            // No version has an empty lineage, so none removes these files: they may be the only copy of the
+            // data.
             record.insert(path, DeliveredEntry { content, mode: 0, modified: 0, lineage: String::new() });
         }
     }
@@ -41,7 +43,8 @@ pub fn record_upload(data: &Path) -> io::Result<()> {
     File::create_new(data.join(RECORD_NAME))?.write_all(&serde_json::to_vec(&record)?)
 }
 
-/// Returns `None` for a file that a project must not replace: a large file is data, and a journal protects its database.
+/// Returns `None` for a file that a project must not replace: a large file is data, and a journal protects
+/// its database.
 fn describe(location: &Path, path: &str, found: &Metadata) -> io::Result<Option<Content>> {
     if found.is_symlink() {
         return Ok(fs::read_link(location)?.to_str().map(|target| Content::Link(target.to_owned())));

@@ -43,7 +43,8 @@ pub(super) struct BlockReader<'a> {
 impl BlockReader<'_> {
     /// Returns the offsets of the blocks that contain data, in ascending order.
     pub(super) fn list_blocks(&self) -> io::Result<Vec<u64>> {
-        let (mut offsets, mut position) = (Vec::new(), 0);
+        let mut offsets = Vec::new();
+        let mut position = 0;
         while position < self.size {
             let range = seek(self.file, SeekFrom::Data(position))
                 .and_then(|start| Ok((start, seek(self.file, SeekFrom::Hole(start))?)));
@@ -67,7 +68,8 @@ impl BlockReader<'_> {
         self.block_size.min(self.size.saturating_sub(offset))
     }
 
-    /// Reads a block. If the file has become shorter, the rest of the block is zeros, and the next round corrects the size.
+    /// Reads a block. If the file has become shorter, the rest of the block is zeros, and the next round
+    /// corrects the size.
     pub(super) fn read_block(&self, offset: u64) -> io::Result<Vec<u8>> {
         if self.cancelled.is_cancelled() {
             return Err(io::Error::other("the copy was cancelled"));

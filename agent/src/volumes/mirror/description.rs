@@ -1,4 +1,5 @@
-//! Describes the files of a tree, and computes the digest of a tree. The original and its copy use the same functions.
+//! Describes the files of a tree, and computes the digest of a tree. The original and its copy use the same
+//! functions.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,7 +23,8 @@ pub(super) struct Description {
     pub(super) size: Option<u64>,
 }
 
-/// Calls `visit` for each file of a tree, sorted by name. Sockets are left out, because they cannot be copied.
+/// Calls `visit` for each file of a tree, sorted by name. Sockets are left out, because they cannot be
+/// copied.
 pub(super) fn describe_tree(
     root: &Path,
     visit: &mut dyn FnMut(&FileHandle, Description) -> io::Result<()>,
@@ -79,7 +81,8 @@ fn describe(
     Ok(Description { path, file_type, attributes, size: metadata.is_file().then_some(metadata.len()) })
 }
 
-/// Digest of a tree. Trees with equal digests have the same names, types, owners, modes, times, links, attributes and data.
+/// Digest of a tree. Trees with equal digests have the same names, types, owners, modes, times, links,
+/// attributes and data.
 #[derive(Default)]
 pub(super) struct TreeDigest {
     hasher: blake3::Hasher,

@@ -1,8 +1,8 @@
-//! Keeps what restic loses: holes, hard links between other files than regular ones, targets of links and names of attributes
-//! that are not UTF-8, and attributes of links. All functions block.
+//! Keeps what restic loses: holes, hard links between other files than regular ones, targets of links and
+//! names of attributes that are not UTF-8, and attributes of links. All functions block.
 //!
-//! The backup of a volume with such links or attributes has the file [`EXTRAS_FILE`] beside `_data`, with the updates that correct
-//! them after a restore. Holes need no list, because they are zeros.
+//! The backup of a volume with such links or attributes has the file [`EXTRAS_FILE`] beside `_data`, with the
+//! updates that correct them after a restore. Holes need no list, because they are zeros.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -41,10 +41,12 @@ pub(crate) struct Extras {
 }
 
 impl Extras {
-    /// Examines `_data` in `directory`, and writes the corrections beside it. Fails only if the backup is cancelled.
+    /// Examines `_data` in `directory`, and writes the corrections beside it. Fails only if the backup is
+    /// cancelled.
     pub(crate) fn collect(directory: &Path, cancelled: &CancellationToken) -> io::Result<Self> {
         match Self::try_to_collect(directory, cancelled) {
-            // A backup without them is better than none, and restic reports the files that it cannot read itself.
+            // A backup without them is better than none, and restic reports the files that it cannot read
+            // itself.
             Err(error) if !cancelled.is_cancelled() => {
                 tracing::warn!(directory = %directory.display(), %error, "a backup omits its holes and unusual links");
                 Ok(Extras::default())
@@ -54,7 +56,9 @@ impl Extras {
     }
 
     fn try_to_collect(directory: &Path, cancelled: &CancellationToken) -> io::Result<Self> {
-        let (mut updates, mut total, mut holes) = (Vec::new(), 0_u64, 0_u64);
+        let mut updates = Vec::new();
+        let mut total = 0_u64;
+        let mut holes = 0_u64;
         describe_tree(&directory.join("_data"), &mut |handle, file| {
             if cancelled.is_cancelled() {
                 return Err(io::Error::other("the backup was cancelled"));
@@ -134,7 +138,8 @@ pub(crate) fn restore(directory: &Path, is_sparse: bool, cancelled: &Cancellatio
     replica.set_directory_times()
 }
 
-/// Reads and deletes the corrections. Whoever can write to the repository chooses the type and the content of their file.
+/// Reads and deletes the corrections. Whoever can write to the repository chooses the type and the content of
+/// their file.
 fn take_corrections(path: &Path) -> io::Result<Vec<FileUpdate>> {
     let invalid = || io::Error::other(format!("the file {EXTRAS_FILE} of the backup was not made by Wharf"));
     let Some(found) = if_exists(path.symlink_metadata())? else { return Ok(Vec::new()) };
@@ -146,7 +151,8 @@ fn take_corrections(path: &Path) -> io::Result<Vec<FileUpdate>> {
     Ok(FileUpdates::decode(Bytes::from(content)).map_err(|_| invalid())?.updates)
 }
 
-/// Returns whether a correction fits the restored files. With `programs: run`, they may have changed before restic read them.
+/// Returns whether a correction fits the restored files. With `programs: run`, they may have changed before
+/// restic read them.
 fn is_applicable(replica: &Replica, FileUpdate { path, update }: &FileUpdate) -> bool {
     let find_type = |path: &[u8]| replica.find_file(path).map(|found| found.mode() & libc::S_IFMT);
     match update {
@@ -186,7 +192,8 @@ mod tests {
 
     #[test]
     fn a_tree_that_is_too_deep_to_examine_is_saved_without_extras() {
-        let (volume, cancelled) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let volume = tempfile::tempdir().unwrap();
+        let cancelled = CancellationToken::new();
         fs::create_dir_all(volume.path().join("_data").join("d/".repeat(520))).unwrap();
         let extras = Extras::collect(volume.path(), &cancelled).unwrap();
         assert!(extras.file.is_none() && extras.sparse_bytes.is_none());

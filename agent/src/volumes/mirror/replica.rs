@@ -1,4 +1,5 @@
-//! Applies the changes of a directory to its copy. They may come from another node, so no path may lead out of the copy.
+//! Applies the changes of a directory to its copy. They may come from another node, so no path may lead out
+//! of the copy.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -56,7 +57,8 @@ impl Replica {
     pub(crate) fn finish(mut self, expected: &[u8]) -> io::Result<()> {
         self.open_file = None;
         self.set_directory_times()?;
-        let (mut digest, no_blocks) = (TreeDigest::default(), BlockHashes::new());
+        let mut digest = TreeDigest::default();
+        let no_blocks = BlockHashes::new();
         describe_tree(&self.path, &mut |_, file| {
             digest.add(&file, self.blocks.get(&file.path).unwrap_or(&no_blocks));
             Ok(())
@@ -152,7 +154,8 @@ impl Replica {
         }
     }
 
-    /// Opens a regular file. Writing to a device or through a link would change something outside of the copy.
+    /// Opens a regular file. Writing to a device or through a link would change something outside of the
+    /// copy.
     fn open(&mut self, path: &Bytes) -> io::Result<&File> {
         let opened = match self.open_file.take().filter(|(open_path, _)| open_path == path) {
             Some(opened) => opened,
@@ -240,7 +243,8 @@ impl UpdateSink for Replica {
     }
 }
 
-/// Gives an empty file the setting of `chattr +C` that its original has. btrfs shares data only between files that agree in it.
+/// Gives an empty file the setting of `chattr +C` that its original has. btrfs shares data only between files
+/// that agree in it.
 fn copy_no_cow_flag(original: &File, copy: &File) -> Result<(), Errno> {
     let mut flags = ioctl_getflags(copy)?;
     flags.set(IFlags::NOCOW, ioctl_getflags(original)?.contains(IFlags::NOCOW));

@@ -1,5 +1,5 @@
-//! Finds the changes of a directory since the previous round. The scanner remembers what it has sent, so it knows the content
-//! of the copy without asking.
+//! Finds the changes of a directory since the previous round. The scanner remembers what it has sent, so it
+//! knows the content of the copy without asking.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, Metadata};
@@ -20,10 +20,11 @@ use super::UpdateSink;
 use super::blocks::{BlockHashes, BlockReader, choose_block_size, hash_block};
 use super::description::{Description, TreeDigest, describe_tree};
 
-/// Time since the last change of a file after which its times show the next one. The kernel sets them when a write begins,
-/// and this is its timeout for the requests to a disk.
+/// Time since the last change of a file after which its times show the next one. The kernel sets them when a
+/// write begins, and this is its timeout for the requests to a disk.
 const QUIET_TIME: Duration = Duration::from_secs(30);
-/// Magic numbers of the file systems that also set the times for writes to mapped memory: ext4, XFS and btrfs.
+/// Magic numbers of the file systems that also set the times for writes to mapped memory: ext4, XFS and
+/// btrfs.
 const FILE_SYSTEMS_WITH_EXACT_TIMES: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 
 /// Finds the changes of one directory.
@@ -68,7 +69,8 @@ impl Scanner {
         Scanner { root, block_size, quiet_time: QUIET_TIME, cancelled, entries: HashMap::new() }
     }
 
-    /// Sends the changes since the previous round. After an error, the scanner and its copy are of no use. Blocks.
+    /// Sends the changes since the previous round. After an error, the scanner and its copy are of no use.
+    /// Blocks.
     pub(crate) fn scan(&mut self, sink: &mut dyn UpdateSink, is_last: bool) -> io::Result<Round> {
         let mut previous = std::mem::take(&mut self.entries);
         let mut entries = HashMap::with_capacity(previous.len());
@@ -96,7 +98,8 @@ struct ScanRound<'a> {
     scanner: &'a Scanner,
     sink: &'a mut dyn UpdateSink,
     bytes: u64,
-    /// Files with several hard links that were created in this round. Their other paths in the copy lead to an earlier file.
+    /// Files with several hard links that were created in this round. Their other paths in the copy lead to
+    /// an earlier file.
     new_linked_files: HashSet<Bytes>,
 }
 
@@ -185,7 +188,8 @@ impl ScanRound<'_> {
     }
 }
 
-/// Returns whether each write to a file from now on changes its version, so that later rounds need not read it.
+/// Returns whether each write to a file from now on changes its version, so that later rounds need not read
+/// it.
 fn will_show_changes(file: &File, metadata: &Metadata, quiet_time: Duration) -> bool {
     let changed = UNIX_EPOCH + Duration::new(metadata.ctime().unsigned_abs(), metadata.ctime_nsec() as u32);
     let is_quiet = SystemTime::now().duration_since(changed).is_ok_and(|age| age >= quiet_time);
@@ -194,8 +198,8 @@ fn will_show_changes(file: &File, metadata: &Metadata, quiet_time: Duration) -> 
         rustix::fs::fstatfs(file)
             .is_ok_and(|found| FILE_SYSTEMS_WITH_EXACT_TIMES.contains(&(found.f_type as u32)))
     };
-    // A write to mapped memory sets the times only if its page is clean. Unlike `fsync`, this call does not wait for the disk's
-    // cache, which would take long with many files.
+    // A write to mapped memory sets the times only if its page is clean. Unlike `fsync`, this call does not
+    // wait for the disk's cache, which would take long with many files.
     let clean_pages = || {
         let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
             | libc::SYNC_FILE_RANGE_WRITE

@@ -36,7 +36,8 @@ impl Mirror {
     fn new() -> Self {
         assert!(nix::unistd::geteuid().is_root(), "this test must be run as root");
         let directory = tempfile::tempdir().unwrap();
-        let (original, copy) = (directory.path().join("original"), directory.path().join("copy"));
+        let original = directory.path().join("original");
+        let copy = directory.path().join("copy");
         fs::create_dir(&original).unwrap();
         let scanner = Scanner::new(original.clone(), 0, CancellationToken::new());
         let remote = Remote(Replica::create(copy.clone()).unwrap());
@@ -82,7 +83,8 @@ fn change_randomly(root: &Path, random: &mut fastrand::Rng) -> io::Result<()> {
     const ACL: &[u8] =
         b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x04\0\x07\0\0\0\x04\0\x05\0\xff\xff\xff\xff\
                          \x10\0\x05\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
-    let (path, other) = (root.join(NAMES[random.usize(..9)]), root.join(NAMES[random.usize(..9)]));
+    let path = root.join(NAMES[random.usize(..9)]);
+    let other = root.join(NAMES[random.usize(..9)]);
     // Reading and writing does not wait for the other end of a pipe.
     let open = || File::options().read(true).write(true).create(true).truncate(false).open(&path);
     match random.u8(..16) {
@@ -109,7 +111,8 @@ fn change_randomly(root: &Path, random: &mut fastrand::Rng) -> io::Result<()> {
 #[test]
 fn a_copy_follows_random_changes() {
     for seed in 0..150 {
-        let (mut mirror, mut random) = (Mirror::new(), fastrand::Rng::with_seed(seed));
+        let mut mirror = Mirror::new();
+        let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..6 {
             mirror.run_round();
             for _ in 0..random.u8(..25) {
@@ -123,8 +126,10 @@ fn a_copy_follows_random_changes() {
 #[test]
 fn files_may_change_during_a_round() {
     for seed in 0..10 {
-        let (mut mirror, is_done) = (Mirror::new(), AtomicBool::new(false));
-        let (original, mut random) = (mirror.original.clone(), fastrand::Rng::with_seed(seed));
+        let mut mirror = Mirror::new();
+        let is_done = AtomicBool::new(false);
+        let original = mirror.original.clone();
+        let mut random = fastrand::Rng::with_seed(seed);
         let rounds = std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) {
@@ -190,7 +195,8 @@ fn a_copy_that_has_missed_a_change_is_rejected() {
         }
     }
 
-    // The updates are the attributes of the directory, and the creation, size, block and attributes of the file.
+    // The updates are the attributes of the directory, and the creation, size, block and attributes of the
+    // file.
     for lost in 1..=5 {
         let mut mirror = Mirror::new();
         let file = File::create(mirror.original.join("file")).unwrap();

@@ -54,9 +54,10 @@ impl Plugin {
     pub(super) async fn activate(&self) -> Result<(), PluginError> {
         let answer = self.call("Plugin.Activate", None, SHORT_TIMEOUT).await?;
         let kinds = find_field(&answer, "Implements").as_array();
-        match kinds.is_some_and(|kinds| kinds.iter().any(|kind| kind == "VolumeDriver")) {
-            true => Ok(()),
-            false => Err(PluginError::Refused("it does not provide volumes".to_owned())),
+        if kinds.is_some_and(|kinds| kinds.iter().any(|kind| kind == "VolumeDriver")) {
+            Ok(())
+        } else {
+            Err(PluginError::Refused("it does not provide volumes".to_owned()))
         }
     }
 

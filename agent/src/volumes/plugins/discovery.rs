@@ -1,5 +1,5 @@
-//! Finds plugins as Docker does: by a socket `NAME.sock`, or by a file `NAME.spec` or `NAME.json` with their address. Each can
-//! also be in a directory `NAME`.
+//! Finds plugins as Docker does: by a socket `NAME.sock`, or by a file `NAME.spec` or `NAME.json` with their
+//! address. Each can also be in a directory `NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +26,8 @@ const MAX_PLUGINS: usize = 64;
 /// Volume plugins of this node.
 pub(crate) struct PluginList {
     directories: Vec<PathBuf>,
-    /// Time of each plugin's file, and its scope if it provides volumes. A plugin is asked again when its file changes.
+    /// Time of each plugin's file, and its scope if it provides volumes. A plugin is asked again when its
+    /// file changes.
     known: BTreeMap<String, (SystemTime, Option<PluginScope>)>,
 }
 

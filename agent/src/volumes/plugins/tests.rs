@@ -1,4 +1,5 @@
-//! Tests with the files that agents of feature level 5 keep beside their volumes, and with a plugin that can refuse calls.
+//! Tests with the files that agents of feature level 5 keep beside their volumes, and with a plugin that can
+//! refuse calls.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -9,8 +10,8 @@ use super::*;
 use crate::error::format_error;
 use crate::volumes::snapshots::Snapshots;
 
-/// Files of a node: a task has mounted the volume `media`, and `data` has a snapshot. If a test fails because the agent
-/// cannot read them, fix the agent.
+/// Files of a node: a task has mounted the volume `media`, and `data` has a snapshot. If a test fails because
+/// the agent cannot read them, fix the agent.
 const STORED_FILES: [(&str, &str); 4] = [
     ("volumes/media/plugin", "disks"),
     ("volumes/.plugin-mounts/1a/media", "disks"),
@@ -54,8 +55,8 @@ fn open_node(is_task_active: bool) -> (tempfile::TempDir, PluginVolumes, Arc<Fak
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
     }
-    let (listener, plugin) =
-        (UnixListener::bind(node.path().join("disks.sock")).unwrap(), Arc::<FakePlugin>::default());
+    let listener = UnixListener::bind(node.path().join("disks.sock")).unwrap();
+    let plugin = Arc::<FakePlugin>::default();
     let served = plugin.clone();
     // The caller notices a failed answer.
     std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(served.answer(&stream))));

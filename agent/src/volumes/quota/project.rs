@@ -60,7 +60,8 @@ struct QuotaState {
 const GET_ATTRIBUTES: libc::Ioctl = libc::_IOR::<Attributes>(b'X' as u32, 31);
 const SET_ATTRIBUTES: libc::Ioctl = libc::_IOW::<Attributes>(b'X' as u32, 32);
 
-/// Fails with `hint` unless the file system of `directory` enforces project quotas. It may also only count them.
+/// Fails with `hint` unless the file system of `directory` enforces project quotas. It may also only count
+/// them.
 pub(super) fn check_enforced(directory: &File, hint: &'static str) -> Result<(), QuotaError> {
     let mut state = QuotaState::default();
     // SAFETY: the state has the layout that this command writes.
@@ -76,7 +77,8 @@ pub(super) fn check_enforced(directory: &File, hint: &'static str) -> Result<(),
 /// Gives an empty directory a project that has no files and no limit.
 pub(super) fn assign(directory: &File) -> io::Result<()> {
     let project = loop {
-        let (project, mut quota) = (fastrand::u32(PROJECTS), Quota::default());
+        let project = fastrand::u32(PROJECTS);
+        let mut quota = Quota::default();
         // SAFETY: the quota has the layout that this command writes.
         match unsafe { control_quota(directory, GET_QUOTA, project, &mut quota) } {
             Ok(()) if quota.used_inodes > 0 || quota.max_blocks > 0 => {}
@@ -116,7 +118,8 @@ fn read_attributes(directory: &File) -> io::Result<Attributes> {
 /// # Safety
 /// `data` must have the layout that `command` reads or writes.
 unsafe fn control_quota<T>(directory: &File, command: u32, project: u32, data: &mut T) -> io::Result<()> {
-    let (command, data) = (command << 8 | PROJECT_QUOTA, std::ptr::from_mut(data));
+    let command = command << 8 | PROJECT_QUOTA;
+    let data = std::ptr::from_mut(data);
     // SAFETY: the caller guarantees the layout, and the other arguments are plain numbers.
     check_result(unsafe {
         libc::syscall(libc::SYS_quotactl_fd, directory.as_raw_fd(), command, project, data)

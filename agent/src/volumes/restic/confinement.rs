@@ -1,8 +1,9 @@
 //! Mount namespace in which restic runs.
 //!
-//! restic walks and restores files by their paths, as root. A container can replace a directory of its volume by a link
-//! meanwhile, and whoever writes a repository chooses the links of a restore. So the kernel follows no link in the volume
-//! and the repository (`nosymfollow`), and of the node's other files, restic sees only its cache and what programs need to run.
+//! restic walks and restores files by their paths, as root. A container can replace a directory of its volume
+//! by a link meanwhile, and whoever writes a repository chooses the links of a restore. So the kernel follows
+//! no link in the volume and the repository (`nosymfollow`), and of the node's other files, restic sees only
+//! its cache and what programs need to run.
 
 use std::ffi::CString;
 use std::fs::{self, DirBuilder, File};
@@ -86,11 +87,12 @@ impl Confinement {
         path
     }
 
-    /// Makes a command run in a namespace of its own. `directory` has the data to read or to restore, and becomes the
-    /// command's working directory.
+    /// Makes a command run in a namespace of its own. `directory` has the data to read or to restore, and
+    /// becomes the command's working directory.
     pub(super) async fn confine(&self, command: &mut Command, directory: Option<&Path>) -> io::Result<()> {
         let working_dir = CString::new(directory.unwrap_or(Path::new("/")).as_os_str().as_bytes())?;
-        let (files, directory) = (self.clone(), directory.map(Path::to_owned));
+        let files = self.clone();
+        let directory = directory.map(Path::to_owned);
         let create = move || run_on_new_thread(|| files.create_namespace(directory.as_deref()));
         let namespace = tokio::task::spawn_blocking(create).await??;
         // The root directory is in memory, and restic's temporary files are large.
@@ -111,10 +113,12 @@ impl Confinement {
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
         let namespace = File::open("/proc/thread-self/ns/mnt")?;
-        let (mut copies, mut files) = (Vec::new(), Vec::new());
+        let mut copies = Vec::new();
+        let mut files = Vec::new();
         for path in self.select_readable() {
-            // Programs replace files such as /etc/group and /etc/resolv.conf at any time. The kernel then refuses to mount the
-            // old file, but it can still be read. A copied program could not start while a forked child still has it open.
+            // Programs replace files such as /etc/group and /etc/resolv.conf at any time. The kernel then
+            // refuses to mount the old file, but it can still be read. A copied program could not start while
+            // a forked child still has it open.
             if fs::metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o111 == 0) {
                 let file = if_exists(File::open(&path)).map_err(name_path(&path))?;
                 files.extend(file.map(|file| (path, file)));
@@ -129,7 +133,8 @@ impl Confinement {
             copies.push((path.to_owned(), copy_without_links(path).map_err(name_path(path))?));
         }
         copies.sort_by(|first, second| first.0.cmp(&second.0));
-        // Any directory can hold the new root. The old root ends up on top of it, and is unmounted: see pivot_root(2).
+        // Any directory can hold the new root. The old root ends up on top of it, and is unmounted: see
+        // pivot_root(2).
         mount(Some("restic"), &self.cache, Some("tmpfs"), MsFlags::empty(), Some("mode=700"))?;
         chdir(&self.cache)?;
         pivot_root(".", ".")?;
@@ -166,7 +171,8 @@ fn copy_mounts(path: &Path) -> io::Result<OwnedFd> {
     Ok(open_tree(CWD, path, flags)?)
 }
 
-/// Copies the mounts at and below a directory. In the copy, links are not followed and devices are not opened.
+/// Copies the mounts at and below a directory. In the copy, links are not followed and devices are not
+/// opened.
 fn copy_without_links(directory: &Path) -> io::Result<OwnedFd> {
     let directory = directory.canonicalize()?;
     mount(Some(&directory), &directory, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;

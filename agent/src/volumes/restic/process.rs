@@ -57,7 +57,8 @@ pub(super) struct ResticError {
 }
 
 impl ResticError {
-    /// Returns whether the storage has answered that there is no repository. Before version 0.17, restic has no exit code for that.
+    /// Returns whether the storage has answered that there is no repository. Before version 0.17, restic has
+    /// no exit code for that.
     pub(super) fn is_missing(&self) -> bool {
         // The location follows the question, and could contain any words.
         let cause = self.message.split("Is there a repository").next().unwrap_or_default().trim_end();
@@ -105,7 +106,8 @@ impl Launcher {
 
     fn add_secrets(&mut self, request: &OpenRepository, kind: &Repository) {
         let find = |purpose: &str| request.secrets.get(purpose).map(|secret| &secret[..]);
-        // restic reads the content as it does with `--password-file`, so users can open the repository with the same file.
+        // restic reads the content as it does with `--password-file`, so users can open the repository with
+        // the same file.
         let password = self.confinement.add_secret(find("password").unwrap_or_default());
         self.variables.push(("RESTIC_PASSWORD_FILE", password.into()));
         for (purpose, name) in [("access_key", "AWS_ACCESS_KEY_ID"), ("secret_key", "AWS_SECRET_ACCESS_KEY")]
@@ -137,7 +139,8 @@ impl Launcher {
             let message = format!("cannot prepare the files that restic may use: {error}");
             ResticError { code: None, output: Vec::new(), message }
         })?;
-        // The next agent deletes the copy that restic reads. If restic went on, it would store a backup without these files.
+        // The next agent deletes the copy that restic reads. If restic went on, it would store a backup
+        // without these files.
         // SAFETY: The closure makes one system call, and neither allocates nor locks.
         unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?)) };
         let name = args.first().copied().unwrap_or_default();
@@ -161,7 +164,8 @@ impl Launcher {
     }
 }
 
-/// Fails unless the directory of a repository exists. Creating it would hide that a file system is not mounted.
+/// Fails unless the directory of a repository exists. Creating it would hide that a file system is not
+/// mounted.
 async fn check_directory(path: &str) -> Result<()> {
     match tokio::time::timeout(DIRECTORY_TIMEOUT, tokio::fs::metadata(path)).await {
         Ok(Ok(metadata)) if metadata.is_dir() => Ok(()),

@@ -27,9 +27,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Runs the command `name` of restic. An error of the kind `TimedOut` means that it has made no progress.
 pub(super) async fn supervise(mut command: Command, name: &str, progress: &Progress) -> io::Result<Output> {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (id, pipes) = (child.id().unwrap_or_default(), child.stdout.take().zip(child.stderr.take()));
+    let id = child.id().unwrap_or_default();
+    let pipes = child.stdout.take().zip(child.stderr.take());
     let (mut output, mut errors) = pipes.ok_or_else(|| io::Error::other("it has no output"))?;
-    let (mut process, mut stdout, mut stderr) = (Process(Some(child)), Vec::new(), Vec::new());
+    let mut process = Process(Some(child));
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
     let limit = if matches!(name, "unlock" | "snapshots") { MAX_FIRST_SILENCE } else { MAX_SILENCE };
     let ended = async {
         tokio::try_join!(output.read_to_end(&mut stdout), errors.read_to_end(&mut stderr))?;
@@ -40,7 +43,8 @@ pub(super) async fn supervise(mut command: Command, name: &str, progress: &Progr
         () = wait_for_silence(id, limit, name, progress) => None,
     };
     let Some(status) = status else {
-        let (errors, seconds) = (String::from_utf8_lossy(&stderr), limit.as_secs());
+        let errors = String::from_utf8_lossy(&stderr);
+        let seconds = limit.as_secs();
         let message =
             format!("{errors} no progress for {seconds} s: check the disk or server of the repository");
         return Err(io::Error::new(io::ErrorKind::TimedOut, message));
@@ -52,7 +56,8 @@ pub(super) async fn supervise(mut command: Command, name: &str, progress: &Progr
 async fn wait_for_silence(id: u32, limit: Duration, name: &str, progress: &Progress) {
     // Each backup is a small file, so a list of thousands from a slow server advances in small steps.
     let min_bytes = if name == "snapshots" { MIN_WORK.bytes / 16 } else { MIN_WORK.bytes };
-    let (mut last, mut since) = (Work::default(), Instant::now());
+    let mut last = Work::default();
+    let mut since = Instant::now();
     while since.elapsed() < limit {
         sleep(INTERVAL).await;
         // Without counters, only the leader's limit for the whole job applies.
@@ -60,14 +65,15 @@ async fn wait_for_silence(id: u32, limit: Duration, name: &str, progress: &Progr
         if now
             .is_none_or(|now| now.bytes >= last.bytes + min_bytes || now.ticks >= last.ticks + MIN_WORK.ticks)
         {
-            (last, since) = (now.unwrap_or_default(), Instant::now());
+            last = now.unwrap_or_default();
+            since = Instant::now();
             progress.report_bytes(last.bytes);
         }
     }
 }
 
-/// Process that is interrupted when this is dropped. If it were killed at once, its lock would keep other nodes from deleting
-/// backups, or from making them, for 30 minutes.
+/// Process that is interrupted when this is dropped. If it were killed at once, its lock would keep other
+/// nodes from deleting backups, or from making them, for 30 minutes.
 struct Process(Option<Child>);
 
 impl Drop for Process {

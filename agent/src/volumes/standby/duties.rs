@@ -1,5 +1,5 @@
-//! Brings the data of a unit in line with its record: mounts it, moves volumes in and out, sends rounds, and puts aside what a
-//! former writer has. Each step can be repeated after an error or a crash.
+//! Brings the data of a unit in line with its record: mounts it, moves volumes in and out, sends rounds, and
+//! puts aside what a former writer has. Each step can be repeated after an error or a crash.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -97,9 +97,11 @@ impl Duties {
         &mut self,
         work: impl FnOnce(Placement<'_>) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (standbys, unit) = (self.services.standbys.clone(), self.unit.clone());
+        let standbys = self.services.standbys.clone();
+        let unit = self.unit.clone();
         run_blocking(move || {
-            let (volumes, markers) = (&standbys.volumes, &standbys.markers);
+            let volumes = &standbys.volumes;
+            let markers = &standbys.markers;
             let size_limits = &unit.read().size_limits;
             work(Placement { volumes, markers, store: &unit.store, unit: &unit.id, size_limits })
         })
@@ -128,7 +130,8 @@ impl Duties {
 
     /// Mounts an existing store, and returns the volumes that have their data in it.
     async fn mount(&mut self, record: &Arc<Record>) -> Result<Vec<String>> {
-        let (record, mut bound) = (record.clone(), self.unit.status.lock().bound.clone());
+        let record = record.clone();
+        let mut bound = self.unit.status.lock().bound.clone();
         let mounting = self.place(move |placement| {
             let contained: Vec<String> =
                 record.known.iter().filter(|name| placement.contains(name)).cloned().collect();
@@ -152,7 +155,8 @@ impl Duties {
 
     /// Mounts a store again that has become read-only. Its tasks have to end first.
     async fn remount(&mut self, record: &Record) -> Result<()> {
-        let (volumes, id) = (&self.services.standbys.volumes, &self.unit.id);
+        let volumes = &self.services.standbys.volumes;
+        let id = &self.unit.id;
         let contained = record.known.iter().filter(|name| find_unit(volumes, name).as_ref() == Some(id));
         let names: Vec<String> = contained.cloned().collect();
         let _closed = self.close(&names).await;
@@ -329,14 +333,16 @@ impl Duties {
         self.relocate(&names, begin, finish).await
     }
 
-    /// Leaves nothing in the store that this node has written, and then serves as the standby, or removes the unit.
+    /// Leaves nothing in the store that this node has written, and then serves as the standby, or removes the
+    /// unit.
     async fn step_back(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
         self.unit.status.lock().left_out.clear();
         let (own, foreign): (Vec<String>, Vec<String>) =
             contained.iter().cloned().partition(|name| record.own.contains(name));
         self.detach(own).await?;
         if !foreign.is_empty() {
-            let (_closed, record) = (self.close(&foreign).await, record.clone());
+            let _closed = self.close(&foreign).await;
+            let record = record.clone();
             self.place(move |placement| {
                 for name in &foreign {
                     if !(record.member.is_sealed() && record.volumes.contains(name)) {

@@ -1,4 +1,5 @@
-//! Sends the reports of the units to the leader, and stores its orders. A node without units calls only when it is asked to.
+//! Sends the reports of the units to the leader, and stores its orders. A node without units calls only when
+//! it is asked to.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ pub(super) async fn run(services: Arc<Services>) {
 }
 
 async fn sync(services: &Arc<Services>) -> Result<()> {
-    let (standbys, sent) = (&services.standbys, read_clock());
+    let standbys = &services.standbys;
+    let sent = read_clock();
     let channel = standbys.leader.lock().clone().context("there is no session")?;
     let units = standbys.list_units();
     let mut volumes = std::mem::take(&mut standbys.access.lock().awaited);
@@ -81,7 +83,8 @@ fn update_plain_volumes(services: &Services, asked: &BTreeSet<String>, response:
 }
 
 async fn follow(services: &Arc<Services>, message: &v1::StandbyOrder, own: &BTreeSet<&String>) -> Result<()> {
-    let (standbys, order) = (&services.standbys, StandbyOrder::try_from(message)?);
+    let standbys = &services.standbys;
+    let order = StandbyOrder::try_from(message)?;
     let unit = standbys.find(&message.unit);
     let is_new = unit.is_none();
     let unit = match unit {
@@ -127,7 +130,8 @@ fn adopt(
     if record.member.is_writer() {
         record.written_epoch = order.epoch;
     }
-    (record.was_copied, record.leftover) = (message.was_copied, None);
+    record.was_copied = message.was_copied;
+    record.leftover = None;
     record.volumes.clone_from(&message.volumes);
     record.size_limits.retain(|name, _| !message.volumes.contains(name));
     record.size_limits.extend(message.size_limits.clone());

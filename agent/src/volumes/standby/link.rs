@@ -89,7 +89,8 @@ impl WriterLink {
             Ok(link) => (link, None),
             Err(error) => {
                 let relayed = open_relay(&services.standbys, &order.unit).await.map_err(|second| {
-                    let (address, second) = (&record.address, format_error(&second));
+                    let address = &record.address;
+                    let second = format_error(&second);
                     anyhow::anyhow!(
                         "cannot reach the standby at {address} ({error}) or through the leader ({second})"
                     )
@@ -97,11 +98,13 @@ impl WriterLink {
                 (relayed, Some(Instant::now() + RELAY_TIME))
             }
         };
-        (self.target, self.expiry) = (target, expiry);
+        self.target = target;
+        self.expiry = expiry;
         Ok(self.link.insert(link))
     }
 
-    /// Closes the link. This is necessary after an error, because a late answer would look like that of the next request.
+    /// Closes the link. This is necessary after an error, because a late answer would look like that of the
+    /// next request.
     pub(super) fn close(&mut self) {
         self.link = None;
     }

@@ -1,7 +1,8 @@
 //! Moves the data of a volume into the store of a unit, and out of it. All functions block.
 //!
-//! A volume is in a unit exactly if its directory has the marker, a file with the id of the unit. Its `_data` is then only a mount
-//! point for `live/NAME`. The marker changes after the new place is durable, so a crash leaves the data in one of both places.
+//! A volume is in a unit exactly if its directory has the marker, a file with the id of the unit. Its `_data`
+//! is then only a mount point for `live/NAME`. The marker changes after the new place is durable, so a crash
+//! leaves the data in one of both places.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -29,7 +30,8 @@ const MARKER_FILE: &str = "standby-unit";
 /// Directory of a unit for data that is unfinished, or no longer needed.
 const SCRATCH_DIR: &str = "scratch";
 
-/// Returns the id of the unit that has the data of a volume. A marker that cannot be read names no existing unit.
+/// Returns the id of the unit that has the data of a volume. A marker that cannot be read names no existing
+/// unit.
 pub(crate) fn find_unit(volumes: &Path, name: &str) -> Option<String> {
     let marker = volumes.join(name).join(MARKER_FILE);
     marker.exists().then(|| fs::read_to_string(marker).unwrap_or_default())
@@ -177,7 +179,8 @@ impl Placement<'_> {
         find_unit(self.volumes, name).is_some_and(|id| id == self.unit)
     }
 
-    /// Changes the directory of a volume, unless the volume was removed meanwhile. Its name may belong to a new volume by now.
+    /// Changes the directory of a volume, unless the volume was removed meanwhile. Its name may belong to a
+    /// new volume by now.
     fn change_contained(self, name: &str, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _markers = self.markers.lock();
         if self.contains(name) { change() } else { Ok(()) }
@@ -227,7 +230,8 @@ impl Placement<'_> {
 
     /// Makes the copy the data of a volume that nothing uses.
     pub(super) fn detach(self, name: &str, copy: TreeCopy) -> io::Result<()> {
-        let (copy, data) = (copy.finish()?, self.data(name));
+        let copy = copy.finish()?;
+        let data = self.data(name);
         self.change_contained(name, || {
             unbind(&data)?;
             fs::create_dir_all(&data)?;
@@ -267,7 +271,8 @@ impl Placement<'_> {
         })
     }
 
-    /// Gives a volume of which this node was the standby its place. Other data under its name becomes a snapshot.
+    /// Gives a volume of which this node was the standby its place. Other data under its name becomes a
+    /// snapshot.
     pub(super) fn adopt(self, name: &str, snapshot: &str) -> io::Result<()> {
         match find_unit(self.volumes, name) {
             Some(id) if id == self.unit => return Ok(()),

@@ -1,4 +1,5 @@
-//! The standby's side: stores the rounds of the writer, and renews its lease. A round counts only when it is complete and durable.
+//! The standby's side: stores the rounds of the writer, and renews its lease. A round counts only when it is
+//! complete and durable.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -55,8 +56,10 @@ fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
     }
     // A dismissed standby keeps its last order, and a link keeps the unit even after its removal.
     ensure!(record.leftover.is_none() && record.member.confirms(caller), NOT_STANDBY);
-    // After a restart, this node must still know that the writer has outlived the copy. The lease cannot wait for the disk.
-    let (unit, now) = (unit.clone(), now_millis());
+    // After a restart, this node must still know that the writer has outlived the copy. The lease cannot wait
+    // for the disk.
+    let unit = unit.clone();
+    let now = now_millis();
     if record.contacted_at.is_none_or(|time| now.abs_diff(time) > STORE_INTERVAL) {
         // The next request repeats this.
         tokio::spawn(async move { drop(unit.change(|record| record.contacted_at = Some(now)).await) });
@@ -96,13 +99,16 @@ async fn store_round(
     })
     .await?;
     // The writer makes its snapshot after it has got the offer.
-    let (offered, offered_at) = (read_clock(), now_millis());
+    let offered = read_clock();
+    let offered_at = now_millis();
     send(link, Frame::Offer(base.clone().unwrap_or_default())).await?;
     let name = match unit.run_in_epoch(epoch, receive(link)).await? {
         Frame::Unchanged(_) => base.context("there is no copy yet")?,
         Frame::Begin(name) if is_snapshot_name(&name) && base.as_ref() != Some(&name) => {
             let received = receive_stream(unit, epoch, &name, link).await;
-            let (own, expected, has_failed) = (unit.clone(), name.clone(), received.is_err());
+            let own = unit.clone();
+            let expected = name.clone();
+            let has_failed = received.is_err();
             let is_complete = run_blocking(move || {
                 if has_failed {
                     // The next round, or the tasks after a failover, may need the space.
@@ -125,8 +131,9 @@ async fn store_round(
         if is_accepted
             && (is_new || record.copied_at.is_none_or(|time| offered_at.abs_diff(time) > STORE_INTERVAL))
         {
-            (record.copy, record.copied_at, record.contacted_at) =
-                (Some(name), Some(offered_at), Some(now_millis()));
+            record.copy = Some(name);
+            record.copied_at = Some(offered_at);
+            record.contacted_at = Some(now_millis());
         }
         is_accepted
     });
@@ -192,7 +199,8 @@ mod tests {
     async fn a_dismissed_standby_renews_no_lease() {
         let directory = tempfile::tempdir().unwrap();
         let unit = Arc::new(Unit::new("1-1", directory.path(), &directory.path().join("leases")));
-        let (writer, standby) = (NodeId(1), NodeId(2));
+        let writer = NodeId(1);
+        let standby = NodeId(2);
         let order = StandbyOrder { version: 1, writer, standby: Some(standby), ..StandbyOrder::default() };
         unit.change(|record| record.member.follow(standby, &order)).await.unwrap();
         confirm(&unit, writer).unwrap();

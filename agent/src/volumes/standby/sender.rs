@@ -30,7 +30,8 @@ const SIGN_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible {
     let mut link = WriterLink::default();
     loop {
-        // The time comes first. So no request to an earlier standby is later than the first round to the next standby.
+        // The time comes first. So no request to an earlier standby is later than the first round to the next
+        // standby.
         let sent = read_clock();
         let record = unit.read();
         if record.is_active_writer() && record.member.order().standby.is_some() {
@@ -72,14 +73,16 @@ struct SentSnapshot {
 }
 
 impl Rounds {
-    /// Brings the copy of the standby up to date. After a success, it has all that was written before this call.
+    /// Brings the copy of the standby up to date. After a success, it has all that was written before this
+    /// call.
     pub(super) async fn send(
         &mut self,
         services: &Services,
         unit: &Arc<Unit>,
         record: &Record,
     ) -> Result<()> {
-        let (epoch, last) = (record.member.order().epoch, self.last.take());
+        let epoch = record.member.order().epoch;
+        let last = self.last.take();
         let round = async {
             let link = self.link.open(services, record).await?;
             send_round(unit, link, epoch, last.filter(|last| last.epoch == epoch)).await
@@ -105,7 +108,8 @@ async fn send_round(
         bail!("the standby has sent an unexpected message")
     };
     let last = last.filter(|last| last.name == offer);
-    let (own, transaction) = (unit.clone(), last.as_ref().map(|last| last.transaction));
+    let own = unit.clone();
+    let transaction = last.as_ref().map(|last| last.transaction);
     let (base, has_changed) = run_blocking(move || {
         let base = Some(offer).filter(|name| own.store.has_snapshot(name));
         own.store.keep_only(base.as_deref())?;

@@ -1,8 +1,9 @@
-//! File system of a unit: btrfs in a file. Its top directory has the subvolume `live` with a directory for each volume, and
-//! read-only snapshots of it. All functions block.
+//! File system of a unit: btrfs in a file. Its top directory has the subvolume `live` with a directory for
+//! each volume, and read-only snapshots of it. All functions block.
 //!
-//! The file has no holes. If a write to a hole found the node's disk full, btrfs would get an I/O error and become read-only. So
-//! the file grows ahead of the data, and a full disk is an ordinary error of the program's write.
+//! The file has no holes. If a write to a hole found the node's disk full, btrfs would get an I/O error and
+//! become read-only. So the file grows ahead of the data, and a full disk is an ordinary error of the
+//! program's write.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
@@ -39,7 +40,8 @@ const SUBVOLUME_INODE: u64 = 256;
 const NO_TRANSACTION: &str = "999999999999999";
 
 const FIRST_SIZE: u64 = 256 << 20;
-/// Space that btrfs has not assigned to data or metadata after the file has grown: a quarter of the rest, within these limits.
+/// Space that btrfs has not assigned to data or metadata after the file has grown: a quarter of the rest,
+/// within these limits.
 const MIN_HEADROOM: u64 = 1 << 30;
 const MAX_HEADROOM: u64 = 16 << 30;
 /// The file grows by multiples of this size.
@@ -59,7 +61,8 @@ struct DeviceInfo {
 
 const DEV_INFO: libc::Ioctl = libc::_IOWR::<DeviceInfo>(0x94, 30);
 
-/// Returns whether this node can keep stores. The device files also exist while the kernel has not loaded their modules.
+/// Returns whether this node can keep stores. The device files also exist while the kernel has not loaded
+/// their modules.
 pub(crate) fn is_supported() -> bool {
     let is_writable = |path: &str| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
     is_writable("/dev/btrfs-control")
@@ -166,7 +169,8 @@ impl Store {
             return Ok(());
         }
         DirBuilder::new().recursive(true).mode(0o700).create(self.root())?;
-        let (image, root) = (self.directory.join(IMAGE_FILE), self.root().canonicalize()?);
+        let image = self.directory.join(IMAGE_FILE);
+        let root = self.root().canonicalize()?;
         if !self.exists() {
             create_image(&image)?;
         }
@@ -175,7 +179,8 @@ impl Store {
             Ok(mount.map(|mount| mount.source.into()))
         };
         if find_device()?.is_none() {
-            // The program reuses a loop device that still has the file, so two instances of btrfs never write to it.
+            // The program reuses a loop device that still has the file, so two instances of btrfs never write
+            // to it.
             run("mount", &["-t", "btrfs", "-o", MOUNT_OPTIONS], &[&image, &root])?;
         }
         let found =
@@ -282,7 +287,8 @@ impl Store {
         self.sync()
     }
 
-    /// Makes a snapshot of `live`. Returns its name, and the number of the transaction up to which it has all changes.
+    /// Makes a snapshot of `live`. Returns its name, and the number of the transaction up to which it has all
+    /// changes.
     pub(super) fn create_snapshot(&self) -> io::Result<(String, u64)> {
         let name = format!("{:032x}", fastrand::u128(..));
         let path = self.locate_snapshot(&name);
@@ -324,14 +330,16 @@ impl Store {
         }
     }
 
-    /// Returns the command that reads such a stream. Its root directory is the top of this file system, so neither paths nor
-    /// links lead out of it. Below the top, the program would keep a descriptor of a directory outside of its root.
+    /// Returns the command that reads such a stream. Its root directory is the top of this file system, so
+    /// neither paths nor links lead out of it. Below the top, the program would keep a descriptor of a
+    /// directory outside of its root.
     pub(super) fn create_receiver(&self) -> Command {
         create_command("btrfs", &["-q", "receive", "--chroot", "-e"], &[&self.root()])
     }
 }
 
-/// Returns the number of the last transaction that has changed a subvolume. The program first writes all cached changes.
+/// Returns the number of the last transaction that has changed a subvolume. The program first writes all
+/// cached changes.
 fn read_transaction(subvolume: &Path) -> io::Result<u64> {
     let output = run("btrfs", &["subvolume", "find-new"], &[subvolume, Path::new(NO_TRANSACTION)])?;
     let number = output.split_whitespace().next_back().and_then(|word| word.parse().ok());
@@ -344,7 +352,8 @@ fn create_image(image: &Path) -> io::Result<()> {
     }
     let unfinished = image.with_extension("new");
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    // If the node's own disk has btrfs, each write would need new space there. Other file systems refuse the flag.
+    // If the node's own disk has btrfs, each write would need new space there. Other file systems refuse the
+    // flag.
     let _ = ioctl_setflags(&file, IFlags::NOCOW);
     fallocate(&file, FallocateFlags::empty(), 0, FIRST_SIZE)?;
     run("mkfs.btrfs", &["--quiet", "--nodiscard"], &[&unfinished])?;

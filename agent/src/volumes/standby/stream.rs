@@ -48,7 +48,8 @@ impl<'a> StreamFilter<'a> {
 
     /// Takes the next bytes, and returns the commands that are now complete and checked.
     pub(super) fn push(&mut self, data: &[u8]) -> Result<Vec<u8>> {
-        let (mut bytes, mut checked) = (std::mem::take(&mut self.pending), 0);
+        let mut bytes = std::mem::take(&mut self.pending);
+        let mut checked = 0;
         bytes.extend_from_slice(data);
         while let Some(length) = self.check_next(&bytes[checked..])? {
             checked += length;

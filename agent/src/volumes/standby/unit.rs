@@ -56,7 +56,8 @@ pub(super) struct Record {
     pub(super) awaits_promotion: bool,
     /// Present if this node has no role in the unit any more.
     pub(super) leftover: Option<Leftover>,
-    /// Times of the copy and of the last contact with the writer, in milliseconds since 1970. They outlive a reboot.
+    /// Times of the copy and of the last contact with the writer, in milliseconds since 1970. They outlive a
+    /// reboot.
     pub(super) copied_at: Option<u64>,
     pub(super) contacted_at: Option<u64>,
 }
@@ -73,7 +74,8 @@ pub(super) struct Status {
     pub(super) observations: Observations,
     /// Volumes whose data in the store is mounted.
     pub(super) bound: BTreeSet<String>,
-    /// Volumes that could not be copied into the store. Their tasks run without a standby, rather than not at all.
+    /// Volumes that could not be copied into the store. Their tasks run without a standby, rather than not at
+    /// all.
     pub(super) left_out: BTreeSet<String>,
     /// True if the store is mounted, and has no data that this node has written.
     pub(super) can_receive: bool,
@@ -123,7 +125,8 @@ impl Unit {
         let Some(bytes) = if_exists(fs::read(unit.store.directory().join(RECORD_FILE)))? else {
             return Ok(None);
         };
-        let (record, now): (Record, _) = (serde_json::from_slice(&bytes)?, read_clock());
+        let record: Record = serde_json::from_slice(&bytes)?;
+        let now = read_clock();
         let find_age = |time: u64| now_millis().checked_sub(time).map(Duration::from_millis);
         let observations = &mut unit.status.get_mut().observations;
         if let Some(time) = record.copied_at {
@@ -157,7 +160,8 @@ impl Unit {
         let mut record = Record::clone(&before);
         let result = edit(&mut record);
         if record != *before {
-            let (directory, bytes) = (self.store.directory().to_owned(), serde_json::to_vec(&record)?);
+            let directory = self.store.directory().to_owned();
+            let bytes = serde_json::to_vec(&record)?;
             let save = move || {
                 if !directory.exists() {
                     DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
@@ -172,9 +176,11 @@ impl Unit {
         Ok(result)
     }
 
-    /// Writes the deadline that follows from the record. `granted` is the time at which a granted request was sent.
+    /// Writes the deadline that follows from the record. `granted` is the time at which a granted request was
+    /// sent.
     pub(super) fn update_lease(&self, granted: Option<Duration>) -> Result<()> {
-        let (mut lease, record) = (self.lease.lock(), self.read());
+        let mut lease = self.lease.lock();
+        let record = self.read();
         lease.granted = lease.granted.max(granted);
         let is_home =
             record.member.is_writer() && record.volumes.iter().all(|name| record.own.contains(name));
@@ -229,7 +235,8 @@ impl Unit {
 
     /// Returns the sum of the size limits of the volumes in the store, if all of them have a limit.
     pub(super) fn find_limit(&self) -> Option<u64> {
-        let (status, record) = (self.status.lock(), self.read());
+        let status = self.status.lock();
+        let record = self.read();
         let mut names =
             record.volumes.iter().chain(status.bound.iter().filter(|name| !record.volumes.contains(name)));
         names.try_fold(0, |sum: u64, name| sum.checked_add(*record.size_limits.get(name)?))
@@ -255,7 +262,8 @@ impl Unit {
     }
 
     pub(super) fn create_report(&self) -> StandbyReport {
-        let (mut status, record) = (self.status.lock(), self.read());
+        let mut status = self.status.lock();
+        let record = self.read();
         let report = Report {
             awaits_promotion: record.awaits_promotion,
             blocking_tasks: status.blocking_tasks.clone(),
@@ -284,7 +292,8 @@ impl Unit {
         }
     }
 
-    /// Deletes all that the node has of the unit, unless it has got a role again. Returns whether it has done that.
+    /// Deletes all that the node has of the unit, unless it has got a role again. Returns whether it has done
+    /// that.
     pub(super) async fn remove(self: &Arc<Self>) -> Result<bool> {
         let mut is_removed = self.is_removed.lock().await;
         if self.read().leftover.is_none() {

@@ -1,5 +1,5 @@
-//! Restores a container on its new node, and lets it run when its move is complete. The task's runner does this, so that it
-//! cleans up after a failed move as after any task that is no longer assigned.
+//! Restores a container on its new node, and lets it run when its move is complete. The task's runner does
+//! this, so that it cleans up after a failed move as after any task that is no longer assigned.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ use crate::worker::entry::Assignment;
 use crate::worker::requests::{ArrivalStep, ContainerRequest};
 use crate::worker::runner::Runner;
 
-/// File in the directory of a task with its [`SavedTask`]. It exists while the restored container stands still.
+/// File in the directory of a task with its [`SavedTask`]. It exists while the restored container stands
+/// still.
 const ARRIVAL_FILE: &str = "arrived.json";
 
 const ENDED: &str = "the move has ended";
@@ -98,13 +99,15 @@ impl Runner {
 
     /// Restores the container. Its processes stand still, and its network is blocked.
     async fn restore(&mut self, task: &TaskAssignment, directory: PathBuf) -> Result<()> {
-        let (worker, id) = (self.worker.clone(), self.id);
+        let worker = self.worker.clone();
+        let id = self.id;
         let saved: SavedTask = read_json(&directory.join(SAVED_TASK))?;
         // `changes` are the settings that a user has changed since the creation (`docker update`).
         let task = saved.record.as_ref().map_or_else(|| task.clone(), |record| record.changes.apply(task));
         let spec = task.container.as_ref().map_err(Clone::clone)?;
         let image = worker.load_container_image(id, spec).await?;
-        let (rootfs, files) = (worker.components.images.prepare(id, &image, None).await?, directory.clone());
+        let rootfs = worker.components.images.prepare(id, &image, None).await?;
+        let files = directory.clone();
         let loaded = run_blocking(move || load_changed_files(&files, &rootfs)).await;
         loaded.context("cannot apply its changed files")?;
         // The volumes of a cancelled move are deleted, and would be created again.
@@ -124,27 +127,28 @@ impl Runner {
         write_json(&self.arrival_file(), &saved)?;
         worker.volume_users.mark_used(id);
 
-        let (network, checkpoints) = (worker.moving_network()?, worker.checkpoints()?);
+        let network = worker.moving_network()?;
+        let checkpoints = worker.checkpoints()?;
         self.should_run().then_some(()).context(ENDED)?;
         network.lend_addresses(id, &saved.addresses, true).await?;
-        // Connections are added only when the move is complete. A node that cannot do that has to refuse it now.
+        // Connections are added only when the move is complete. A node that cannot do that has to refuse it
+        // now.
         let check_tracking = async {
-            match saved.connections.is_empty() {
-                true => Ok(()),
-                false => network.list_connections(id).await.map(drop),
-            }
+            if saved.connections.is_empty() { Ok(()) } else { network.list_connections(id).await.map(drop) }
         };
         let (started, checked) = tokio::join!(
             checkpoints
                 .restore(prepared.create_request(), Restore { directory, moved: Some(saved.started_at) }),
             check_tracking
         );
-        (self.started, self.prepared) = (Some(started?), Some(prepared));
-        (self.observed.container, self.observed.is_prepared) = (ObservedContainer::Running, true);
+        self.started = Some(started?);
+        self.prepared = Some(prepared);
+        self.observed.container = ObservedContainer::Running;
+        self.observed.is_prepared = true;
         self.never_started = false;
         checked.and(network.lend_addresses(id, &saved.addresses, false).await)?;
-        // Should the machine restart, the next agent must know that the program has run. The controllers ignore this status
-        // until the move is complete.
+        // Should the machine restart, the next agent must know that the program has run. The controllers
+        // ignore this status until the move is complete.
         self.report_arrival(saved);
         Ok(worker.components.store.flush().await?)
     }
@@ -162,11 +166,14 @@ impl Runner {
         self.set_status(Status { at, pid, ports, addresses, ..Status::new(TaskState::Running, "") });
     }
 
-    /// Lets the restored container run, and reports it. Repeats that after an error or a restart of the agent.
+    /// Lets the restored container run, and reports it. Repeats that after an error or a restart of the
+    /// agent.
     async fn release_arrived(&mut self) {
-        let (worker, id) = (self.worker.clone(), self.id);
+        let worker = self.worker.clone();
+        let id = self.id;
         let release = async {
-            let (network, saved) = (worker.moving_network()?, read_json::<SavedTask>(&self.arrival_file())?);
+            let network = worker.moving_network()?;
+            let saved = read_json::<SavedTask>(&self.arrival_file())?;
             let (routed, translated) =
                 tokio::join!(network.claim_routes(id), network.add_connections(id, &saved.connections));
             // There is no way back, so the container has to run even without them.

@@ -1,4 +1,5 @@
-//! Checkpoints that users make of standalone containers (`docker checkpoint`). They are deleted with the container.
+//! Checkpoints that users make of standalone containers (`docker checkpoint`). They are deleted with the
+//! container.
 
 use std::fs;
 use std::path::PathBuf;
@@ -41,7 +42,8 @@ impl Worker {
         name: String,
         exits: bool,
     ) -> Result<()> {
-        let (worker, claim) = (self.clone(), self.claim_for_move(task).await?);
+        let worker = self.clone();
+        let claim = self.claim_for_move(task).await?;
         // The container must continue also if the user disconnects.
         let creating = tokio::spawn(async move {
             let saved = worker.save_checkpoint(task, &name, exits).await;
@@ -52,16 +54,16 @@ impl Worker {
     }
 
     async fn save_checkpoint(&self, task: TaskId, name: &str, exits: bool) -> Result<()> {
-        let (assigned, id) =
-            (self.assignment(task).context("the container has been removed")?, task.to_string());
+        let assigned = self.assignment(task).context("the container has been removed")?;
+        let id = task.to_string();
         let spec = assigned.container.as_ref().map_err(Clone::clone)?;
         if let Some(reason) = spec.find_checkpoint_obstacle() {
             bail!("the container cannot be saved: {reason}");
         }
         let checkpoints = self.checkpoints()?;
         checkpoints.check_support(spec.runtime.as_deref(), None).await?;
-        let (incomplete, complete) =
-            (self.checkpoints_dir(task).join(INCOMPLETE), self.checkpoints_dir(task).join(name));
+        let incomplete = self.checkpoints_dir(task).join(INCOMPLETE);
+        let complete = self.checkpoints_dir(task).join(name);
         let memory = self.components.runtime.stats(&id).await?.memory;
         remove_dir(&incomplete)?;
         create_checkpoint_dir(&incomplete, memory)?;
@@ -89,8 +91,8 @@ impl Worker {
 
     pub(crate) async fn remove_checkpoint(self: &Arc<Self>, task: TaskId, name: &str) -> Result<()> {
         let _claim = self.claim_for_move(task).await?;
-        let (incomplete, complete) =
-            (self.checkpoints_dir(task).join(INCOMPLETE), self.checkpoints_dir(task).join(name));
+        let incomplete = self.checkpoints_dir(task).join(INCOMPLETE);
+        let complete = self.checkpoints_dir(task).join(name);
         let remove = move || {
             remove_dir(&incomplete)?;
             fs::rename(complete, &incomplete)?;

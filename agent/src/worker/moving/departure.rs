@@ -54,17 +54,19 @@ impl Worker {
 
     /// Fails while nobody may change a container.
     pub(crate) fn check_not_held(&self, task: TaskId) -> Result<(), RuntimeError> {
-        match self.is_held(task) {
-            true => Err(RuntimeError::Runtime("it is being moved or saved; try again".to_owned())),
-            false => Ok(()),
+        if self.is_held(task) {
+            Err(RuntimeError::Runtime("it is being moved or saved; try again".to_owned()))
+        } else {
+            Ok(())
         }
     }
 
-    /// Pauses a container at a moment when all its processes descend from the first one. CRIU cannot save others. The caller has
-    /// to call [`Worker::end_hold`], also after an error.
+    /// Pauses a container at a moment when all its processes descend from the first one. CRIU cannot save
+    /// others. The caller has to call [`Worker::end_hold`], also after an error.
     pub(super) async fn hold(&self, task: TaskId, number: Option<u64>) -> Result<()> {
-        let (runtime, id, deadline) =
-            (&self.components.runtime, task.to_string(), Instant::now() + COMMANDS_TIMEOUT);
+        let runtime = &self.components.runtime;
+        let id = task.to_string();
+        let deadline = Instant::now() + COMMANDS_TIMEOUT;
         let container = runtime.inspect(&id).await?;
         ensure!(!container.paused, "the container is paused");
         write_json(&self.hold_file(task), &HoldRecord { number, ..HoldRecord::default() })?;
@@ -94,16 +96,19 @@ impl Worker {
 
     /// Fails if a held container may have run since its hold began: a request to stop it resumes it.
     pub(super) async fn check_still_held(&self, task: TaskId) -> Result<()> {
-        let (runtime, id) = (&self.components.runtime, task.to_string());
-        match runtime.inspect(&id).await.is_ok_and(|container| container.paused)
+        let runtime = &self.components.runtime;
+        let id = task.to_string();
+        if runtime.inspect(&id).await.is_ok_and(|container| container.paused)
             && runtime.stop_request(&id).is_none()
         {
-            true => Ok(()),
-            false => bail!("the container was stopped"),
+            Ok(())
+        } else {
+            bail!("the container was stopped")
         }
     }
 
-    /// Saves what another node needs for checking that it can restore a container. The container keeps running.
+    /// Saves what another node needs for checking that it can restore a container. The container keeps
+    /// running.
     pub(super) async fn save_requirements(&self, task: TaskId, directory: &Path) -> Result<()> {
         parts::create_private_dir(directory)?;
         self.checkpoints()?.describe_node(directory).await?;
@@ -113,9 +118,11 @@ impl Worker {
         )
     }
 
-    /// Saves the processes of a held container in the new directory `directory`, and blocks its network for that.
+    /// Saves the processes of a held container in the new directory `directory`, and blocks its network for
+    /// that.
     pub(super) async fn save_for_move(&self, task: TaskId, directory: &Path) -> Result<()> {
-        let (network, id) = (self.moving_network()?, task.to_string());
+        let network = self.moving_network()?;
+        let id = task.to_string();
         let memory = self.components.runtime.stats(&id).await?.memory;
         parts::create_checkpoint_dir(directory, memory)?;
         network.set_blocked(task, true).await?;
@@ -126,8 +133,8 @@ impl Worker {
     }
 
     async fn describe_for_move(&self, task: TaskId) -> Result<SavedTask> {
-        let (network, mut hold): (_, HoldRecord) =
-            (self.moving_network()?, read_json(&self.hold_file(task))?);
+        let network = self.moving_network()?;
+        let mut hold: HoldRecord = read_json(&self.hold_file(task))?;
         hold.connections = network.list_connections(task).await?;
         if hold.number.is_some() {
             // If a server is on this node, these entries would translate its answers a second time.
@@ -154,8 +161,8 @@ impl Worker {
         saved.context("cannot save its changed files")
     }
 
-    /// Lets a held container continue, unless its move is complete. Waits for the end of that move, however long it takes: the
-    /// container may run on the other node.
+    /// Lets a held container continue, unless its move is complete. Waits for the end of that move, however
+    /// long it takes: the container may run on the other node.
     pub(super) async fn end_hold(&self, task: TaskId) {
         let Ok(hold) = read_json::<HoldRecord>(&self.hold_file(task)) else { return };
         let stays = || match self.assignment(task) {
@@ -164,7 +171,8 @@ impl Worker {
                 .as_ref()
                 .is_none_or(|moving| Some(moving.number) != hold.number)
                 .then_some(true),
-            // The runner kills the container, unless this agent has lost its database and knows no assignment yet.
+            // The runner kills the container, unless this agent has lost its database and knows no assignment
+            // yet.
             None => (self.generation() != Generation::default()).then_some(false),
         };
         if !self.wait_until(stays).await {

@@ -54,7 +54,9 @@ impl Worker {
         let task: TaskId = request.task.parse()?;
         let claim = self.claim_for_move(task).await?;
         self.check_can_move(task, request.arriving).await?;
-        let (worker, sender, parts) = (self.clone(), sender.clone(), Arc::default());
+        let worker = self.clone();
+        let sender = sender.clone();
+        let parts = Arc::default();
         let mut job = Job {
             worker,
             task,
@@ -137,7 +139,9 @@ impl Job {
 
     /// Returns the size of a part that is selected on the old node.
     async fn take_move_step(&mut self, step: MoveStep) -> Result<u64> {
-        let (worker, task, start) = (self.worker.clone(), self.task, Instant::now());
+        let worker = self.worker.clone();
+        let task = self.task;
+        let start = Instant::now();
         let name = format!("{step:?}");
         match step {
             MoveStep::Select(part) => {
@@ -184,7 +188,8 @@ impl Job {
         Ok(0)
     }
 
-    /// Writes the selected part to the disk. For the first checkpoint, this is the last step before the pause.
+    /// Writes the selected part to the disk. For the first checkpoint, this is the last step before the
+    /// pause.
     async fn sync_part(&mut self) -> Result<()> {
         let size = self.parts.lock().first_checkpoint_size.take();
         let warm = run_blocking(move || size.map(WarmMemory::allocate).transpose());
@@ -195,8 +200,8 @@ impl Job {
     }
 
     async fn save_last(&mut self) -> Result<()> {
-        let (first, last) =
-            (self.first.clone().ok_or_else(unknown_step)?, self.find_part(TaskPart::LastCheckpoint));
+        let first = self.first.clone().ok_or_else(unknown_step)?;
+        let last = self.find_part(TaskPart::LastCheckpoint);
         let full = last.with_file_name(FULL_CHECKPOINT);
         let streams = create_private_dir(&last)
             .and_then(|()| create_private_dir(&full))

@@ -1,8 +1,8 @@
-//! Receives the memory of the last checkpoint through pipes, and stores only the pages that the first checkpoint lacks. Writing
-//! all of them to a file would take most of the container's pause.
+//! Receives the memory of the last checkpoint through pipes, and stores only the pages that the first
+//! checkpoint lacks. Writing all of them to a file would take most of the container's pause.
 //!
-//! CRIU writes the addresses of the pages only at the end. So a page is recognised by its content: it is usually the one after
-//! the previous page's in the first checkpoint.
+//! CRIU writes the addresses of the pages only at the end. So a page is recognised by its content: it is
+//! usually the one after the previous page's in the first checkpoint.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
@@ -58,7 +58,8 @@ impl PageFile {
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
-        // SAFETY: the range is mapped as long as `self` lives, and the file is in a directory of the agent and complete.
+        // SAFETY: the range is mapped as long as `self` lives, and the file is in a directory of the agent
+        // and complete.
         unsafe { std::slice::from_raw_parts(self.address as *const u8, self.length) }
     }
 }
@@ -91,7 +92,9 @@ pub(super) struct Streams {
 impl FirstPages {
     /// Reads the checkpoint in `directory`. Blocks.
     pub(super) fn read(directory: &Path) -> io::Result<Arc<Self>> {
-        let (mut files, mut offsets, page_size) = (BTreeMap::new(), BTreeMap::new(), page_size());
+        let mut files = BTreeMap::new();
+        let mut offsets = BTreeMap::new();
+        let page_size = page_size();
         for entry in fs::read_dir(directory)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if name.starts_with("pages-") {
@@ -119,7 +122,9 @@ impl FirstPages {
             let writer = File::options().read(true).write(true).open(&path)?;
             // A smaller pipe is only slower.
             let _ = fcntl(&writer, FcntlArg::F_SETPIPE_SZ(PIPE_SIZE));
-            let (first, file, mut pipe) = (self.clone(), name.clone(), File::open(&path)?);
+            let first = self.clone();
+            let file = name.clone();
+            let mut pipe = File::open(&path)?;
             let new_pages = tempfile::tempfile_in(directory)?;
             let receive = move || {
                 let received = first.receive(&file, &mut pipe, &new_pages);
@@ -138,17 +143,23 @@ impl FirstPages {
     fn receive(&self, name: &str, pipe: &mut File, new_pages: &File) -> io::Result<Pages> {
         let (first, offsets) =
             self.files.get(name).zip(self.offsets.get(name)).ok_or(io::ErrorKind::NotFound)?;
-        let (old, page_size, mut new) = (first.bytes(), page_size(), BufWriter::new(new_pages));
-        // Runs of pages: whether they are in the first checkpoint, and their range in that file or in `new_pages`.
+        let old = first.bytes();
+        let page_size = page_size();
+        let mut new = BufWriter::new(new_pages);
+        // Runs of pages: whether they are in the first checkpoint, and their range in that file or in
+        // `new_pages`.
         let mut runs: Vec<(bool, std::ops::Range<usize>)> = Vec::new();
-        let (mut chunk, mut expected, mut stored) = (Vec::with_capacity(CHUNK_PAGES * page_size), 0, 0);
+        let mut chunk = Vec::with_capacity(CHUNK_PAGES * page_size);
+        let mut expected = 0;
+        let mut stored = 0;
         while pipe.take((CHUNK_PAGES * page_size) as u64).read_to_end(&mut chunk)? > 0 {
             let is_at = |offset: usize, pages: &[u8]| old.get(offset..offset + pages.len()) == Some(pages);
             let is_same = is_at(expected, &chunk);
             for pages in chunk.chunks(if is_same { chunk.len() } else { page_size }) {
-                let found = match is_same || is_at(expected, pages) {
-                    true => Some(expected),
-                    false => offsets.get(&blake3::hash(pages)).copied(),
+                let found = if is_same || is_at(expected, pages) {
+                    Some(expected)
+                } else {
+                    offsets.get(&blake3::hash(pages)).copied()
                 };
                 let start = found.unwrap_or(stored);
                 if found.is_none() {
@@ -182,7 +193,8 @@ impl Streams {
     }
 }
 
-/// Removes the pipes that a killed agent has left. CRIU may wait for a reader of one, and keeps the container paused meanwhile.
+/// Removes the pipes that a killed agent has left. CRIU may wait for a reader of one, and keeps the container
+/// paused meanwhile.
 pub(super) fn close_leftovers(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_fifo()) {

@@ -1,9 +1,10 @@
 //! Makes a checkpoint incremental: omits the memory pages that an earlier checkpoint has too, so that little
 //! is copied while the container is paused.
 //!
-//! CRIU can do that itself only if the kernel tracks changed pages, which many kernels do not. So the pages are compared, and the
-//! result is written in CRIU's format for such checkpoints. Each address space has a file `pagemap-*.img`: two magic numbers, and
-//! then messages, each after its length. The first one names the file `pages-*.img`. The others list the ranges in that file.
+//! CRIU can do that itself only if the kernel tracks changed pages, which many kernels do not. So the pages
+//! are compared, and the result is written in CRIU's format for such checkpoints. Each address space has a
+//! file `pagemap-*.img`: two magic numbers, and then messages, each after its length. The first one names the
+//! file `pages-*.img`. The others list the ranges in that file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -100,9 +101,10 @@ fn unknown_format_error() -> io::Error {
 
 impl PageMap {
     fn read(path: &Path) -> io::Result<Self> {
-        let (bytes, page_size) = (fs::read(path)?, page_size());
-        let (mut rest, mut messages) =
-            (bytes.strip_prefix(&MAGIC).ok_or_else(unknown_format_error)?, Vec::new());
+        let bytes = fs::read(path)?;
+        let page_size = page_size();
+        let mut rest = bytes.strip_prefix(&MAGIC).ok_or_else(unknown_format_error)?;
+        let mut messages = Vec::new();
         while let Some((length, after)) = rest.split_first_chunk() {
             let message;
             (message, rest) = after
@@ -128,7 +130,8 @@ impl PageMap {
         format!("pages-{}.img", self.head.pages_id)
     }
 
-    /// Returns the offset of the page at `address` if it was saved, and for how many bytes from there on the answer is the same.
+    /// Returns the offset of the page at `address` if it was saved, and for how many bytes from there on the
+    /// answer is the same.
     fn locate(&self, address: u64, page_size: u64) -> (Option<u64>, u64) {
         let end = |entry: &Entry| entry.address + entry.count_pages() * page_size;
         match self.ranges.get(self.ranges.partition_point(|(entry, _)| end(entry) <= address)) {
@@ -151,10 +154,13 @@ impl PageMap {
             return Err(unknown_format_error());
         }
         let mut runs = pages.iter().filter_map(|(file, run)| file.bytes().get(run.clone()));
-        let (page_size, mut entries, mut run) = (page_size(), Vec::new(), &[][..]);
+        let page_size = page_size();
+        let mut entries = Vec::new();
+        let mut run = &[][..];
         for (range, _) in &self.ranges {
             // Ranges are not joined, because they may belong to different mappings.
-            let (mut address, first_entry) = (range.address, entries.len());
+            let mut address = range.address;
+            let first_entry = entries.len();
             let end = address + range.count_pages() * page_size;
             while address < end {
                 if run.is_empty() {
@@ -175,8 +181,8 @@ impl PageMap {
                     if !is_same {
                         out.write_all(new)?;
                     }
-                    let (flags, can_extend) =
-                        (if is_same { Some(IN_PARENT) } else { range.flags }, entries.len() > first_entry);
+                    let flags = if is_same { Some(IN_PARENT) } else { range.flags };
+                    let can_extend = entries.len() > first_entry;
                     add_pages(&mut entries, can_extend, address, new.len() as u64 / page_size, flags);
                     address += new.len() as u64;
                 }
@@ -210,7 +216,8 @@ mod tests {
 
     /// Writes a checkpoint with the given content of each page, by the page's number.
     fn write(directory: &Path, memory: &BTreeMap<u64, u8>) {
-        let (mut entries, mut pages) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut pages = Vec::new();
         for (number, value) in memory {
             let can_extend = memory.contains_key(&(number - 1));
             add_pages(&mut entries, can_extend, number * page_size(), 1, Some(PRESENT));
@@ -241,11 +248,12 @@ mod tests {
             assert_eq!(streamed.is_empty(), rarity == 2);
             omit_unchanged(&full, streamed, &first, &last).unwrap();
 
-            let (map, pages) =
-                (fs::read(last.join(NAME)).unwrap(), fs::read(last.join("pages-1.img")).unwrap());
+            let map = fs::read(last.join(NAME)).unwrap();
+            let pages = fs::read(last.join("pages-1.img")).unwrap();
             // The head has 2 bytes.
-            let (mut rest, mut pages, mut restored) =
-                (&map[MAGIC.len() + 6..], pages.chunks(page_size() as usize), BTreeMap::new());
+            let mut rest = &map[MAGIC.len() + 6..];
+            let mut pages = pages.chunks(page_size() as usize);
+            let mut restored = BTreeMap::new();
             while let Some((length, tail)) = rest.split_first_chunk() {
                 let message;
                 (message, rest) = tail.split_at(u32::from_ne_bytes(*length) as usize);

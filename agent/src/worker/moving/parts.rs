@@ -30,7 +30,8 @@ pub(super) struct Parts {
     directory: PathBuf,
     scanners: BTreeMap<TaskPart, Scanner>,
     replicas: BTreeMap<TaskPart, Replica>,
-    /// On the new node: the size of the first checkpoint in bytes, from the start of its copy until it is taken.
+    /// On the new node: the size of the first checkpoint in bytes, from the start of its copy until it is
+    /// taken.
     pub(super) first_checkpoint_size: Option<u64>,
 }
 
@@ -49,7 +50,8 @@ impl Worker {
 
 impl Parts {
     pub(super) fn select(&mut self, part: TaskPart, directory: PathBuf) {
-        (self.selected, self.directory) = (part, directory);
+        self.selected = part;
+        self.directory = directory;
     }
 
     /// Starts to scan the selected part, and returns its size. Returns 0 for a part that is scanned already.

@@ -6,7 +6,8 @@ use std::io;
 
 use super::page_stream::page_size;
 
-/// Number of bytes that are prepared at a time. The kernel can take all others back, so they cause no lack of memory.
+/// Number of bytes that are prepared at a time. The kernel can take all others back, so they cause no lack of
+/// memory.
 const CHUNK_SIZE: usize = 16 << 20;
 
 /// Pages that were used once. They are freed when this is dropped.
@@ -21,7 +22,8 @@ impl WarmMemory {
         let length =
             usize::try_from(bytes.max(1)).ok().and_then(|bytes| bytes.checked_next_multiple_of(CHUNK_SIZE));
         let length = length.ok_or(io::ErrorKind::OutOfMemory)?;
-        let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: the kernel chooses an unused address.
         let start = unsafe { libc::mmap(std::ptr::null_mut(), length, access, flags, -1, 0) };
         if start == libc::MAP_FAILED {

@@ -1,6 +1,6 @@
-//! Links between containers on this node: `docker run --link` adds names of other containers to `/etc/hosts`, with
-//! their current addresses. The Docker API stores links as extra hosts with the special addresses `task:ID` and
-//! `name:NAME`.
+//! Links between containers on this node: `docker run --link` adds names of other containers to `/etc/hosts`,
+//! with their current addresses. The Docker API stores links as extra hosts with the special addresses
+//! `task:ID` and `name:NAME`.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -22,8 +22,8 @@ const NAME_PREFIX: &str = "name:";
 const MAX_HOSTS_BYTES: u64 = 1 << 20;
 
 impl Worker {
-    /// Replaces linked tasks in a container's extra hosts by their addresses. Omits links to names, which the DNS server
-    /// resolves. `attached` has the container's own networks.
+    /// Replaces linked tasks in a container's extra hosts by their addresses. Omits links to names, which the
+    /// DNS server resolves. `attached` has the container's own networks.
     ///
     /// # Errors
     /// If a linked task does not run. The container is not started then; a later start may succeed.
@@ -42,7 +42,8 @@ impl Worker {
         hosts.iter().filter(|(_, address)| !address.starts_with(NAME_PREFIX)).map(resolve).collect()
     }
 
-    /// Returns the address of a running task in a network that `attached` has too, or else in the node's network.
+    /// Returns the address of a running task in a network that `attached` has too, or else in the node's
+    /// network.
     fn linked_address(&self, linked: TaskId, attached: Option<&Attachment>) -> Option<Ipv4Addr> {
         // A container that does not run has no address.
         self.first_process(linked)?;
@@ -53,8 +54,8 @@ impl Worker {
         Some(shared.map_or(linked_attachment.address, |(_, address)| address))
     }
 
-    /// Writes the new address of a container that was started into the hosts files of running containers with links to
-    /// it.
+    /// Writes the new address of a container that was started into the hosts files of running containers with
+    /// links to it.
     pub(in crate::worker) fn update_links(&self, linked: TaskId) {
         for task in self.assignments() {
             let Ok(spec) = &task.container else { continue };
@@ -65,8 +66,8 @@ impl Worker {
             }
             let attached = self.find_attachment(task.id);
             let Some(address) = self.linked_address(linked, attached.as_ref()) else { continue };
-            // The inner closure gets all names of a line as one text. The line of a link has a single name, so it can be
-            // compared.
+            // The inner closure gets all names of a line as one text. The line of a link has a single name,
+            // so it can be compared.
             self.change_hosts_file(task.id, |text| {
                 spec::replace_host_address(text, address, |name| names.contains(&name))
             });

@@ -1,5 +1,5 @@
-//! Limits how many tasks are started or cleaned up at the same time. A slow task delays the others only for a limited
-//! time.
+//! Limits how many tasks are started or cleaned up at the same time. A slow task delays the others only for a
+//! limited time.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -24,8 +24,8 @@ use crate::worker::{PreparedContainer, Worker};
 
 const SHM_PATH: &str = "/dev/shm";
 
-/// Namespaces that a container is about to join. Their files are kept open, so that the paths for the runtime cannot
-/// refer to other namespaces later.
+/// Namespaces that a container is about to join. Their files are kept open, so that the paths for the runtime
+/// cannot refer to other namespaces later.
 #[derive(Default)]
 pub(in crate::worker) struct OpenNamespaces(Vec<File>);
 
@@ -40,8 +40,8 @@ impl OpenNamespaces {
 }
 
 impl Runner {
-    /// Waits until the tasks run whose namespaces the container uses, and adds these namespaces to its spec. Returns
-    /// `None` if the task should stop.
+    /// Waits until the tasks run whose namespaces the container uses, and adds these namespaces to its spec.
+    /// Returns `None` if the task should stop.
     pub(in crate::worker) async fn join_namespaces(
         &mut self,
         task: &TaskAssignment,
@@ -78,15 +78,16 @@ impl Runner {
         Some(Ok(namespaces))
     }
 
-    /// Waits until a task's container runs, and returns the id of its first process. Returns `None` if this runner's
-    /// task should stop.
+    /// Waits until a task's container runs, and returns the id of its first process. Returns `None` if this
+    /// runner's task should stop.
     async fn wait_for_namespace_owner(&mut self, owner: TaskId, service: &str) -> Option<i32> {
         let worker = self.worker.clone();
         let find_pid = || worker.first_process(owner);
         if let Some(pid) = find_pid() {
             return Some(pid);
         }
-        // Release the permit, so that other tasks can start meanwhile. This task then starts without a permit.
+        // Release the permit, so that other tasks can start meanwhile. This task then starts without a
+        // permit.
         self.permit = None;
         let text = format!("waiting for {service} (task {owner}) to run, to use its namespaces");
         self.set_status(Status::new(self.observed.state.unwrap_or(TaskState::Ready), text));
@@ -98,8 +99,8 @@ impl Runner {
         }
     }
 
-    /// Adds the namespaces that the container uses from the task `owner` of `service`. `pid` is the first process of
-    /// that task's container.
+    /// Adds the namespaces that the container uses from the task `owner` of `service`. `pid` is the first
+    /// process of that task's container.
     async fn join(
         &mut self,
         task: &TaskAssignment,
@@ -118,8 +119,8 @@ impl Runner {
             container.network = match &owner_container {
                 // Settings for networks of containers must not be applied to the node.
                 Some(ContainerSpec { network: Network::Host, .. }) => Network::Host,
-                // This path stays valid while the other task exists, and can be used by later commands in this
-                // container.
+                // This path stays valid while the other task exists, and can be used by later commands in
+                // this container.
                 Some(ContainerSpec { network: Network::Path(path), .. }) => Network::Path(path.clone()),
                 _ => Network::Path(namespaces.open(pid, "net")?),
             };
@@ -150,8 +151,8 @@ impl Worker {
     }
 }
 
-/// Gives a container the host names and name servers of the container whose network namespace it uses. With `is_named`,
-/// the container keeps its own host name.
+/// Gives a container the host names and name servers of the container whose network namespace it uses. With
+/// `is_named`, the container keeps its own host name.
 fn use_names_of(container: &mut ContainerSpec, owner: Option<ContainerSpec>, is_named: bool) {
     let Some(owner) = owner else { return };
     container.hosts_file = owner.hosts_file;
@@ -179,8 +180,8 @@ fn mount_shm(pid: i32, mount_point: &Path) -> io::Result<()> {
     Ok(move_mount(&tree, "", CWD, mount_point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }
 
-/// Opens the mount at `/dev/shm`. Anything else at this path was put there by the container. A link could lead to its `/proc`,
-/// whose copy would lack the mounts that protect the kernel's settings.
+/// Opens the mount at `/dev/shm`. Anything else at this path was put there by the container. A link could
+/// lead to its `/proc`, whose copy would lack the mounts that protect the kernel's settings.
 fn open_shm() -> io::Result<OwnedFd> {
     let no_mount = || io::Error::other("it has no shared memory: remove `ipc: none` from that service");
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

@@ -1,11 +1,11 @@
 //! Stops the containers when the machine shuts down. Services stop before the services that they depend on.
 //!
-//! The node reports the shutdown, and the controllers replace its tasks. As on a drained node, they ask each task to stop
-//! when its turn has come, and some only when their successors run. The agent itself stops what is left after half of the
-//! time, or at once without controllers.
+//! The node reports the shutdown, and the controllers replace its tasks. As on a drained node, they ask each
+//! task to stop when its turn has come, and some only when their successors run. The agent itself stops what
+//! is left after half of the time, or at once without controllers.
 //!
-//! [`Worker::shut_down`] tells the runners of the tasks by `stop_later` when to stop: the value is `None` before the
-//! shutdown, and then contains the tasks that have to wait for others.
+//! [`Worker::shut_down`] tells the runners of the tasks by `stop_later` when to stop: the value is `None`
+//! before the shutdown, and then contains the tasks that have to wait for others.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -26,8 +26,8 @@ const RELEASE_DIVISOR: u32 = 2;
 /// Divisor of the shutdown time that gives its last part, in which the remaining containers are killed and
 /// their ends are reported.
 const KILL_DIVISOR: u32 = 20;
-/// Status message of a task that the agent has stopped because the machine shuts down. The task counts as failed, whatever
-/// its exit code, as it should have continued to run.
+/// Status message of a task that the agent has stopped because the machine shuts down. The task counts as
+/// failed, whatever its exit code, as it should have continued to run.
 pub(in crate::worker) const SHUTDOWN_REASON: &str = "the node was shut down";
 
 /// A running task, with the properties that determine the order of the stops.
@@ -39,8 +39,8 @@ struct RunningTask {
 }
 
 impl Worker {
-    /// Stops all containers, and starts no others. Each group of containers gets an equal part of the remaining time,
-    /// however long the previous groups took.
+    /// Stops all containers, and starts no others. Each group of containers gets an equal part of the
+    /// remaining time, however long the previous groups took.
     pub async fn shut_down(&self, time: Duration) {
         let deadline = Instant::now() + time;
         let kill_time = deadline - time / KILL_DIVISOR;
@@ -99,8 +99,8 @@ impl Worker {
         }
     }
 
-    /// Waits until the controllers have stopped all tasks that they can move. Returns early when there is no session, or if
-    /// the controllers do not stop the tasks of nodes that shut down.
+    /// Waits until the controllers have stopped all tasks that they can move. Returns early when there is no
+    /// session, or if the controllers do not stop the tasks of nodes that shut down.
     async fn wait_for_release(&self, time: Duration) {
         let all_stopped =
             self.wait_until(|| self.running_tasks().iter().all(|task| task.is_standalone).then_some(()));
@@ -141,8 +141,8 @@ impl Worker {
     }
 }
 
-/// Groups tasks that can stop at the same time. A group contains no service on which a service of a later group
-/// depends.
+/// Groups tasks that can stop at the same time. A group contains no service on which a service of a later
+/// group depends.
 fn group_by_dependency(mut running_tasks: Vec<RunningTask>) -> Vec<Vec<TaskId>> {
     let mut groups = Vec::new();
     while !running_tasks.is_empty() {

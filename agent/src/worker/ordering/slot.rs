@@ -1,5 +1,6 @@
-//! Ensures one writer per slot: a task that writes to volumes starts only after all processes of the slot's previous
-//! task have ended. Controllers ensure this too, but only the node knows which processes are still running.
+//! Ensures one writer per slot: a task that writes to volumes starts only after all processes of the slot's
+//! previous task have ended. Controllers ensure this too, but only the node knows which processes are still
+//! running.
 
 use std::pin::pin;
 
@@ -12,8 +13,9 @@ use crate::worker::runner::Runner;
 use crate::worker::slot_writer::SlotWriter;
 
 impl Worker {
-    /// Gives a task its slot. Fails with the id and name of another task of the slot that may still have processes. It
-    /// does not matter whether that task should stop: a slot has one writer, whatever a controller assigns.
+    /// Gives a task its slot. Fails with the id and name of another task of the slot that may still have
+    /// processes. It does not matter whether that task should stop: a slot has one writer, whatever a
+    /// controller assigns.
     fn try_claim_slot(&self, task: TaskId, writer: &SlotWriter) -> Result<(), (TaskId, String)> {
         let mut tasks = self.tasks.lock();
         let previous = tasks.iter().find_map(|(id, entry)| {
@@ -39,8 +41,8 @@ impl Worker {
 }
 
 impl Runner {
-    /// Waits until the task may write to its volumes. Returns true at once if it already has its slot or needs none, and
-    /// false if it has to stop before it gets the slot.
+    /// Waits until the task may write to its volumes. Returns true at once if it already has its slot or
+    /// needs none, and false if it has to stop before it gets the slot.
     pub(in crate::worker) async fn claim_slot(&mut self, task: &TaskAssignment) -> bool {
         let Some(writer) = SlotWriter::of(task) else { return true };
         let worker = self.worker.clone();
@@ -59,7 +61,8 @@ impl Runner {
                 text = format!("{text} ({reason})");
             }
             if text != last_text {
-                // The permit limits how many tasks start at the same time. Release it, so that others can start meanwhile.
+                // The permit limits how many tasks start at the same time. Release it, so that others can
+                // start meanwhile.
                 self.permit = None;
                 last_text.clone_from(&text);
                 self.set_status(Status::new(self.observed.state.unwrap_or(TaskState::Preparing), text));

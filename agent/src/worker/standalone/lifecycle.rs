@@ -1,8 +1,10 @@
-//! Runs a standalone container: it is created once, its program can be started several times, and everything of
-//! it stays until its removal. The container's [`Runner`] calls these functions. Its `record` is the stored state of
-//! the container. `next_step.rs` chooses the next step from its `observed`, in which `program` is the agent's goal for the program.
+//! Runs a standalone container: it is created once, its program can be started several times, and everything
+//! of it stays until its removal. The container's [`Runner`] calls these functions. Its `record` is the
+//! stored state of the container. `next_step.rs` chooses the next step from its `observed`, in which
+//! `program` is the agent's goal for the program.
 //!
-//! For the controllers, the container's task is `running` until the removal, even while the program does not run.
+//! For the controllers, the container's task is `running` until the removal, even while the program does not
+//! run.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -132,7 +134,8 @@ impl Runner {
         if !self.restart_waiters.is_empty() {
             record.request_restart();
         }
-        // `failure` is why the agent itself stopped the program, and `end_message` the error of a `pre_stop` hook.
+        // `failure` is why the agent itself stopped the program, and `end_message` the error of a `pre_stop`
+        // hook.
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
         let end_message = std::mem::take(&mut self.end_message);
         message = match self.failure.take() {
@@ -164,12 +167,13 @@ impl Runner {
 
     /// Deletes the runtime's container. The root filesystem and the log stay.
     pub(super) async fn delete_container(&mut self) {
-        // The exit status should be on the disk before the runtime's own record is removed. A disk that rejects writes
-        // does not keep the program from being started again.
+        // The exit status should be on the disk before the runtime's own record is removed. A disk that
+        // rejects writes does not keep the program from being started again.
         if let Err(error) = self.worker.components.store.flush().await {
             tracing::warn!(task = %self.id, %error, "cannot store the exit status of a container");
         }
-        let (runtime, id) = (self.worker.components.runtime.clone(), self.id.to_string());
+        let runtime = self.worker.components.runtime.clone();
+        let id = self.id.to_string();
         while let Err(error) = runtime.delete(&id).await {
             tracing::warn!(task = %self.id, %error, "cannot delete a container whose program has exited; retrying");
             self.wait_before_retry().await;
@@ -196,7 +200,8 @@ impl Runner {
             ContainerRequest::Stop(result) => {
                 self.stop_waiters.push(result);
                 if is_running {
-                    // Stored first: after a restart of the agent, the restart policy must not start the program again.
+                    // Stored first: after a restart of the agent, the restart policy must not start the
+                    // program again.
                     if let Some(record) = &mut self.record {
                         record.is_stopped_by_user = true;
                     }
@@ -233,7 +238,8 @@ impl Runner {
 
     /// Stops the program for a user.
     pub(in crate::worker) async fn stop_program(&mut self) {
-        let (mut assignment, mut stop_options) = (self.assignment.clone(), self.stop_options.clone());
+        let mut assignment = self.assignment.clone();
+        let mut stop_options = self.stop_options.clone();
         while self.observed.container == ObservedContainer::Running {
             let options = *stop_options.borrow_and_update();
             let (signal, grace) = self.stop_settings();

@@ -1,5 +1,6 @@
-//! Requests of users to standalone containers, whose program can be started several times (`docker run`). The runner of a
-//! container handles them one after the other, and decides on the next step like for every other task.
+//! Requests of users to standalone containers, whose program can be started several times (`docker run`). The
+//! runner of a container handles them one after the other, and decides on the next step like for every other
+//! task.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -38,14 +39,16 @@ impl Worker {
         self.send_request(task, ContainerRequest::Stop).await
     }
 
-    /// Stops the container of a task that is not standalone, and returns when it has exited. The cluster may replace the
-    /// task then. If a service stops the task at the same time, the container still gets a single signal.
+    /// Stops the container of a task that is not standalone, and returns when it has exited. The cluster may
+    /// replace the task then. If a service stops the task at the same time, the container still gets a single
+    /// signal.
     pub(crate) async fn stop_task(&self, task: TaskId, options: StopOptions) -> Result<(), RuntimeError> {
         self.check_not_held(task)?;
         let (own_signal, own_grace) = runner::find_stop_settings(self.prepared(task).as_ref());
         let signal = options.signal.map_or(StopSignal::Own(own_signal), StopSignal::Chosen);
         let grace = options.grace.unwrap_or(own_grace);
-        let (runtime, id) = (self.runtime(), task.to_string());
+        let runtime = self.runtime();
+        let id = task.to_string();
         // As in Docker, the container also stops if the user disconnects.
         match tokio::spawn(async move { runtime.stop(&id, signal, grace).await }).await {
             Ok(stopped) => stopped.map(drop),
@@ -64,8 +67,8 @@ impl Worker {
         Ok(self.send_request(task, ContainerRequest::Restart).await??)
     }
 
-    /// Sets the options for the next stop. They also apply to one that is in progress, for example to shorten its grace
-    /// period.
+    /// Sets the options for the next stop. They also apply to one that is in progress, for example to shorten
+    /// its grace period.
     fn set_stop_options(&self, task: TaskId, options: StopOptions) {
         if let Some(entry) = self.tasks.lock().get(&task) {
             entry.stop_options.send_replace(options);
@@ -90,8 +93,8 @@ impl Worker {
         self.send_request(task, ContainerRequest::OpenRoot).await?.map_err(RequestError::Root)
     }
 
-    /// Sends a signal to the first process of a task's container. If the signal ends the program, the restart policy
-    /// does not start it again.
+    /// Sends a signal to the first process of a task's container. If the signal ends the program, the restart
+    /// policy does not start it again.
     pub(crate) async fn signal(&self, task: TaskId, signal: i32) -> Result<(), RuntimeError> {
         self.check_not_held(task)?;
         self.send_signal(task, signal).await
@@ -111,8 +114,8 @@ impl Worker {
         sent
     }
 
-    /// Returns a receiver that is notified at each exit of a container, and contains the last exit code. Returns `None`
-    /// if the container does not exist.
+    /// Returns a receiver that is notified at each exit of a container, and contains the last exit code.
+    /// Returns `None` if the container does not exist.
     pub(crate) fn subscribe_exits(&self, task: TaskId) -> Option<watch::Receiver<i32>> {
         self.tasks.lock().get(&task).map(|entry| entry.exits.subscribe())
     }

@@ -1,5 +1,5 @@
-//! Starts the program of a standalone container (of `docker run` or `docker create`). The container already has its
-//! image and root filesystem, and gets its network, ports and files for `/etc` at each start.
+//! Starts the program of a standalone container (of `docker run` or `docker create`). The container already
+//! has its image and root filesystem, and gets its network, ports and files for `/etc` at each start.
 
 use std::time::Duration;
 
@@ -26,15 +26,15 @@ impl From<PreparationFailure> for StartFailure {
 }
 
 impl Runner {
-    /// Starts the program, after the delay of the restart policy. If that fails, the program stays stopped, unless the
-    /// restart policy tries again. Returns without a start if something else happens during the delay: the runner then
-    /// decides on the next step again.
+    /// Starts the program, after the delay of the restart policy. If that fails, the program stays stopped,
+    /// unless the restart policy tries again. Returns without a start if something else happens during the
+    /// delay: the runner then decides on the next step again.
     pub(in crate::worker) async fn start_program(&mut self, task: &TaskAssignment) {
         if !self.wait_for_restart().await {
             return;
         }
-        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the semaphore is closed,
-        // which never happens.
+        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the
+        // semaphore is closed, which never happens.
         let mut permit = self.worker.start_permits.clone().acquire_owned().await.ok();
         self.block_during_shutdown(Step::Start).await;
         // The runtime can start slow kernel work in advance.
@@ -71,7 +71,8 @@ impl Runner {
 
     /// Prepares the container, and starts its program.
     async fn try_to_start(&mut self, task: &TaskAssignment) -> Result<Started, StartFailure> {
-        let (worker, checkpoint) = (self.worker.clone(), self.checkpoint.take());
+        let worker = self.worker.clone();
+        let checkpoint = self.checkpoint.take();
         let components = &worker.components;
         // `changes` are the settings that a user has changed since the creation (`docker update`).
         let task = self.record.as_ref().map_or_else(|| task.clone(), |record| record.changes.apply(task));
@@ -128,8 +129,8 @@ impl Runner {
         let is_restart = self.start_waiters.is_empty();
         if let Some(record) = &mut self.record {
             record.state.error.clone_from(&failure.message);
-            // The restart policy treats a failed restart like an exit, and may try again. A start by a user is not repeated.
-            // If the program has never run, the container stays `Created`.
+            // The restart policy treats a failed restart like an exit, and may try again. A start by a user
+            // is not repeated. If the program has never run, the container stays `Created`.
             if is_restart {
                 let policy = record.restart_policy(task);
                 record.record_exit(policy, failure.code, now_millis(), Duration::ZERO);
@@ -141,7 +142,8 @@ impl Runner {
                 Some(if is_retried { ProgramGoal::Starting } else { ProgramGoal::Stopped });
         }
         let exit = Some(TaskExit { code: failure.code, oom_killed: false, signal: None });
-        // The task of a standalone container is `Running` as long as the container exists, also without a running program.
+        // The task of a standalone container is `Running` as long as the container exists, also without a
+        // running program.
         self.set_status(Status { exit, ..Status::new(TaskState::Running, failure.message.clone()) });
         if is_restart && self.observed.program == Some(ProgramGoal::Stopped) {
             self.announce_last_exit();

@@ -1,5 +1,6 @@
-//! Access to the files of a container whose program does not run: its root filesystem with its volumes, as the program
-//! would see them. They are mounted in a mount namespace of their own, which disappears when nobody uses it any more.
+//! Access to the files of a container whose program does not run: its root filesystem with its volumes, as
+//! the program would see them. They are mounted in a mount namespace of their own, which disappears when
+//! nobody uses it any more.
 
 use std::fs::{self, File};
 use std::io;
@@ -28,8 +29,8 @@ const STANDARD_MOUNT_POINTS: [&str; 6] =
     ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf"];
 
 impl Worker {
-    /// Mounts the root filesystem of a container and its volumes, also after a restart of the machine. Only the
-    /// container's runner may call this, because it also starts the program, which uses the same files.
+    /// Mounts the root filesystem of a container and its volumes, also after a restart of the machine. Only
+    /// the container's runner may call this, because it also starts the program, which uses the same files.
     pub(super) async fn open_root_directory(&self, task: &TaskAssignment) -> Result<ContainerRoot> {
         let spec = task.container.as_ref().map_err(Clone::clone)?;
         let image = self.load_container_image(task.id, spec).await?;
@@ -60,8 +61,8 @@ impl Worker {
     }
 }
 
-/// Moves the calling thread to a new mount namespace that contains only the root filesystem and the volumes. Returns
-/// the root directory and the namespace. Missing mount points are created with the owner `first_id`.
+/// Moves the calling thread to a new mount namespace that contains only the root filesystem and the volumes.
+/// Returns the root directory and the namespace. Missing mount points are created with the owner `first_id`.
 fn enter_root(
     rootfs: &Path,
     mounts: &[Mount],
@@ -101,7 +102,8 @@ fn enter_root(
     if read_only {
         mount(NONE, rootfs, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, NONE)?;
     }
-    // With the same directory for both arguments, the old root is mounted over the new one, from where it is removed.
+    // With the same directory for both arguments, the old root is mounted over the new one, from where it is
+    // removed.
     chdir(rootfs)?;
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;

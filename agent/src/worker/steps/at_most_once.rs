@@ -9,7 +9,8 @@ use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
 
 impl Runner {
-    /// Stores that the program is about to start, if it may start only once. If that fails, ends the task and returns false.
+    /// Stores that the program is about to start, if it may start only once. If that fails, ends the task and
+    /// returns false.
     pub(in crate::worker) async fn record_single_start(&mut self, task: &TaskAssignment) -> bool {
         if !task.starts_once() {
             return true;

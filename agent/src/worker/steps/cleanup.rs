@@ -38,7 +38,8 @@ impl Worker {
         remove_dir(&directory)
     }
 
-    /// Removes the rest of a task that is no longer assigned: anonymous volumes, checkpoints and records. Its log may stay.
+    /// Removes the rest of a task that is no longer assigned: anonymous volumes, checkpoints and records. Its
+    /// log may stay.
     pub(in crate::worker) async fn remove_task(&self, id: TaskId) -> Result<()> {
         let components = &self.components;
         // When the status is missing, readers of the log know that the log is complete.

@@ -18,7 +18,8 @@ use crate::worker::runner::Runner;
 const PAUSE_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Runner {
-    /// Starts the command in the task of `service` that the controller has chosen. Returns early if the task should stop.
+    /// Starts the command in the task of `service` that the controller has chosen. Returns early if the task
+    /// should stop.
     pub(super) async fn start_command(&mut self, task: &TaskAssignment, spec: &ContainerSpec, service: &str) {
         let owner = task.namespace_owners.get(service).copied();
         let mut assignment = self.assignment.clone();
@@ -39,12 +40,15 @@ impl Runner {
             user: spec.user.clone().map(User::Name),
             ..ExecSpec::new(spec.command.clone().unwrap_or_default())
         };
-        let (id, container) = (self.id.to_string(), owner.to_string());
+        let id = self.id.to_string();
+        let container = owner.to_string();
         let request = CommandRequest { id, container, command, log: LogOptions::default() };
-        (self.observed.has_leftovers, self.never_started) = (true, false);
+        self.observed.has_leftovers = true;
+        self.never_started = false;
         let failure = match self.worker.runtime().create_command(request).await {
             Ok(started) => {
-                (self.started, self.observed.container) = (Some(started), ObservedContainer::Running);
+                self.started = Some(started);
+                self.observed.container = ObservedContainer::Running;
                 return;
             }
             // The command may have run already, so it is never started again.
@@ -60,10 +64,11 @@ impl Runner {
         self.report_failure(PreparationFailure::temporary(failure)).await;
     }
 
-    /// Waits until the container of the task `owner` runs and is not paused, as it is for a moment during a backup. Returns
-    /// `None` if that task has ended.
+    /// Waits until the container of the task `owner` runs and is not paused, as it is for a moment during a
+    /// backup. Returns `None` if that task has ended.
     async fn wait_for_container(&mut self, owner: Option<TaskId>, service: &str) -> Option<TaskId> {
-        let (worker, owner) = (self.worker.clone(), owner?);
+        let worker = self.worker.clone();
+        let owner = owner?;
         let find_state = || {
             let state = worker.status(owner).map(|status| status.state);
             state

@@ -11,24 +11,26 @@ use crate::worker::runner::Runner;
 
 /// Time for other nodes to stop opening connections to the container.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for the container's connections to end by themselves. The container's program closes the remaining connections
-/// when it is asked to stop.
+/// Time for the container's connections to end by themselves. The container's program closes the remaining
+/// connections when it is asked to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval for the longer wait for the requests of proxies. The kernel reads its whole table of connections each time.
+/// Interval for the longer wait for the requests of proxies. The kernel reads its whole table of connections
+/// each time.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time without any connection after which the container counts as drained. Packets of other nodes may still be on the
-/// way.
+/// Time without any connection after which the container counts as drained. Packets of other nodes may still
+/// be on the way.
 const QUIET_TIME: Duration = Duration::from_millis(100);
 
 impl Runner {
-    /// Waits until no node opens connections to the container, and its existing connections have ended. The leader releases
-    /// a task when all other nodes have stopped sending new connections to it.
+    /// Waits until no node opens connections to the container, and its existing connections have ended. The
+    /// leader releases a task when all other nodes have stopped sending new connections to it.
     pub(in crate::worker) async fn drain(&self) {
         let assignment = self.assignment.borrow().0.clone();
         // A container to which no other node sends connections can stop at once.
         let Some(task) = assignment.filter(|task| task.awaits_release) else { return };
-        let (worker, id) = (&self.worker, self.id);
+        let worker = &self.worker;
+        let id = self.id;
         let released = worker.wait_until(|| worker.released.lock().contains(&id).then_some(()));
         if timeout(RELEASE_TIMEOUT, released).await.is_err() {
             tracing::warn!(task = %id, "stopping a container although other nodes may still open connections to it");
@@ -57,8 +59,8 @@ fn list_clients(pid: i32) -> Vec<Ipv4Addr> {
     parse_clients(&table("tcp"), &table("tcp6"))
 }
 
-/// Returns the last four bytes of the address of each client of a listening port. Reads the kernel's tables of TCP connections
-/// (proc(5)), with the columns local address and port, remote address, state.
+/// Returns the last four bytes of the address of each client of a listening port. Reads the kernel's tables
+/// of TCP connections (proc(5)), with the columns local address and port, remote address, state.
 fn parse_clients(v4: &str, v6: &str) -> Vec<Ipv4Addr> {
     const ESTABLISHED: &str = "01";
     const SYN_RECEIVED: &str = "03";
@@ -75,8 +77,8 @@ fn parse_clients(v4: &str, v6: &str) -> Vec<Ipv4Addr> {
         let Some((address, port)) = local.split_once(':') else { continue };
         match state {
             LISTENING => drop(listening.insert(port)),
-            // Connections over loopback come from the container itself. The bytes of an address are in reverse order,
-            // so 127.0.0.1 ends with 7F.
+            // Connections over loopback come from the container itself. The bytes of an address are in
+            // reverse order, so 127.0.0.1 ends with 7F.
             ESTABLISHED | SYN_RECEIVED if !address.ends_with("7F") && address != IPV6_LOOPBACK => {
                 let digits =
                     remote.split(':').next().and_then(|address| address.get(address.len().checked_sub(8)?..));

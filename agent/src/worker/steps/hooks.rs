@@ -18,9 +18,9 @@ use crate::worker::{FailureCause, PreparedContainer};
 const START_HOOKS_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Runner {
-    /// Runs the `post_start` hooks unless they have run already. If a hook fails, the container is stopped, and the
-    /// task fails. Returns false in this case, and if the task should stop: the runner then has to decide on the next
-    /// step.
+    /// Runs the `post_start` hooks unless they have run already. If a hook fails, the container is stopped,
+    /// and the task fails. Returns false in this case, and if the task should stop: the runner then has to
+    /// decide on the next step.
     pub(super) async fn run_post_start_hooks(&mut self, started: &Started) -> bool {
         // Without the record of the prepared container, its hooks are unknown.
         let Some(prepared) = &self.prepared else { return true };
@@ -31,8 +31,10 @@ impl Runner {
         if post_start.is_empty() {
             return true;
         }
-        let (runtime, id) = (self.worker.components.runtime.clone(), self.id.to_string());
-        let (ports, addresses) = (prepared.ports.clone(), prepared.addresses.clone());
+        let runtime = self.worker.components.runtime.clone();
+        let id = self.id.to_string();
+        let ports = prepared.ports.clone();
+        let addresses = prepared.addresses.clone();
         self.report(Status {
             at: to_millis(started.started_at),
             pid: u32::try_from(started.pid).ok(),
@@ -66,8 +68,8 @@ impl Runner {
         true
     }
 
-    /// Runs the `pre_stop` hooks within the container's grace period. Returns the time that they took, including what an
-    /// earlier agent process has spent on them.
+    /// Runs the `pre_stop` hooks within the container's grace period. Returns the time that they took,
+    /// including what an earlier agent process has spent on them.
     pub(in crate::worker) async fn run_pre_stop_hooks(&mut self) -> Duration {
         let Some(prepared) = self.prepared.as_ref().filter(|prepared| !prepared.hooks.pre_stop.is_empty())
         else {
@@ -85,7 +87,8 @@ impl Runner {
             }
         };
         record(progress);
-        let (runtime, id) = (self.worker.components.runtime.clone(), self.id.to_string());
+        let runtime = self.worker.components.runtime.clone();
+        let id = self.id.to_string();
         let timeout = Duration::from_millis(prepared.stop_grace).saturating_sub(spent);
         let remaining = prepared.hooks.pre_stop.get(progress.finished..).unwrap_or_default();
         let on_success = || {

@@ -1,5 +1,5 @@
-//! Monitors a running container: its health, its networks, whether it is paused, and its shim, which is the process
-//! that supervises the container.
+//! Monitors a running container: its health, its networks, whether it is paused, and its shim, which is the
+//! process that supervises the container.
 
 use std::convert::Infallible;
 use std::panic::resume_unwind;
@@ -54,7 +54,8 @@ impl RunningContainer {
 impl Runner {
     /// Monitors a running container until it ends or should stop. The runner then decides on the next step.
     pub(in crate::worker) async fn monitor(&mut self) {
-        // If the data of the start is missing, it is read from the runtime, and the runner decides on the next step again.
+        // If the data of the start is missing, it is read from the runtime, and the runner decides on the
+        // next step again.
         let Some(started) = self.started.clone() else { return self.update_container_state().await };
         if self.continue_stop().await {
             return;
@@ -70,7 +71,8 @@ impl Runner {
             watch::channel(NetworkState { addresses, problem: String::new() });
         let (shim_error_sender, mut shim_error) = watch::channel(String::new());
         let (health_sender, mut health) = watch::channel(ContainerHealth::Starting);
-        // This comes before the container is inspected, so that a pause during the inspection is noticed below.
+        // This comes before the container is inspected, so that a pause during the inspection is noticed
+        // below.
         self.pauses.mark_unchanged();
         let mut container = RunningContainer {
             pid: u32::try_from(started.pid).ok(),
@@ -87,16 +89,20 @@ impl Runner {
         if let Some(task) = task {
             self.worker.record_directories(&task);
         }
-        // Only containers that were created through Docker's API have a record. Docker reports that a container is
-        // unhealthy, but does not stop it.
+        // Only containers that were created through Docker's API have a record. Docker reports that a
+        // container is unhealthy, but does not stop it.
         let stops_unhealthy = self.record.is_none();
 
-        let (worker, runtime) = (self.worker.clone(), self.worker.components.runtime.clone());
-        let (id, mut assignment, mut pauses) =
-            (self.id.to_string(), self.assignment.clone(), self.pauses.clone());
-        // This is a task of its own, so that it goes on while the loop below handles something else. It could otherwise stop
-        // while it holds a lock of the node's network, for which everybody else then waits.
-        let (network_worker, task, assigned) = (worker.clone(), self.id, self.assignment.clone());
+        let worker = self.worker.clone();
+        let runtime = self.worker.components.runtime.clone();
+        let id = self.id.to_string();
+        let mut assignment = self.assignment.clone();
+        let mut pauses = self.pauses.clone();
+        // This is a task of its own, so that it goes on while the loop below handles something else. It could
+        // otherwise stop while it holds a lock of the node's network, for which everybody else then waits.
+        let network_worker = worker.clone();
+        let task = self.id;
+        let assigned = self.assignment.clone();
         let mut maintaining_networks = AbortOnDropHandle::new(tokio::spawn(async move {
             network_worker.maintain_networks(task, assigned, network_sender).await
         }));
@@ -190,8 +196,9 @@ impl Runner {
         })
     }
 
-    /// Reports that the container has started. A task with a health check counts as running only once it is healthy.
-    /// Standalone containers (of `docker run` or `docker create`), which have a record, count as running at once.
+    /// Reports that the container has started. A task with a health check counts as running only once it is
+    /// healthy. Standalone containers (of `docker run` or `docker create`), which have a record, count as
+    /// running at once.
     fn report_start(&mut self, started: &Started, container: &RunningContainer, has_health_check: bool) {
         if self.record_start(started, has_health_check) {
             self.set_status(container.status(TaskState::Running));
@@ -201,8 +208,8 @@ impl Runner {
         }
         let state = if has_health_check { TaskState::Starting } else { TaskState::Running };
         self.report(Status { at: to_millis(started.started_at), ..container.status(state) });
-        // After a restart of the agent, `report` ignores a state that the task had reached before. The message, or
-        // whether the container is paused, may have changed since then.
+        // After a restart of the agent, `report` ignores a state that the task had reached before. The
+        // message, or whether the container is paused, may have changed since then.
         if let (Some(state), Some(last)) = (self.observed.state, self.worker.components.reports.get(self.id))
         {
             let current = container.status(state);
@@ -239,16 +246,16 @@ impl Runner {
         }
     }
 
-    /// Returns whether the container's processes are paused. Returns false if the container has ended: `monitor` waits
-    /// for its end and handles it.
+    /// Returns whether the container's processes are paused. Returns false if the container has ended:
+    /// `monitor` waits for its end and handles it.
     async fn is_paused(&self) -> bool {
         let live = self.worker.components.runtime.inspect(&self.id.to_string()).await;
         live.is_ok_and(|live| live.paused)
     }
 }
 
-/// Runs health checks, and sends changes of the container's health. With `stops_unhealthy`, returns the reason when the
-/// container is unhealthy. Otherwise, and without a monitor, never returns.
+/// Runs health checks, and sends changes of the container's health. With `stops_unhealthy`, returns the
+/// reason when the container is unhealthy. Otherwise, and without a monitor, never returns.
 async fn run_health_checks(
     monitor: Option<HealthMonitor>,
     stops_unhealthy: bool,
@@ -265,7 +272,8 @@ async fn run_health_checks(
     monitor.run(on_change).await
 }
 
-/// Probes a container's shim, and sends its error when that changes; an empty string if it answers. Never returns.
+/// Probes a container's shim, and sends its error when that changes; an empty string if it answers. Never
+/// returns.
 async fn watch_shim(
     runtime: Arc<dyn ContainerRuntime>,
     task: TaskId,
@@ -275,8 +283,8 @@ async fn watch_shim(
     loop {
         let reason = match runtime.probe(&id).await {
             Err(error @ RuntimeError::Hung(_)) => error.to_string(),
-            // Other errors mean that the container has ended or cannot be inspected. `monitor` handles them when it
-            // waits for the end.
+            // Other errors mean that the container has ended or cannot be inspected. `monitor` handles them
+            // when it waits for the end.
             _ => String::new(),
         };
         shim_error.send_if_modified(|current| {

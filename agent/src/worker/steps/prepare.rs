@@ -1,5 +1,5 @@
-//! Prepares a task for its start: pulls the image, and creates the root filesystem, the network, the volumes and the
-//! files that the container needs.
+//! Prepares a task for its start: pulls the image, and creates the root filesystem, the network, the volumes
+//! and the files that the container needs.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -34,8 +34,8 @@ use crate::worker::{
     storage::{mounted_volumes, mounts, volume_limits},
 };
 
-/// Interval at which the progress of a pull is reported. Each report becomes an entry in the controllers' replicated
-/// log.
+/// Interval at which the progress of a pull is reported. Each report becomes an entry in the controllers'
+/// replicated log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait for another task to release a port, if a user starts a container and waits for the result.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -85,8 +85,8 @@ impl Runner {
         self.report(Status::new(TaskState::Preparing, format!("getting image {}", spec.image)));
         // From now on, there may be something to clean up when the task ends.
         self.observed.has_leftovers = true;
-        // The controller sends secrets and configs before the task. They are missing only if the machine was restarted,
-        // or if they could not be stored.
+        // The controller sends secrets and configs before the task. They are missing only if the machine was
+        // restarted, or if they could not be stored.
         tokio::select! {
             stored = worker.components.secrets.wait_for_files(&spec.files) => if let Err(error) = stored {
                 return self.report_failure(PreparationFailure::temporary(error)).await;
@@ -105,16 +105,17 @@ impl Runner {
             self.observed.is_prepared = true;
             return self.report(Status::new(TaskState::Ready, ""));
         }
-        // A task that writes to volumes waits here until the slot's previous task has ended. `claim_slot` returns false if
-        // the task has to stop meanwhile. A task that is only prepared in advance waits when it starts.
+        // A task that writes to volumes waits here until the slot's previous task has ended. `claim_slot`
+        // returns false if the task has to stop meanwhile. A task that is only prepared in advance waits when
+        // it starts.
         if image.is_ok() && self.should_start_now() && !self.claim_slot(task).await {
             return;
         }
         if image.is_ok() && !(self.wait_for_csi_volumes(task).await && self.wait_for_standbys(task).await) {
             return;
         }
-        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the semaphore is closed,
-        // which never happens.
+        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the
+        // semaphore is closed, which never happens.
         self.permit = worker.start_permits.clone().acquire_owned().await.ok();
         if !self.should_run() {
             return;
@@ -199,8 +200,8 @@ impl Runner {
 }
 
 impl Worker {
-    /// Returns why this node cannot run a task, as far as that is known before its image is pulled. Returns `None` if
-    /// no reason is known.
+    /// Returns why this node cannot run a task, as far as that is known before its image is pulled. Returns
+    /// `None` if no reason is known.
     pub(in crate::worker) fn find_rejection_reason(&self, task: &TaskAssignment) -> Option<String> {
         let spec = match &task.container {
             Ok(spec) => spec,
@@ -215,7 +216,8 @@ impl Worker {
     /// Returns the log driver of a task that selects none.
     fn choose_default_log_driver(&self, task: &TaskAssignment) -> LogDriver {
         self.components.node_config.log_driver.unwrap_or_else(|| {
-            // Tools read the file `LogPath` of Docker's containers. A container of an earlier version keeps its format.
+            // Tools read the file `LogPath` of Docker's containers. A container of an earlier version keeps
+            // its format.
             let needs_json = task.lifecycle().is_some() && !has_local_files(&self.log_dir(task.id));
             if needs_json { LogDriver::JsonFile } else { LogDriver::default() }
         })
@@ -230,8 +232,8 @@ impl Worker {
         image: &Arc<ImageRecord>,
     ) -> Result<(), PreparationFailure> {
         match self.mount_root(task, spec, image, Fill::Empty).await {
-            // A plugin gets another attempt at the start. Its error then reaches the client, even if the container is
-            // removed after a failure (`docker run --rm`).
+            // A plugin gets another attempt at the start. Its error then reaches the client, even if the
+            // container is removed after a failure (`docker run --rm`).
             Err(failure) if !failure.is_permanent && !task.plugin_volumes.is_empty() => {}
             mounted => drop(mounted?),
         }
@@ -324,16 +326,18 @@ impl Worker {
         spec: &ContainerSpec,
         image: &Arc<ImageRecord>,
     ) -> Result<PreparedContainer, PreparationFailure> {
-        let (components, node_config) = (&self.components, &self.components.node_config);
+        let components = &self.components;
+        let node_config = &self.components.node_config;
         let settings = self.check_settings(task, spec, image)?;
         let CheckedSettings { stop_signal, mac_address, log, user_namespace, mounts: mut requests } =
             settings;
         let rootfs = components.images.prepare(task.id, image, user_namespace.clone());
         let attached = self.attach(task, spec, mac_address);
-        // The root filesystem and the network are created in parallel, as they are independent. If one of them fails,
-        // the clean-up removes both.
+        // The root filesystem and the network are created in parallel, as they are independent. If one of
+        // them fails, the clean-up removes both.
         let (rootfs, attached) = futures::join!(rootfs, attached);
-        let (rootfs, attached) = (rootfs?, attached?);
+        let rootfs = rootfs?;
+        let attached = attached?;
         let task_dir = node_config.task_dir(task.id);
         // A standalone container has got its volumes when it was created, and a moved one on its old node.
         let fill = if task.lifecycle().is_some() || task.moving.is_some() { Fill::New } else { Fill::Empty };
@@ -430,15 +434,18 @@ impl Worker {
         }
         Box::pin(self.mount_plugin_volumes(task, &mut requests)).await?;
         let task_dir = self.components.node_config.task_dir(task.id);
-        let (volume_options, node_config) =
-            (task.volume_options.clone(), self.components.node_config.clone());
+        let volume_options = task.volume_options.clone();
+        let node_config = self.components.node_config.clone();
         let volumes = task.container.iter().flat_map(ContainerSpec::volume_names);
         // The volume of a plugin is never new, because it may have had data before.
         let volumes = volumes.filter(|name| !task.plugin_volumes.contains_key(*name));
-        let (id, volumes): (_, Vec<String>) = (task.id, volumes.map(str::to_owned).collect());
-        let (volume_users, is_standalone) = (self.volume_users.clone(), task.lifecycle().is_some());
+        let id = task.id;
+        let volumes: Vec<String> = volumes.map(str::to_owned).collect();
+        let volume_users = self.volume_users.clone();
+        let is_standalone = task.lifecycle().is_some();
         let volume_limits = task.volume_limits.clone();
-        let (standbys, standby_volumes) = (self.standbys.clone(), task.standby_volumes.clone());
+        let standbys = self.standbys.clone();
+        let standby_volumes = task.standby_volumes.clone();
         let create = move || {
             volume_users.add(id, &volumes);
             // From now on, the data of a volume with a standby stays in its place.

@@ -11,8 +11,8 @@ use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
 
 impl Runner {
-    /// Starts the prepared container, and waits until it runs. Returns early if the task should stop. If the start fails,
-    /// the task ends, and the controllers decide whether another task replaces it.
+    /// Starts the prepared container, and waits until it runs. Returns early if the task should stop. If the
+    /// start fails, the task ends, and the controllers decide whether another task replaces it.
     pub(in crate::worker) async fn start(&mut self, task: &TaskAssignment) {
         if let Ok(spec) = &task.container
             && let Some(service) = &spec.exec_in
@@ -24,8 +24,8 @@ impl Runner {
             self.observed.is_prepared = false;
             return;
         }
-        // Waits for an earlier task of the slot, which may still write to the same volumes. A task that ends without having
-        // started releases the slot when it is cleaned up.
+        // Waits for an earlier task of the slot, which may still write to the same volumes. A task that ends
+        // without having started releases the slot when it is cleaned up.
         if !self.claim_slot(task).await {
             return;
         }
@@ -50,8 +50,8 @@ impl Runner {
                 self.started = Some(started);
                 self.observed.container = ObservedContainer::Running;
             }
-            // An earlier agent was stopped before it learned the result of its attempt. If that attempt failed, the stop may
-            // be the reason, so this agent tries again.
+            // An earlier agent was stopped before it learned the result of its attempt. If that attempt
+            // failed, the stop may be the reason, so this agent tries again.
             Err(CreateError::Exists(_)) => {
                 self.update_container_state().await;
                 if self.observed.container == ObservedContainer::None {
@@ -74,7 +74,8 @@ impl Runner {
 
     /// Removes what is left of a container that did not start, its processes first.
     async fn remove_failed_container(&mut self, failure: &str) {
-        let (runtime, id) = (self.worker.components.runtime.clone(), self.id.to_string());
+        let runtime = self.worker.components.runtime.clone();
+        let id = self.id.to_string();
         while let Err(error) = runtime.delete(&id).await {
             tracing::warn!(task = %self.id, %error, "cannot remove a container that did not start; retrying");
             self.set_message(format!("{failure}; cannot remove the rest of the container: {error}"));

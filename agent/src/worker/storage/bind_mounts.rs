@@ -9,8 +9,8 @@ use wharf_image::open_in_root;
 
 use super::mounts::MountError;
 
-/// Extensions of names that belong to files. If both the source and the target of a mount have such a name, a missing
-/// source is not created, because an empty directory in place of the file would be of no use.
+/// Extensions of names that belong to files. If both the source and the target of a mount have such a name, a
+/// missing source is not created, because an empty directory in place of the file would be of no use.
 const FILE_EXTENSIONS: [&str; 27] = [
     "cfg",
     "cnf",
@@ -66,11 +66,11 @@ pub(super) struct BindMount<'a> {
 }
 
 impl BindMount<'_> {
-    /// Checks the source. A missing source is created as an empty directory if the service can write to it, unless it
-    /// should be a file.
+    /// Checks the source. A missing source is created as an empty directory if the service can write to it,
+    /// unless it should be a file.
     ///
-    /// Docker creates a directory for every missing source, Swarm for none. A node of a cluster lacks the files beside
-    /// the Compose file, and an empty directory in their place would be noticed late.
+    /// Docker creates a directory for every missing source, Swarm for none. A node of a cluster lacks the
+    /// files beside the Compose file, and an empty directory in their place would be noticed late.
     pub(in crate::worker) fn prepare(&self) -> Result<(), MountError> {
         let covered = self.find_covered();
         match fs::metadata(self.path) {
@@ -90,7 +90,8 @@ impl BindMount<'_> {
         }
     }
 
-    /// Returns whether the source should be a file, so that an empty directory in its place would be of no use.
+    /// Returns whether the source should be a file, so that an empty directory in its place would be of no
+    /// use.
     pub(super) fn needs_file(&self) -> bool {
         self.is_file(self.find_covered())
     }
@@ -101,13 +102,15 @@ impl BindMount<'_> {
 
     /// Rejects a directory over a file and a file over a directory, which no runtime can mount.
     fn check(&self, is_dir: bool, covered: CoveredContent) -> Result<(), MountError> {
-        let (path, target) = (self.path.display(), self.target.display());
+        let path = self.path.display();
+        let target = self.target.display();
         match covered {
             CoveredContent::File if is_dir => {
                 let is_empty = fs::read_dir(self.path).is_ok_and(|mut entries| entries.next().is_none());
-                let hint = match is_empty {
-                    true => ". It is empty: remove it if it was created in place of a missing file",
-                    false => "",
+                let hint = if is_empty {
+                    ". It is empty: remove it if it was created in place of a missing file"
+                } else {
+                    ""
                 };
                 Err(self.reject(format!("{path} is a directory, but {target} in the image is a file{hint}")))
             }
@@ -162,7 +165,8 @@ mod tests {
         fs::write(rootfs.join("etc/passwd"), "").unwrap();
         let bind = |source: &str, target: &str, read_only, create| {
             let path = dir.path().join(source);
-            let (target, rootfs) = (Path::new(target), Some(rootfs.as_path()));
+            let target = Path::new(target);
+            let rootfs = Some(rootfs.as_path());
             let made = BindMount { path: &path, target, read_only, create, rootfs, node: "a1" }.prepare();
             assert_eq!(path.exists(), made.is_ok(), "{source}");
             made.map_err(|error| {
@@ -170,7 +174,8 @@ mod tests {
                 error.to_string()
             })
         };
-        // Source, target, whether the mount is read-only, and whether the spec allows creating a missing directory.
+        // Source, target, whether the mount is read-only, and whether the spec allows creating a missing
+        // directory.
         bind("data", "/data", false, true).unwrap();
         // `com` is no extension of files.
         bind("site.com", "/var/www/site.com", false, true).unwrap();
@@ -191,7 +196,8 @@ mod tests {
     #[test]
     fn a_directory_over_a_file_is_rejected_before_the_container_starts() {
         let dir = tempfile::tempdir().unwrap();
-        let (rootfs, empty) = (dir.path().join("rootfs"), dir.path().join("empty"));
+        let rootfs = dir.path().join("rootfs");
+        let empty = dir.path().join("empty");
         fs::create_dir_all(rootfs.join("folder")).unwrap();
         fs::write(rootfs.join("file"), "").unwrap();
         fs::create_dir(&empty).unwrap();

@@ -72,8 +72,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes a call that the leader has requested, unless `cancelled` ends while an earlier call for the volume runs. Once the
-    /// call has begun, it is finished in any case.
+    /// Makes a call that the leader has requested, unless `cancelled` ends while an earlier call for the
+    /// volume runs. Once the call has begun, it is finished in any case.
     pub(crate) async fn call_csi_plugin(
         self: &Arc<Self>,
         call: CsiCall,
@@ -153,7 +153,8 @@ impl Worker {
 impl Runner {
     /// Waits until the task may use its CSI volumes. Returns false if it has to stop meanwhile.
     pub(in crate::worker) async fn wait_for_csi_volumes(&mut self, task: &TaskAssignment) -> bool {
-        let (worker, mut assignment) = (self.worker.clone(), self.assignment.clone());
+        let worker = self.worker.clone();
+        let mut assignment = self.assignment.clone();
         for (name, _) in task.plugin_volumes.iter().filter(|(_, volume)| volume.is_csi) {
             if worker.csi_volumes.find_grant(name, task.id).is_none() {
                 // The controllers know why, and show that instead.

@@ -1,5 +1,6 @@
-//! Finds the directories that tasks use through bind mounts, and tells the controllers which of them are on this node's own
-//! disk: a task must not continue on another node, where such a directory is missing or has other files.
+//! Finds the directories that tasks use through bind mounts, and tells the controllers which of them are on
+//! this node's own disk: a task must not continue on another node, where such a directory is missing or has
+//! other files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -61,10 +62,12 @@ impl Worker {
         if sources.is_empty() || task.slot == 0 || self.directories.borrow().contains_key(&task.id) {
             return;
         }
-        // Another node would silently begin with a new copy of such a file. Other files are missing there, which is an error.
+        // Another node would silently begin with a new copy of such a file. Other files are missing there,
+        // which is an error.
         let copied = spec.mounts.iter().filter(|mount| spec.initial_files.contains_key(&mount.target));
         let copied: Vec<String> = copied.filter_map(Mount::data_directory).map(str::to_owned).collect();
-        let (worker, id) = (self.clone(), task.id);
+        let worker = self.clone();
+        let id = task.id;
         // A network file system may hang, and the container already runs.
         tokio::task::spawn_blocking(move || {
             let shared = &worker.components.node_config.shared_dirs;
@@ -84,8 +87,8 @@ impl Worker {
     }
 }
 
-/// Returns whether a path is a directory with files that only this node has. `shared` are directories that have the same
-/// files on every node. With `counts_file`, the path can also be a file.
+/// Returns whether a path is a directory with files that only this node has. `shared` are directories that
+/// have the same files on every node. With `counts_file`, the path can also be a file.
 fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf], counts_file: bool) -> bool {
     let is_shared =
         |path: &Path| shared.iter().any(|root| path.starts_with(root)) || is_on_network(path, mounts);

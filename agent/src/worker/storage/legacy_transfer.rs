@@ -34,7 +34,8 @@ impl Worker {
         ensure!(is_volume_name(&request.name), "{:?} is not a valid volume name", request.name);
         self.wait_until_unused(&request.name).await?;
         let directory = volume_data_dir(&self.components.node_config.volumes_dir, &request.name);
-        let (measured, snapshots) = (directory.clone(), Snapshots::of(self.volumes_dir(), &request.name));
+        let measured = directory.clone();
+        let snapshots = Snapshots::of(self.volumes_dir(), &request.name);
         let size = run_blocking(move || {
             snapshots.check_movable()?;
             // A volume that was never used has no directory.
@@ -48,7 +49,8 @@ impl Worker {
         // If the controller has closed the stream, the caller ends this call.
         let _ = sender.send(stream_data(Data::Volume(content.clone()))).await;
         let (mut writer, mut chunks) = chunk_writer(FRAME_DATA_SIZE);
-        let (packed, hashed) = (directory.clone(), directory);
+        let packed = directory.clone();
+        let hashed = directory;
         // The archive has the same structure as the directory of a volume on a node: the data is in `_data`.
         let packing = run_blocking(move || {
             pack_exactly(open_volume(&packed)?, Path::new("_data"), &mut writer)?;
@@ -79,11 +81,12 @@ impl Worker {
         request: VolumeIn,
         stream: &mut Streaming<StreamData>,
     ) -> Result<VolumeContent> {
-        let (worker, volumes) = (self.clone(), self.components.node_config.volumes_dir.clone());
+        let worker = self.clone();
+        let volumes = self.components.node_config.volumes_dir.clone();
         let (sender, reader) = chunk_reader();
         let (expected_sender, expected) = oneshot::channel::<VolumeContent>();
-        // This closure completes the volume or removes it, even if the future is dropped. `request.number` identifies the
-        // move.
+        // This closure completes the volume or removes it, even if the future is dropped. `request.number`
+        // identifies the move.
         let mut receiving = std::pin::pin!(run_blocking(move || {
             let incoming = IncomingVolume::create(&volumes, &request.name)
                 .context("cannot create a directory for the volume")?;
@@ -106,10 +109,12 @@ impl Worker {
             loop {
                 match stream.message().await {
                     Ok(Some(StreamData { data: Some(Data::Bytes(bytes)) })) => {
-                        // Sending fails if unpacking has ended. The result of the unpacking contains the reason.
+                        // Sending fails if unpacking has ended. The result of the unpacking contains the
+                        // reason.
                         let _ = sender.send(Some(bytes)).await;
                     }
-                    // Only the last message has a digest. The message with the size before the data is not needed.
+                    // Only the last message has a digest. The message with the size before the data is not
+                    // needed.
                     Ok(Some(StreamData { data: Some(Data::Volume(content)) }))
                         if !content.digest.is_empty() =>
                     {

@@ -1,5 +1,5 @@
-//! Mounts the data of named volumes with `driver_opts` at their directories. The data is on a file server, on another
-//! disk or in another directory. The options have the format of Docker's `local` driver.
+//! Mounts the data of named volumes with `driver_opts` at their directories. The data is on a file server, on
+//! another disk or in another directory. The options have the format of Docker's `local` driver.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -101,7 +101,8 @@ impl MountCall {
         resolve: impl Fn(&str) -> io::Result<IpAddr>,
     ) -> Result<Self, MountFailure> {
         let value_of = |key: &str| options.get(key).map(String::as_str).filter(|value| !value.is_empty());
-        let (device, fs_type) = (value_of("device"), value_of("type").filter(|fs_type| *fs_type != "none"));
+        let device = value_of("device");
+        let fs_type = value_of("type").filter(|fs_type| *fs_type != "none");
         let options = split_options(value_of("o").unwrap_or_default(), fs_type.is_some_and(is_cifs));
         let (flags, mut fs_options) = parse_mount_options(options);
         // The server is named by the option `addr`, or else by the device.
@@ -128,14 +129,16 @@ impl MountCall {
             }
             fs_options.push(format!("addr={server}"));
         }
-        let (device, fs_type) = (device.map(str::to_owned), fs_type.map(str::to_owned));
+        let device = device.map(str::to_owned);
+        let fs_type = fs_type.map(str::to_owned);
         Ok(MountCall { device, fs_type, flags, options_text: fs_options.join(","), server })
     }
 
     /// Mounts the volume at a directory.
     fn run(&self, directory: &Path) -> Result<(), MountFailure> {
         let none = None::<&str>;
-        let (device, fs_type) = (self.device.as_deref(), self.fs_type.as_deref());
+        let device = self.device.as_deref();
+        let fs_type = self.fs_type.as_deref();
         mount(device, directory, fs_type, self.flags, Some(self.options_text.as_str()))
             .map_err(|error| self.describe_failure(error))?;
         let other_flags = self.flags & !(MsFlags::MS_BIND | MsFlags::MS_REC);
@@ -143,7 +146,8 @@ impl MountCall {
             // A bind mount takes other flags only when it is remounted.
             let flags = other_flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT;
             mount(none, directory, none, flags, none).map_err(|error| {
-                // Without these flags, the mount is not the one that the user has requested, so it is removed.
+                // Without these flags, the mount is not the one that the user has requested, so it is
+                // removed.
                 let _ = umount2(directory, MntFlags::MNT_DETACH);
                 self.describe_failure(error)
             })?;
@@ -183,7 +187,8 @@ impl MountCall {
     }
 }
 
-/// Splits a list of mount options at the commas. For CIFS, two commas in a row stand for one in a value, such as a password.
+/// Splits a list of mount options at the commas. For CIFS, two commas in a row stand for one in a value, such
+/// as a password.
 fn split_options(list: &str, is_cifs: bool) -> Vec<String> {
     let mut options: Vec<String> = Vec::new();
     let mut is_continued = false;
@@ -228,12 +233,13 @@ fn is_cifs(fs_type: &str) -> bool {
     matches!(fs_type, "cifs" | "smb3")
 }
 
-/// Returns the server in a device name such as `nas:/export`, `[fd00::1]:/export` or `//nas/share`. Returns `None` if
-/// the name contains no server.
+/// Returns the server in a device name such as `nas:/export`, `[fd00::1]:/export` or `//nas/share`. Returns
+/// `None` if the name contains no server.
 fn parse_server_name<'a>(device: &'a str, fs_type: &str) -> Option<&'a str> {
-    let server = match fs_type.starts_with("nfs") {
-        true => device.rsplit_once(":/")?.0,
-        false => device.strip_prefix("//")?.split('/').next()?,
+    let server = if fs_type.starts_with("nfs") {
+        device.rsplit_once(":/")?.0
+    } else {
+        device.strip_prefix("//")?.split('/').next()?
     };
     Some(server.trim_start_matches('[').trim_end_matches(']')).filter(|server| !server.is_empty())
 }
@@ -257,7 +263,8 @@ mod tests {
     fn bind_mounts_and_tmpfs_are_mounted_once_and_their_source_is_never_deleted() {
         assert!(nix::unistd::geteuid().is_root(), "this test must be run as root");
         let dir = tempfile::tempdir().unwrap();
-        let (volumes, source) = (dir.path().join("volumes"), dir.path().join("a source"));
+        let volumes = dir.path().join("volumes");
+        let source = dir.path().join("a source");
         fs::create_dir_all(&source).unwrap();
         fs::write(source.join("file"), "kept").unwrap();
         let bind = options(&[("type", "none"), ("o", "bind,ro"), ("device", source.to_str().unwrap())]);
@@ -310,8 +317,8 @@ mod tests {
             "nas" => Ok(IpAddr::from([10, 0, 0, 5])),
             address => address.parse().map_err(io::Error::other),
         };
-        // Type, device, options, and the options that the file system gets. Options that set flags of the mount are not
-        // among these, and `atime` clears the flag that `noatime` sets.
+        // Type, device, options, and the options that the file system gets. Options that set flags of the
+        // mount are not among these, and `atime` clears the flag that `noatime` sets.
         let table = [
             ("nfs", ":/export", "addr=nas,nfsvers=4,soft,rw", "nfsvers=4,soft,addr=10.0.0.5"),
             ("nfs4", "nas:/export", "", "addr=10.0.0.5"),

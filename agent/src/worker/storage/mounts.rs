@@ -23,8 +23,8 @@ use super::tmpfs_modes;
 use crate::error::format_error;
 use crate::spec::{MountRequest, MountSource};
 
-/// Subdirectory of a task's directory with mounts: its volumes with mapped owners, its subpaths of volumes, and the `/dev/shm` of
-/// a task whose IPC namespace it uses.
+/// Subdirectory of a task's directory with mounts: its volumes with mapped owners, its subpaths of volumes,
+/// and the `/dev/shm` of a task whose IPC namespace it uses.
 pub(in crate::worker) const MAPPED_VOLUMES_DIR: &str = "volumes";
 
 /// Reason why a mount cannot be created.
@@ -93,15 +93,16 @@ impl MountError {
 pub(in crate::worker) enum Fill {
     /// All empty volumes, when a container is created.
     Empty,
-    /// Only volumes that do not exist, when a container is used again. Its program may have emptied a volume on purpose.
+    /// Only volumes that do not exist, when a container is used again. Its program may have emptied a volume
+    /// on purpose.
     New,
 }
 
 /// Creates all mounts of a container. Blocks.
 ///
-/// If the container has a user namespace, its volumes are mounted with mapped owners below the task's directory. On
-/// disk, their files have the same owners as in the container, so that services with and without user namespaces can
-/// share them.
+/// If the container has a user namespace, its volumes are mounted with mapped owners below the task's
+/// directory. On disk, their files have the same owners as in the container, so that services with and
+/// without user namespaces can share them.
 pub(in crate::worker) fn create(
     requests: Vec<MountRequest>,
     rootfs: &Path,
@@ -115,7 +116,9 @@ pub(in crate::worker) fn create(
     // Check the sources of all bind mounts first, and create missing ones.
     for request in &requests {
         if let MountSource::Bind { path, create, .. } = &request.source {
-            let (target, read_only, create) = (request.target.as_path(), request.read_only, *create);
+            let target = request.target.as_path();
+            let read_only = request.read_only;
+            let create = *create;
             // If another mount contains the target, the image's content at the target is not visible.
             let is_covered = targets.iter().any(|other| other != target && target.starts_with(other));
             let rootfs = (!is_covered).then_some(rootfs);
@@ -152,16 +155,13 @@ pub(in crate::worker) fn unmount(task_dir: &Path) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
         // If something is still mounted there, both calls fail and delete nothing.
-        match mount_point.is_dir() {
-            true => fs::remove_dir(&mount_point)?,
-            false => fs::remove_file(&mount_point)?,
-        }
+        if mount_point.is_dir() { fs::remove_dir(&mount_point)? } else { fs::remove_file(&mount_point)? }
     }
     fs::remove_dir(&mapped)
 }
 
-/// Creates one mount. If the container has a user namespace, a volume is mounted at `mount_point` with owners that are
-/// mapped to it. A subpath is mounted beside it.
+/// Creates one mount. If the container has a user namespace, a volume is mounted at `mount_point` with owners
+/// that are mapped to it. A subpath is mounted beside it.
 fn create_mount(
     request: MountRequest,
     user_namespace: Option<&UserNamespace>,
@@ -197,8 +197,9 @@ fn create_mount(
     Ok(Mount { kind, target: request.target, read_only: request.read_only })
 }
 
-/// Mounts a path inside of a volume at `mount_point`. Symbolic links cannot lead out of the volume. The runtime must not get the
-/// path itself, because another container can replace a part of it by a link until the start.
+/// Mounts a path inside of a volume at `mount_point`. Symbolic links cannot lead out of the volume. The
+/// runtime must not get the path itself, because another container can replace a part of it by a link until
+/// the start.
 fn mount_subpath(volume: &Path, subpath: &Path, mount_point: &Path) -> Result<(), MountError> {
     let opened = File::open(volume).and_then(|root| Ok(open_in_root(&root, subpath, OFlags::PATH)?));
     let found = File::from(opened.map_err(|error| match error.kind() {
@@ -207,11 +208,13 @@ fn mount_subpath(volume: &Path, subpath: &Path, mount_point: &Path) -> Result<()
     })?);
     let bind = || -> io::Result<()> {
         fs::create_dir_all(wharf_files::parent(mount_point))?;
-        match found.metadata()?.is_dir() {
-            true => fs::create_dir(mount_point)?,
-            false => drop(File::create_new(mount_point)?),
+        if found.metadata()?.is_dir() {
+            fs::create_dir(mount_point)?;
+        } else {
+            drop(File::create_new(mount_point)?);
         }
-        let (source, none) = (PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd())), None::<&str>);
+        let source = PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd()));
+        let none = None::<&str>;
         mount(Some(&source), mount_point, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
         // Otherwise, the unmount would also remove the mounts below the original.
         Ok(mount(none, mount_point, none, MsFlags::MS_SLAVE | MsFlags::MS_REC, none)?)
@@ -232,11 +235,10 @@ fn prepare_volumes(
     requests.sort_by_key(|request| matches!(request.source, MountSource::Volume { subpath: Some(_), .. }));
     for MountRequest { source, target, .. } in requests {
         let MountSource::Volume { directory, copy, subpath } = source else { continue };
-        let content = match copy {
-            true => {
-                open_image_directory(rootfs, target).map_err(MountError::io("open the image's", target))?
-            }
-            false => None,
+        let content = if copy {
+            open_image_directory(rootfs, target).map_err(MountError::io("open the image's", target))?
+        } else {
+            None
         };
         create_volume(directory, content.as_ref().filter(|_| subpath.is_none()), ids)?;
         if let Some(content) = content.filter(|_| fill == Fill::Empty) {
@@ -247,8 +249,8 @@ fn prepare_volumes(
     Ok(())
 }
 
-/// Opens a directory of the image. Returns `None` if the image has none at this path. Symbolic links cannot lead out of
-/// the root filesystem.
+/// Opens a directory of the image. Returns `None` if the image has none at this path. Symbolic links cannot
+/// lead out of the root filesystem.
 fn open_image_directory(rootfs: &Path, path: &Path) -> io::Result<Option<FileHandle>> {
     match open_in_root(File::open(rootfs)?, path, OFlags::PATH | OFlags::DIRECTORY) {
         Err(OpenError::NOENT | OpenError::NOTDIR | OpenError::LOOP) => Ok(None),
@@ -256,19 +258,20 @@ fn open_image_directory(rootfs: &Path, path: &Path) -> io::Result<Option<FileHan
     }
 }
 
-/// Copies `content` to a directory in a volume, if that is empty. Symbolic links cannot lead out of the volume.
+/// Copies `content` to a directory in a volume, if that is empty. Symbolic links cannot lead out of the
+/// volume.
 fn fill_volume(volume: &Path, subpath: &Path, content: &FileHandle, ids: &IdMaps) -> io::Result<()> {
     let root = rustix::fs::open(volume, OFlags::PATH | OFlags::CLOEXEC, rustix::fs::Mode::empty())?;
     match open_in_root(root, subpath, OFlags::RDONLY | OFlags::DIRECTORY) {
-        // A subpath can be a file, and a missing one is reported when it is mounted. A file server may deny the node a
-        // directory that the container's user can read.
+        // A subpath can be a file, and a missing one is reported when it is mounted. A file server may deny
+        // the node a directory that the container's user can read.
         Err(OpenError::NOTDIR | OpenError::NOENT | OpenError::ACCESS) => Ok(()),
         opened => fill_if_empty(content, &File::from(opened?), ids),
     }
 }
 
-/// Creates the directory of a volume with a copy of `content`, unless it exists. The directory gets its final name only
-/// when its content is complete.
+/// Creates the directory of a volume with a copy of `content`, unless it exists. The directory gets its final
+/// name only when its content is complete.
 fn create_volume(directory: &Path, content: Option<&FileHandle>, ids: &IdMaps) -> Result<(), MountError> {
     if directory.is_dir() {
         return Ok(());
@@ -317,7 +320,8 @@ mod tests {
         }
 
         fn request(&self, volume: &str, subpath: Option<&str>, target: &str) -> MountRequest {
-            let (directory, subpath) = (self.path(volume), subpath.map(PathBuf::from));
+            let directory = self.path(volume);
+            let subpath = subpath.map(PathBuf::from);
             let source = MountSource::Volume { directory, copy: true, subpath };
             MountRequest { target: target.into(), read_only: false, source }
         }

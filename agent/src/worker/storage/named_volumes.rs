@@ -1,4 +1,5 @@
-//! Named volumes on the node: their mounts, their removal, and the arrival of volumes that are moved to the node.
+//! Named volumes on the node: their mounts, their removal, and the arrival of volumes that are moved to the
+//! node.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -54,8 +55,9 @@ pub(crate) fn is_volume_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_allowed)
 }
 
-/// Renames a volume's directory, so that the volume disappears at once; [`delete_removed_data`] deletes its data later.
-/// If `moved_by` contains the number of a move, the volume is removed only if that move has created it. Blocks.
+/// Renames a volume's directory, so that the volume disappears at once; [`delete_removed_data`] deletes its
+/// data later. If `moved_by` contains the number of a move, the volume is removed only if that move has
+/// created it. Blocks.
 pub(super) fn mark_removed(volumes: &Path, name: &str, moved_by: Option<u64>) -> io::Result<()> {
     if !is_volume_name(name) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the volume's name is not valid"));
@@ -106,12 +108,14 @@ impl IncomingVolume {
         fs::write(self.directory.join(MOVE_NUMBER_FILE), number.to_string())
     }
 
-    /// Gives the directory the same path for each backup of the volume, because restic groups backups by their paths. Blocks.
+    /// Gives the directory the same path for each backup of the volume, because restic groups backups by
+    /// their paths. Blocks.
     pub(in crate::worker) fn rename_for_backup(&mut self) -> io::Result<()> {
         let target = self.volumes.join(format!("{BACKUP_PREFIX}{}", self.name));
         match renameat2(AT_FDCWD, &self.directory, AT_FDCWD, &target, RenameFlags::RENAME_NOREPLACE) {
             Ok(()) => self.directory = target,
-            // The backup of a previous leader may not have ended yet. The rules of Wharf do not depend on the path.
+            // The backup of a previous leader may not have ended yet. The rules of Wharf do not depend on the
+            // path.
             Err(nix::errno::Errno::EEXIST) => {}
             Err(error) => return Err(error.into()),
         }
@@ -128,8 +132,8 @@ impl IncomingVolume {
         Ok(nix::unistd::syncfs(File::open(&self.directory)?)?)
     }
 
-    /// Renames the directory to the volume's name. Fails if a volume with this name already has data. Callers first call
-    /// [`sync`](Self::sync), so that the volume is complete even after a power failure. Blocks.
+    /// Renames the directory to the volume's name. Fails if a volume with this name already has data. Callers
+    /// first call [`sync`](Self::sync), so that the volume is complete even after a power failure. Blocks.
     pub(in crate::worker) fn finish(self) -> io::Result<()> {
         let target = self.volumes.join(&self.name);
         // Remove the two entries that the directory of an empty volume may contain.

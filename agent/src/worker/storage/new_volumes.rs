@@ -1,6 +1,6 @@
-//! Volumes that were created for tasks which have not started yet. They contain at most files of the image. If the task ends
-//! before it starts, they are removed, so that the next task may run on another node. A volume to which a user has copied files
-//! meanwhile is kept.
+//! Volumes that were created for tasks which have not started yet. They contain at most files of the image.
+//! If the task ends before it starts, they are removed, so that the next task may run on another node. A
+//! volume to which a user has copied files meanwhile is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,8 +20,8 @@ use super::volume_inventory::has_entries;
 use crate::spec::volume_data_dir;
 use crate::worker::Worker;
 
-/// Named volumes that this agent has mounted for tasks. Volumes of tasks that started before the agent are missing, and
-/// never count as new.
+/// Named volumes that this agent has mounted for tasks. Volumes of tasks that started before the agent are
+/// missing, and never count as new.
 pub(in crate::worker) struct VolumeUsers {
     directory: PathBuf,
     volumes: Mutex<BTreeMap<String, VolumeUse>>,
@@ -41,7 +41,8 @@ impl VolumeUse {
     /// Returns whether a volume contains at most files that the agent has copied. Later changes come from a
     /// user. `directory` contains the directory with the volume's data.
     fn is_disposable(&self, directory: &Path) -> bool {
-        // The content of a mounted file system is never deleted. It may be large, or on a server that does not respond.
+        // The content of a mounted file system is never deleted. It may be large, or on a server that does
+        // not respond.
         let is_unchanged = |filled| {
             matches!(is_mounted(directory), Ok(true))
                 || matches!(has_changes_since(directory, filled), Ok(false))
@@ -75,7 +76,8 @@ impl VolumeUsers {
 
     /// Returns a flag that is set when a task mounts a volume or starts with it.
     pub(super) fn watch(&self, name: &str) -> Arc<AtomicBool> {
-        let (flag, mut watchers) = (Arc::default(), self.watchers.lock());
+        let flag = Arc::default();
+        let mut watchers = self.watchers.lock();
         watchers.retain(|(_, flag)| flag.strong_count() > 0);
         watchers.push((name.to_owned(), Arc::downgrade(&flag)));
         flag
@@ -128,7 +130,8 @@ impl VolumeUsers {
         .collect()
     }
 
-    /// Reverts [`VolumeUsers::mark_used`], because the program did not start. A volume with files is kept in any case. Blocks.
+    /// Reverts [`VolumeUsers::mark_used`], because the program did not start. A volume with files is kept in
+    /// any case. Blocks.
     pub(in crate::worker) fn mark_unused(&self, names: &[String]) {
         let mut volumes = self.volumes.lock();
         for name in names {
@@ -153,7 +156,8 @@ impl VolumeUsers {
         work()
     }
 
-    /// Returns whether a volume exists and may have data. A volume that was created for tasks has none until one starts. Blocks.
+    /// Returns whether a volume exists and may have data. A volume that was created for tasks has none until
+    /// one starts. Blocks.
     pub(super) fn may_have_data(&self, name: &str) -> bool {
         // While the lock is held, a new volume cannot be removed, after which it would not count as new.
         let volumes = self.volumes.lock();
@@ -183,7 +187,8 @@ impl VolumeUsers {
 }
 
 impl Worker {
-    /// Records that a task no longer uses its volumes. Volumes that were created for it are removed if it has not started.
+    /// Records that a task no longer uses its volumes. Volumes that were created for it are removed if it has
+    /// not started.
     pub(in crate::worker) async fn release_volumes(&self, task: TaskId) {
         let users = self.volume_users.clone();
         // Fails only when the agent exits.
@@ -226,7 +231,8 @@ mod tests {
         volumes.remove(TaskId(3));
         assert!(exists("used"));
 
-        // The program of the first task did not start. That of the second may have written the file before the error.
+        // The program of the first task did not start. That of the second may have written the file before
+        // the error.
         for (task, name) in [(4, "empty"), (5, "full")] {
             mount(task, name);
             let new = volumes.mark_used(TaskId(task));

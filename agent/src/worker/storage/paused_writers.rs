@@ -66,9 +66,10 @@ impl PausedWriters {
     pub(super) async fn check(&self) -> Result<()> {
         let current = self.worker.list_writers(&self.volume).await?;
         let are_paused = current.into_iter().eq(self.writers.iter().map(|task| (*task, true)));
-        match are_paused && !self.has_new_user.load(Ordering::SeqCst) {
-            true => Ok(()),
-            false => bail!("a task was started, stopped or resumed during the copy; try again"),
+        if are_paused && !self.has_new_user.load(Ordering::SeqCst) {
+            Ok(())
+        } else {
+            bail!("a task was started, stopped or resumed during the copy; try again")
         }
     }
 
@@ -79,7 +80,8 @@ impl PausedWriters {
     }
 
     fn start_resuming(&mut self) -> tokio::task::JoinHandle<()> {
-        let (worker, tasks) = (self.worker.clone(), std::mem::take(&mut self.to_resume));
+        let worker = self.worker.clone();
+        let tasks = std::mem::take(&mut self.to_resume);
         tokio::spawn(async move {
             let mut counts = worker.copy_pauses.lock().await;
             for task in tasks {

@@ -18,7 +18,8 @@ use crate::worker::Worker;
 const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl Worker {
-    /// Mounts the volumes of a task that belong to plugins, and makes their directories the sources of `requests`.
+    /// Mounts the volumes of a task that belong to plugins, and makes their directories the sources of
+    /// `requests`.
     pub(in crate::worker) async fn mount_plugin_volumes(
         &self,
         task: &TaskAssignment,
@@ -35,9 +36,10 @@ impl Worker {
             self.check_driver(name, driver).map_err(|error| rejected(name, error, true))?;
         }
         for (name, volume) in &task.plugin_volumes {
-            let mounted = match volume.is_csi {
-                true => self.find_csi_mount(task.id, name).await,
-                false => self.plugin_volumes.mount(task.id, name, volume).await,
+            let mounted = if volume.is_csi {
+                self.find_csi_mount(task.id, name).await
+            } else {
+                self.plugin_volumes.mount(task.id, name, volume).await
             };
             let mount_point = mounted.map_err(|error| rejected(name, error, false))?;
             let own_directory = volume_data_dir(self.volumes_dir(), name);
@@ -52,8 +54,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Rejects a volume whose data on this node belongs to another driver. The cluster does not know the driver of a volume that
-    /// it has recovered, and the task would get an empty one.
+    /// Rejects a volume whose data on this node belongs to another driver. The cluster does not know the
+    /// driver of a volume that it has recovered, and the task would get an empty one.
     fn check_driver(&self, name: &str, wanted: Option<&str>) -> Result<()> {
         let actual = match self.plugin_volumes.find_driver(name) {
             Some(driver) if Some(driver.as_str()) != wanted => driver,
@@ -70,7 +72,8 @@ impl Worker {
         if !self.plugin_volumes.has_mounts(task) {
             return;
         }
-        // Mounts with mapped owners would keep the file systems in use. The task's clean-up reports an error of this call.
+        // Mounts with mapped owners would keep the file systems in use. The task's clean-up reports an error
+        // of this call.
         let _ = mounts::unmount(&self.task_dir(task));
         self.plugin_volumes.unmount(task).await;
     }
@@ -85,10 +88,11 @@ impl Worker {
         is_volume_name(name) && self.plugin_volumes.find_driver(name).is_some()
     }
 
-    /// Removes a volume from its plugin and from this node, and retries until the plugin agrees. Returns the same as
-    /// [`Worker::remove_volumes`].
+    /// Removes a volume from its plugin and from this node, and retries until the plugin agrees. Returns the
+    /// same as [`Worker::remove_volumes`].
     pub(crate) async fn remove_plugin_volume(&self, name: String) -> Vec<String> {
-        // The lock is held until the end. Otherwise, a repeated request could remove a later volume of this name.
+        // The lock is held until the end. Otherwise, a repeated request could remove a later volume of this
+        // name.
         let _turn = self.plugin_volumes.lock_removal(&name).await;
         while !self.list_wanted_volumes().contains(&name) {
             match self.plugin_volumes.remove(&name).await {

@@ -1,5 +1,5 @@
-//! Connects the writable paths of projects with tasks: merges the project's files at a start, notices the first write, and removes
-//! copies that nothing has written to.
+//! Connects the writable paths of projects with tasks: merges the project's files at a start, notices the
+//! first write, and removes copies that nothing has written to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -59,7 +59,8 @@ struct PlannedMount {
 }
 
 impl PlannedMount {
-    /// Returns the path in the volume that another mount of the container covers, unless a third mount is between them.
+    /// Returns the path in the volume that another mount of the container covers, unless a third mount is
+    /// between them.
     fn locate_inner<'a>(&self, inner: &Path, mut targets: impl Iterator<Item = &'a Path>) -> Option<String> {
         let rest = inner.strip_prefix(&self.target).ok()?.to_str().filter(|rest| !rest.is_empty())?;
         let is_between = |other: &Path| {
@@ -74,7 +75,8 @@ impl PlannedMount {
 }
 
 impl TaskDirectoryMounts {
-    /// Creates the volumes, and merges the project's files into them. `requests` are all mounts of the container. Blocks.
+    /// Creates the volumes, and merges the project's files into them. `requests` are all mounts of the
+    /// container. Blocks.
     pub(in crate::worker) fn merge_files(
         &self,
         requests: &[MountRequest],
@@ -96,7 +98,8 @@ impl TaskDirectoryMounts {
                 return Err(fail(anyhow!("it has a driver or driver_opts, so it cannot be {source}"), true));
             }
             let copy = DirectoryCopy::new(&self.volumes_dir, volume);
-            let (path, target) = (Path::new(source), mount.target.as_path());
+            let path = Path::new(source);
+            let target = mount.target.as_path();
             let is_covered = targets().any(|other| other != target && target.starts_with(other));
             let bind = BindMount {
                 path,
@@ -161,7 +164,8 @@ impl TaskDirectoryMounts {
                 else {
                     continue;
                 };
-                // The runtime follows links on the way within the container, and reports what it cannot create.
+                // The runtime follows links on the way within the container, and reports what it cannot
+                // create.
                 if let Err(error) =
                     copy.create_mount_point(&path, find_source(inner).is_none_or(Path::is_dir))
                 {
@@ -262,7 +266,8 @@ impl Worker {
         self.project_directories.conflicts.subscribe()
     }
 
-    /// Looks for the first writes to copies and for conflicts, and removes unwritten copies that no task needs. Blocks.
+    /// Looks for the first writes to copies and for conflicts, and removes unwritten copies that no task
+    /// needs. Blocks.
     pub(super) fn examine_directories(&self) {
         let volumes_dir = &self.components.node_config.volumes_dir;
         // A task is assigned before it takes the lock, so each one that has got a copy is seen here.
@@ -312,7 +317,8 @@ impl Worker {
         });
     }
 
-    /// Reports what a task's start or end has changed in its directories, without waiting for the next regular look.
+    /// Reports what a task's start or end has changed in its directories, without waiting for the next
+    /// regular look.
     pub(in crate::worker) async fn report_directories(self: &Arc<Self>, task: &TaskAssignment) {
         if task.container.as_ref().is_ok_and(|spec| spec.directory_mounts().next().is_some()) {
             self.refresh_volumes().await;

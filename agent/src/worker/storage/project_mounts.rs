@@ -1,4 +1,5 @@
-//! Gives a container the files of its project: as read-only mounts, or as the first content of paths of the node.
+//! Gives a container the files of its project: as read-only mounts, or as the first content of paths of the
+//! node.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -15,8 +16,9 @@ use crate::worker::Worker;
 use crate::worker::storage::remove_dir;
 
 impl Worker {
-    /// Creates the project's files for a task that has downloaded them, and sets the sources of their mounts in `requests`, which
-    /// begin with the mounts of `spec`. `first_id` is the node's id for user 0 of the container.
+    /// Creates the project's files for a task that has downloaded them, and sets the sources of their mounts
+    /// in `requests`, which begin with the mounts of `spec`. `first_id` is the node's id for user 0 of the
+    /// container.
     pub(in crate::worker) async fn create_project_files(
         &self,
         task: TaskId,
@@ -28,11 +30,13 @@ impl Worker {
         if !spec.uses_project_files() {
             return Ok(());
         }
-        // On the author's machine, a file that only its owner can read usually belongs to the container's user.
+        // On the author's machine, a file that only its owner can read usually belongs to the container's
+        // user.
         let owner = Owner { user: find_user(rootfs, user), first_id };
         let secrets = self.components.secrets.clone();
         let directory = secrets.project_dir(task);
-        let (mut linked, mut copied) = (Vec::new(), Vec::new());
+        let mut linked = Vec::new();
+        let mut copied = Vec::new();
         for (number, (mount, request)) in spec.mounts.iter().zip(requests).enumerate() {
             let MountSource::Bind { path, .. } = &mut request.source else { continue };
             if let MountKind::Project { version, .. } = &mount.kind {
@@ -58,8 +62,8 @@ impl Worker {
         tokio::task::spawn_blocking(create).await?.context("cannot write the files of the project")
     }
 
-    /// Creates the mount points of the mounts that are inside of the project's files, such as `/app/node_modules` in `/app`. The
-    /// runtime could not, because these files are read-only.
+    /// Creates the mount points of the mounts that are inside of the project's files, such as
+    /// `/app/node_modules` in `/app`. The runtime could not, because these files are read-only.
     pub(in crate::worker) fn create_inner_mount_points(
         &self,
         task: TaskId,

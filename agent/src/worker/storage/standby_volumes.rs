@@ -1,4 +1,5 @@
-//! Connects tasks with the standbys of their volumes: a task starts only while this node is the writer, and only with its lease.
+//! Connects tasks with the standbys of their volumes: a task starts only while this node is the writer, and
+//! only with its lease.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -55,7 +56,8 @@ impl Worker {
         prepared.chain(self.volume_users.find_user(name)).collect()
     }
 
-    /// Returns the lease that the container of a task needs, or why it cannot use its volumes now. It must count as their user.
+    /// Returns the lease that the container of a task needs, or why it cannot use its volumes now. It must
+    /// count as their user.
     pub(in crate::worker) fn find_lease(&self, task: &TaskAssignment) -> Result<Option<Lease>> {
         let names = task.container.iter().flat_map(ContainerSpec::volume_names);
         let files = self.standbys.admit(names, &task.standby_volumes)?;
@@ -79,7 +81,8 @@ impl Worker {
 }
 
 impl Runner {
-    /// Waits until the standbys of a task's volumes allow its start. Returns false if it has to stop meanwhile.
+    /// Waits until the standbys of a task's volumes allow its start. Returns false if it has to stop
+    /// meanwhile.
     pub(in crate::worker) async fn wait_for_standbys(&mut self, task: &TaskAssignment) -> bool {
         let mut assignment = self.assignment.clone();
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));

@@ -16,7 +16,8 @@ const MOUNT_POINT_MODE: u32 = 0o755;
 /// Directories in which every container has other file systems than the image.
 const STANDARD_MOUNTS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// Sets the mode of each tmpfs that has none. `root_id` is the node's id of the container's root user. Blocks.
+/// Sets the mode of each tmpfs that has none. `root_id` is the node's id of the container's root user.
+/// Blocks.
 pub(super) fn set_default_modes(mounts: &mut [Mount], rootfs: &Path, root_id: u32) {
     let all = mounts.to_vec();
     for Mount { kind, target, .. } in mounts {
@@ -26,8 +27,8 @@ pub(super) fn set_default_modes(mounts: &mut [Mount], rootfs: &Path, root_id: u3
     }
 }
 
-/// Returns the mode of the directory that a mount at `target` hides. Mount points of earlier starts do not count, so that a
-/// program can write to its tmpfs after a restart if it could before.
+/// Returns the mode of the directory that a mount at `target` hides. Mount points of earlier starts do not
+/// count, so that a program can write to its tmpfs after a restart if it could before.
 fn choose_mode(target: &Path, mounts: &[Mount], rootfs: &Path, root_id: u32) -> Option<u32> {
     let in_image = || find_directory(rootfs, target).map(|directory| directory.mode() & 0o7777);
     let outer = mounts.iter().filter(|mount| mount.target != target && target.starts_with(&mount.target));

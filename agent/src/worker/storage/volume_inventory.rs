@@ -23,8 +23,8 @@ use crate::worker::Worker;
 pub(in crate::worker) struct VolumeInventory {
     directory: PathBuf,
     names: watch::Sender<BTreeSet<String>>,
-    /// Number of removals. A refresh that ran during a removal is repeated, because its list may contain the removed
-    /// volume.
+    /// Number of removals. A refresh that ran during a removal is repeated, because its list may contain the
+    /// removed volume.
     removals: Mutex<u64>,
 }
 
@@ -94,12 +94,13 @@ impl Worker {
         let _ = tokio::task::spawn_blocking(refresh).await;
     }
 
-    /// Removes volumes that the cluster no longer has on this node. A move transfers a volume from another node to this
-    /// one. If the number of a move is given with a volume, the volume is removed only if that move has created it.
+    /// Removes volumes that the cluster no longer has on this node. A move transfers a volume from another
+    /// node to this one. If the number of a move is given with a volume, the volume is removed only if that
+    /// move has created it.
     ///
-    /// Returns the volumes for which nothing remains to be done: they were removed, did not exist, or were not created by
-    /// the given move. Volumes that tasks still use are left out. The controllers request their removal again, at the latest
-    /// in the next session.
+    /// Returns the volumes for which nothing remains to be done: they were removed, did not exist, or were
+    /// not created by the given move. Volumes that tasks still use are left out. The controllers request
+    /// their removal again, at the latest in the next session.
     pub async fn remove_volumes(&self, volumes: Vec<(String, Option<u64>)>) -> Vec<String> {
         let used = self.list_wanted_volumes();
         let volumes: Vec<_> = volumes.into_iter().filter(|(name, _)| !used.contains(name.as_str())).collect();
@@ -160,8 +161,9 @@ pub(crate) fn list_volumes(directory: &Path) -> io::Result<BTreeSet<String>> {
     Ok(found.collect())
 }
 
-/// Lists the volumes that have data or snapshots in their own directory, which would be lost with the directory. Mounted volumes are
-/// left out, because their data is on a file server, another disk or in another directory.
+/// Lists the volumes that have data or snapshots in their own directory, which would be lost with the
+/// directory. Mounted volumes are left out, because their data is on a file server, another disk or in
+/// another directory.
 pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mounted = list_mounts_below(directory)?;
     let is_mount = |name: &str| {

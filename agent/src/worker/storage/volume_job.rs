@@ -64,7 +64,8 @@ impl Worker {
     ) -> Result<()> {
         ensure!(is_volume_name(&name), "{name:?} is not a valid volume name");
         let _claim = self.standbys.begin_job(&name).await?;
-        let (cancelled, progress) = (CancellationToken::new(), Arc::<Progress>::default());
+        let cancelled = CancellationToken::new();
+        let progress = Arc::<Progress>::default();
         let files = Some(Arc::new(Mutex::new(JobFiles::new(
             self.clone(),
             name.clone(),
@@ -121,7 +122,8 @@ impl Job {
                 reply = Box::pin(self.take_step(step)).await.map(|_| None)?;
                 continue;
             }
-            let (progress, sender) = (self.progress.clone(), self.sender.clone());
+            let progress = self.progress.clone();
+            let sender = self.sender.clone();
             reply = tokio::select! {
                 result = Box::pin(self.take_step(step)) => Some(result?),
                 () = report_progress(&progress, &sender) => return Ok(()),
@@ -200,7 +202,8 @@ impl Job {
         Ok(reply)
     }
 
-    /// Runs a round of a copy. Around the last one, checks that the programs are in the state that the leader expects.
+    /// Runs a round of a copy. Around the last one, checks that the programs are in the state that the leader
+    /// expects.
     async fn run_round(
         &mut self,
         round: &CopyRound,
@@ -230,7 +233,8 @@ impl Job {
     async fn upload(&self, request: &UploadBackup) -> Result<VolumeReply> {
         let restic = self.find_repository()?;
         let directory = self.use_files(JobFiles::prepare_upload).await?;
-        let (examined, cancelled) = (directory.clone(), self.cancelled.clone());
+        let examined = directory.clone();
+        let cancelled = self.cancelled.clone();
         let extras = self.use_files(move |_| Extras::collect(&examined, &cancelled)).await?;
         let id = restic.upload(&directory, &self.name, request, &extras).await?;
         self.progress.expect_bytes(0);
@@ -252,7 +256,9 @@ impl Job {
         let restic = self.find_repository()?;
         let plan = restic.plan_download(id).await?;
         self.progress.expect_bytes(plan.total_bytes);
-        let (bytes, is_sparse, cancelled) = (plan.needed_bytes, plan.is_sparse, self.cancelled.clone());
+        let bytes = plan.needed_bytes;
+        let is_sparse = plan.is_sparse;
+        let cancelled = self.cancelled.clone();
         let directory = self.use_files(move |files| files.create_directory(bytes, Purpose::Data)).await?;
         restic.download(id, &plan, &directory).await?;
         self.use_files(move |_| extras::restore(&directory, is_sparse, &cancelled)).await
@@ -281,8 +287,8 @@ impl Job {
         &self,
         work: impl FnOnce(&mut JobFiles) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (files, (sender, result)) =
-            (self.files.clone().context("the job has ended")?, tokio::sync::oneshot::channel());
+        let files = self.files.clone().context("the job has ended")?;
+        let (sender, result) = tokio::sync::oneshot::channel();
         // With a box, the compiler needs the code of a blocking task only once for all steps.
         let progress = self.progress.clone();
         let work: Box<dyn FnOnce() + Send> = Box::new(move || {

@@ -10,8 +10,8 @@ use crate::spec::volume_data_dir;
 use crate::volumes::quota::{self, QuotaError};
 use crate::volumes::standby::Standbys;
 
-/// Creates the volumes that are missing, and sets their limits. `limits` contains bytes by the volumes' names. `node` is the
-/// node's name, for messages. Blocks.
+/// Creates the volumes that are missing, and sets their limits. `limits` contains bytes by the volumes'
+/// names. `node` is the node's name, for messages. Blocks.
 pub(in crate::worker) fn apply_all(
     volumes: &Path,
     standbys: &Standbys,

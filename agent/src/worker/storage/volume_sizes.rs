@@ -16,8 +16,8 @@ use crate::worker::Worker;
 
 /// Longest wait for a new measurement.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// A measurement that takes longer than that is followed by a break of this many times its duration, to leave the disk to the
-/// containers.
+/// A measurement that takes longer than that is followed by a break of this many times its duration, to leave
+/// the disk to the containers.
 const BREAK_FACTOR: u32 = 10;
 
 /// Last known sizes of the volumes.
@@ -29,7 +29,8 @@ pub(in crate::worker) struct VolumeSizes {
 }
 
 impl VolumeSizes {
-    /// Measures the volumes, unless that is being done or was done recently. Returns false in the first case. Blocks.
+    /// Measures the volumes, unless that is being done or was done recently. Returns false in the first case.
+    /// Blocks.
     fn measure(&self, volumes: &Path, names: Vec<String>) -> bool {
         let Some(mut next_start) = self.next_start.try_lock() else { return false };
         let start = Instant::now();
@@ -54,7 +55,8 @@ impl VolumeSizes {
 impl Worker {
     /// Returns the bytes that each volume has in the agent's directory.
     pub(crate) async fn read_volume_sizes(self: &Arc<Self>) -> BTreeMap<String, u64> {
-        let (worker, mut known) = (self.clone(), self.volume_sizes.known.subscribe());
+        let worker = self.clone();
+        let mut known = self.volume_sizes.known.subscribe();
         let measuring = async {
             self.refresh_volumes().await;
             let names = self.stored_volumes().borrow().iter().cloned().collect();

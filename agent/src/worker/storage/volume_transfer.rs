@@ -21,8 +21,8 @@ impl Worker {
     pub(super) fn keep_moved_volume(&self, incoming: IncomingVolume, number: u64) -> std::io::Result<()> {
         let failed = |error| std::io::Error::other(format!("cannot store the copy: {error}"));
         incoming.set_move_number(number).and_then(|()| incoming.sync()).map_err(failed)?;
-        // The controllers may have cancelled the move meanwhile, after this node reported that it has no data from
-        // this move.
+        // The controllers may have cancelled the move meanwhile, after this node reported that it has no data
+        // from this move.
         let cancelled = self.cancelled_moves.lock();
         if cancelled.contains(&number) {
             return Err(std::io::Error::other("the move was cancelled"));
@@ -30,8 +30,8 @@ impl Worker {
         incoming.finish().map_err(failed)
     }
 
-    /// Waits until no container on this node uses a volume. The cluster may have released the volume while its task is
-    /// still stopping.
+    /// Waits until no container on this node uses a volume. The cluster may have released the volume while
+    /// its task is still stopping.
     pub(super) async fn wait_until_unused(&self, name: &str) -> Result<()> {
         wait_for_no_task(name, || self.find_task_using(name)).await
     }
@@ -42,8 +42,8 @@ impl Worker {
         wait_for_no_task(name, || self.find_task_using(name).or_else(find_user)).await
     }
 
-    /// Finds a task that has not ended and may use a volume. The volumes of a task that is no longer assigned are
-    /// unknown, so such a task may use any volume.
+    /// Finds a task that has not ended and may use a volume. The volumes of a task that is no longer assigned
+    /// are unknown, so such a task may use any volume.
     fn find_task_using(&self, name: &str) -> Option<String> {
         let tasks = self.tasks.lock();
         let mut users = tasks.iter().filter(|(_, entry)| match &entry.assignment.borrow().0 {

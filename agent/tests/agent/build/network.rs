@@ -42,7 +42,8 @@ fn commands_resolve_names_through_the_stub_of_the_node_and_need_a_permit_for_met
         test.build("FROM BASE\nRUN nslookup -type=a packages.example.org\n").await.unwrap();
         assert!(test.output().contains(&format!("Address: {}\n", router.gateway())), "{}", test.output());
 
-        // The command waits for the test, which reads the node's rules. Nothing is sent to a metadata service.
+        // The command waits for the test, which reads the node's rules. Nothing is sent to a metadata
+        // service.
         let server = TcpListener::bind((router.gateway(), 8000)).await.unwrap();
         let of_user = |host_network: bool| {
             Some(UserLimits { cache_scope: format!("user-{host_network}"), host_network })

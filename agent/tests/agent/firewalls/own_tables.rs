@@ -9,7 +9,8 @@ use crate::support::{in_own_network, run, wait_until};
 const FORWARD: &str = "type filter hook forward priority 0";
 const INPUT: &str = "type filter hook input priority 0";
 
-/// Returns a table with the structure of firewalld's. `zones` are the rules that choose the zone of an interface.
+/// Returns a table with the structure of firewalld's. `zones` are the rules that choose the zone of an
+/// interface.
 fn create_firewalld_table(zones: &str) -> String {
     format!(
         "table inet firewalld {{
@@ -31,7 +32,8 @@ fn only_a_table_that_blocks_containers_is_a_trouble() {
     };
     let usual =
         "ct state vmap { established: accept, invalid: drop }; iif lo accept; ip protocol icmp accept";
-    let (forwarding, names) = ("chain inet mine c blocks containers", "make it accept 7453/udp and 7453/tcp");
+    let forwarding = "chain inet mine c blocks containers";
+    let names = "make it accept 7453/udp and 7453/tcp";
     let cases = [
         (mine(FORWARD, "policy drop"), Some(forwarding)),
         (mine(FORWARD, &format!("{usual}; iifname wg0 accept; counter log reject")), Some(forwarding)),

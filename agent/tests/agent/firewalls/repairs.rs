@@ -10,8 +10,8 @@ use crate::dns::{NODE_NAME, open, query_tcp, query_udp};
 use crate::support::traffic::{inside, read_answer, serve_connections};
 use crate::support::{in_own_network, run, wait_until};
 
-/// The parts of ufw's rules that matter here, after `ufw default reject incoming`, `ufw deny from 10.0.0.0/8` and
-/// `ufw route deny 81/tcp`.
+/// The parts of ufw's rules that matter here, after `ufw default reject incoming`, `ufw deny from 10.0.0.0/8`
+/// and `ufw route deny 81/tcp`.
 const UFW: &str = "*filter
 :INPUT DROP [0:0]
 :FORWARD DROP [0:0]

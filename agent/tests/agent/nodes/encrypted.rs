@@ -1,5 +1,5 @@
-//! Tests encrypted networks between nodes: what is visible on the wire, and that traffic continues while keys, agents
-//! and the encryption process are replaced.
+//! Tests encrypted networks between nodes: what is visible on the wire, and that traffic continues while
+//! keys, agents and the encryption process are replaced.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -19,7 +19,8 @@ use super::{
     read_answer, remove_all, run, serve_connections, wait_until, web,
 };
 
-/// Returns the networks as the controllers describe them, where `shop` is encrypted and the other node has these keys.
+/// Returns the networks as the controllers describe them, where `shop` is encrypted and the other node has
+/// these keys.
 fn encrypted_networks(node_number: u8, keys: Option<Keys>) -> Vec<NodeNetwork> {
     let mut networks = networks(node_number);
     networks[0].encrypted = true;
@@ -51,7 +52,8 @@ impl PacketCapture {
         let all = all.unwrap();
         // The buffer must hold everything that is sent here: packets that do not fit are lost.
         setsockopt(&all, RcvBufForce, &(64 << 20)).unwrap();
-        let (mut frames, seen) = (File::from(all), Arc::new(Mutex::new(Vec::new())));
+        let mut frames = File::from(all);
+        let seen = Arc::new(Mutex::new(Vec::new()));
         let to = Arc::downgrade(&seen);
         spawn(move || {
             let mut frame = [0; 1 << 16];
@@ -78,9 +80,11 @@ struct Connection {
 }
 
 impl Connection {
-    /// Connects the task `from` to the task `to`. The client sends one byte after another, and the server returns them.
+    /// Connects the task `from` to the task `to`. The client sends one byte after another, and the server
+    /// returns them.
     fn open(from: &Attachment, to: &Attachment) -> Self {
-        let (answers, closed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let answers = Arc::new(AtomicU64::new(0));
+        let closed = Arc::new(AtomicBool::new(false));
         let address = SocketAddr::from((to.address, 90));
         let (ready, wait) = mpsc::channel();
         let netns = to.netns.clone();
@@ -93,7 +97,9 @@ impl Connection {
             });
         });
         wait.recv().unwrap();
-        let (netns, count, is_closed) = (from.netns.clone(), answers.clone(), closed.clone());
+        let netns = from.netns.clone();
+        let count = answers.clone();
+        let is_closed = closed.clone();
         let client = spawn(move || {
             inside(&netns, move || {
                 let mut stream = TcpStream::connect(address).unwrap();
@@ -148,8 +154,8 @@ fn traffic_of_an_encrypted_network_is_not_readable() {
         for (host, router) in [(&a, &router_a), (&b, &router_b)] {
             host.apply_update(router, update.clone()).await;
         }
-        // The task is reached by its own address, by the address of the service, and from the node. Its client has the
-        // address 10.70.10.2 in the network `shop`.
+        // The task is reached by its own address, by the address of the service, and from the node. Its
+        // client has the address 10.70.10.2 in the network `shop`.
         let service = SocketAddr::from((SERVICE_IP, 80));
         assert_eq!(inside(&client_task.netns, move || client_address_seen_by(task)), "10.70.10.2");
         assert_eq!(inside(&client_task.netns, move || client_address_seen_by(service)), "10.70.10.2");
@@ -167,7 +173,8 @@ fn traffic_of_an_encrypted_network_is_not_readable() {
         serve_connections(&plain_web_task, 80, 1);
         let task = SocketAddr::from((plain_web_task.address, 80));
         assert_eq!(inside(&plain_client_task.netns, move || client_address_seen_by(task)), "10.72.10.2");
-        // Servers answer with the client's address as text, which the capture contains only if it was not encrypted.
+        // Servers answer with the client's address as text, which the capture contains only if it was not
+        // encrypted.
         wait_until("unencrypted traffic", || capture.contains("10.72.10.2")).await;
         assert!(!capture.contains("10.70.10") && !capture.contains("wharfwharf"));
 

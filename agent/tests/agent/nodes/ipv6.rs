@@ -30,8 +30,8 @@ fn tasks_are_reached_by_ipv6_as_by_ipv4() {
         create_lan();
         let [(a, router_a), (b, router_b)] = create_nodes(dir.path(), networks_with_ipv6).await;
         let client = Host::new(9);
-        let ([node_a_lan_ip, node_b_lan_ip], external_client_ip) =
-            ([&a, &b].map(add_ipv6_address), add_ipv6_address(&client));
+        let [node_a_lan_ip, node_b_lan_ip] = [&a, &b].map(add_ipv6_address);
+        let external_client_ip = add_ipv6_address(&client);
         let client_task = a.attach(&router_a, 1, &["shop"]).await;
         let web_task = b.attach(&router_b, 2, &["shop", "ingress"]).await;
         let isolated_task = a.attach(&router_a, 3, &["other"]).await;
@@ -48,8 +48,8 @@ fn tasks_are_reached_by_ipv6_as_by_ipv4() {
         serve_connections(&web_task, 80, 7);
         let service = SocketAddr::from((ipv6_of(SERVICE_IP), 80));
         let task = SocketAddr::from((web_task_ip, 80));
-        // A container reaches the task by the address of the task and by the address of the service. The task also
-        // reaches itself by the address of the service, and then sees the address of its node.
+        // A container reaches the task by the address of the task and by the address of the service. The task
+        // also reaches itself by the address of the service, and then sees the address of its node.
         assert_eq!(
             inside(&client_task.netns, move || client_address_seen_by(task)),
             client_task_ip.to_string()
@@ -62,7 +62,8 @@ fn tasks_are_reached_by_ipv6_as_by_ipv4() {
             inside(&web_task.netns, move || client_address_seen_by(service)),
             ipv6_of(router_b.gateway()).to_string()
         );
-        // The node reaches the service, and external clients reach it through the published port of either node.
+        // The node reaches the service, and external clients reach it through the published port of either
+        // node.
         assert_eq!(a.inside(move || client_address_seen_by(service)), ipv6_of(NODE_A_IP).to_string());
         for address in [node_a_lan_ip, node_b_lan_ip] {
             let port = SocketAddr::from((address, 8080));

@@ -27,8 +27,8 @@ fn connections_survive_packets_that_arrive_during_a_move() {
         create_lan();
         let [(a, router_a), (b, router_b)] = create_nodes(dir.path(), networks).await;
         let outside = Host::new(9);
-        let (client, server) =
-            (a.attach(&router_a, 1, &["shop"]).await, b.attach(&router_b, 2, &["shop"]).await);
+        let client = a.attach(&router_a, 1, &["shop"]).await;
+        let server = b.attach(&router_b, 2, &["shop"]).await;
         let tasks = vec![endpoint(2, 2, &server)];
         a.apply_update(&router_a, NetworkNews { services: vec![web()], tasks, ..Default::default() }).await;
         let listen = || TcpListener::bind(("0.0.0.0", 80)).unwrap();
@@ -47,7 +47,8 @@ fn connections_survive_packets_that_arrive_during_a_move() {
             assert_eq!((listed.len(), network.list_connections(TaskId(1)).await.unwrap().len()), (1, 0));
             listed
         });
-        let (listed, router) = (held.await.unwrap(), router_a.clone());
+        let listed = held.await.unwrap();
+        let router = router_a.clone();
         connections.iter().for_each(|[_, server]| send(server));
         let list_answers = || a.inside(|| run("conntrack", &["-L", "-p", "tcp", "--sport", "80"]));
         wait_until("an answer has its own entry", || !list_answers().is_empty()).await;

@@ -59,8 +59,9 @@ fn connections_to_services_without_tasks_are_refused_at_once() {
             assert_eq!(a.inside(move || list_failures(port)), [""; 0], "{port}");
         }
 
-        // Its only task has ended, and no controller has told the nodes. (A process of the task's own node, outside of all
-        // containers, gets its error later, from the kernel's search for a neighbour with this address.)
+        // Its only task has ended, and no controller has told the nodes. (A process of the task's own node,
+        // outside of all containers, gets its error later, from the kernel's search for a neighbour with this
+        // address.)
         let tasks = vec![TaskEndpoint { ipv6: true, ..endpoint(2, 2, &server) }];
         for (host, router) in [(&a, &router_a), (&b, &router_b)] {
             host.apply_update(router, NetworkNews { tasks: tasks.clone(), ..Default::default() }).await;

@@ -9,7 +9,8 @@ use super::*;
 const TAILSCALE: &str = "ip rule add fwmark 0x80000/0xff0000 lookup main priority 5210
 ip rule add lookup 52 priority 5270
 ip route add 192.168.7.9 dev eth0 table 52";
-/// Replaces the rules by those of an earlier agent. The first node has the position 10 in the ingress network.
+/// Replaces the rules by those of an earlier agent. The first node has the position 10 in the ingress
+/// network.
 const DOWNGRADE: &str = "for family in -4 -6; do
   for priority in 747 748 749; do while ip $family rule del priority $priority 2>/dev/null; do :; done; done
   ip $family rule add nop priority 7482
@@ -42,7 +43,8 @@ fn replies_return_beside_a_vpn_and_after_an_upgrade() {
 
         b.inside(|| run("sh", &["-ec", TAILSCALE]));
         let listener = inside(&task.netns, || TcpListener::bind(("0.0.0.0", 80)).unwrap());
-        let (port, limit) = (SocketAddr::from((a.address(), 8080)), Duration::from_secs(10));
+        let port = SocketAddr::from((a.address(), 8080));
+        let limit = Duration::from_secs(10);
         let mut connection = client.inside(move || TcpStream::connect_timeout(&port, limit).unwrap());
         connection.set_read_timeout(Some(limit)).unwrap();
         let mut server = listener.accept().unwrap().0;
@@ -51,7 +53,8 @@ fn replies_return_beside_a_vpn_and_after_an_upgrade() {
         assert!(route.contains("dev eth0"), "{route}");
 
         // The next agent also finds a tunnel down, and the bridge deleted.
-        let (rules, gateway) = (b.inside(list_rules), router_b.gateway());
+        let rules = b.inside(list_rules);
+        let gateway = router_b.gateway();
         drop(router_b);
         b.inside(|| {
             run("sh", &["-ec", &format!("{DOWNGRADE}\nip link set vx4097 down\nip link del wharf0")])

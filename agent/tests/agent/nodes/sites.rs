@@ -1,4 +1,5 @@
-//! Tests a plain network between two sites, of which one is behind NAT. A kernel with WireGuard takes other code than one without.
+//! Tests a plain network between two sites, of which one is behind NAT. A kernel with WireGuard takes other
+//! code than one without.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +20,9 @@ fn describe_other(node_number: u8, key: &str, has_relay: bool) -> NetworkNews {
     };
     let mut networks = networks(node_number);
     for peer in networks.iter_mut().flat_map(|network| &mut network.peers).filter(|peer| peer.node == other) {
-        (peer.address, peer.way, peer.wireguard_key) = (address.to_owned(), way.to_owned(), key.to_owned());
+        peer.address = address.to_owned();
+        peer.way = way.to_owned();
+        peer.wireguard_key = key.to_owned();
     }
     let peer = networks[0].peers.iter().find(|peer| peer.node == other && has_relay).cloned();
     let nodes = peer.map(|peer| NetworkPeer { way: partner_way.to_owned(), ..peer }).into_iter().collect();

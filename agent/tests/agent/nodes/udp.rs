@@ -1,5 +1,5 @@
-//! Tests UDP services, whose servers listen on all addresses of their container, and answer from the one that the kernel
-//! chooses.
+//! Tests UDP services, whose servers listen on all addresses of their container, and answer from the one that
+//! the kernel chooses.
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,9 +26,12 @@ struct Server {
 
 impl Server {
     fn start(at: &Attachment) -> Self {
-        let (heard, closed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let heard = Arc::new(AtomicU64::new(0));
+        let closed = Arc::new(AtomicBool::new(false));
         let (ready, wait) = std::sync::mpsc::channel();
-        let (netns, count, is_closed) = (at.netns.clone(), heard.clone(), closed.clone());
+        let netns = at.netns.clone();
+        let count = heard.clone();
+        let is_closed = closed.clone();
         let thread = spawn(move || {
             inside(&netns, move || {
                 let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 80)).unwrap();
@@ -68,10 +71,12 @@ struct Sender {
 impl Sender {
     fn start(from: &Host, to: Vec<SocketAddr>) -> Self {
         let closed = Arc::new(AtomicBool::new(false));
-        let (path, is_closed) = (from.path(), closed.clone());
+        let path = from.path();
+        let is_closed = closed.clone();
         let thread = spawn(move || {
             inside(Path::new(&path), move || {
-                // A process that this test has just started holds copies of the previous sender's socket until it calls exec.
+                // A process that this test has just started holds copies of the previous sender's socket
+                // until it calls exec.
                 let bind = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, SENDER_PORT));
                 let socket = std::iter::repeat_with(bind).find_map(Result::ok).unwrap();
                 while !is_closed.load(Ordering::Relaxed) {
@@ -135,7 +140,8 @@ fn udp_servers_are_reached_like_tcp_servers() {
         create_lan();
         let [(a, router_a), (b, router_b)] = create_nodes(dir.path(), networks_with_ipv6).await;
         let client = Host::new(9);
-        let ([a_ipv6, b_ipv6], client_ipv6) = ([&a, &b].map(add_ipv6_address), add_ipv6_address(&client));
+        let [a_ipv6, b_ipv6] = [&a, &b].map(add_ipv6_address);
+        let client_ipv6 = add_ipv6_address(&client);
         let near = b.attach(&router_b, 1, &["shop"]).await;
         // Its first network, from which it answers other machines, is not that of the service's virtual IP.
         let server_task = b.attach(&router_b, 2, &["other", "shop", "ingress"]).await;
@@ -169,13 +175,15 @@ fn udp_servers_are_reached_like_tcp_servers() {
                 assert_ne!(host.inside(move || ask(address)), "no answer", "{} to {address}", host.number);
             }
         }
-        // Containers reach the service by its virtual IP, also the server itself, and the server sees their address.
+        // Containers reach the service by its virtual IP, also the server itself, and the server sees their
+        // address.
         for service in [IpAddr::from(SERVICE_IP), ipv6_of(SERVICE_IP).into()] {
             let service = SocketAddr::from((service, 80));
             for task in [&near, &far] {
-                let own = match service.is_ipv6() {
-                    true => task.ipv6_address().unwrap().to_string(),
-                    false => task.address.to_string(),
+                let own = if service.is_ipv6() {
+                    task.ipv6_address().unwrap().to_string()
+                } else {
+                    task.address.to_string()
                 };
                 assert_eq!(inside(&task.netns, move || ask(service)), own, "{service}");
             }

@@ -47,8 +47,8 @@ impl BuildTest {
         fs::write(path, text).unwrap();
     }
 
-    /// Transfers the context and builds, as a client and a node do. In the Dockerfile, `BASE` stands for the image
-    /// [`IMAGE`].
+    /// Transfers the context and builds, as a client and a node do. In the Dockerfile, `BASE` stands for the
+    /// image [`IMAGE`].
     pub async fn build(&self, dockerfile: &str) -> Result<BuiltImage, String> {
         let dockerfile = dockerfile.replace("BASE", IMAGE);
         let root = self.context.path();

@@ -1,5 +1,5 @@
-//! Controller for tests of the agent's session. It listens on a port with TLS, and sends the messages that the test
-//! chooses.
+//! Controller for tests of the agent's session. It listens on a port with TLS, and sends the messages that
+//! the test chooses.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -113,7 +113,8 @@ impl Controller {
         let task = tokio::spawn(async move {
             grpc_server().add_service(service).serve_with_incoming(incoming).await.unwrap();
         });
-        let (sessions, streams) = (Mutex::new(sessions_queue), Mutex::new(streams_queue));
+        let sessions = Mutex::new(sessions_queue);
+        let streams = Mutex::new(streams_queue);
         Controller { address, sessions, streams, task }
     }
 
@@ -144,7 +145,8 @@ impl Session {
         self.out.send(Err(status)).await.unwrap();
     }
 
-    /// Accepts the session, as the leader of a term. `session` is the number of the session. Times are in milliseconds.
+    /// Accepts the session, as the leader of a term. `session` is the number of the session. Times are in
+    /// milliseconds.
     pub async fn send_welcome(&mut self, term: u64, session: u64) {
         self.generation = Generation { term, session, sequence: 0 };
         let welcome = Welcome {
@@ -215,8 +217,8 @@ impl Session {
         }
     }
 
-    /// Receives the agent's next heartbeat, and returns the sequence number of the assignment that the agent has
-    /// applied.
+    /// Receives the agent's next heartbeat, and returns the sequence number of the assignment that the agent
+    /// has applied.
     pub async fn receive_heartbeat(&mut self) -> u64 {
         loop {
             if let agent_message::Message::Heartbeat(heartbeat) =

@@ -1,5 +1,5 @@
-//! Fakes of the container runtime, the images and the network. The agent's worker in [`Node`] uses them, and the test
-//! controls them.
+//! Fakes of the container runtime, the images and the network. The agent's worker in [`Node`] uses them, and
+//! the test controls them.
 
 mod node;
 
@@ -78,7 +78,8 @@ struct FakeContainer {
 }
 
 fn exit(code: i32, signal: Option<i32>) -> Exit {
-    let (started_at, finished_at) = (SystemTime::now(), SystemTime::now());
+    let started_at = SystemTime::now();
+    let finished_at = SystemTime::now();
     Exit { code, signal, oom_killed: false, lost: false, started_at, finished_at }
 }
 

@@ -1,5 +1,5 @@
-//! Helpers for the agent's tests: nodes with fakes or with the real runtime, controllers and clients of the test, and
-//! functions that wait.
+//! Helpers for the agent's tests: nodes with fakes or with the real runtime, controllers and clients of the
+//! test, and functions that wait.
 
 pub mod build_test;
 pub mod client;

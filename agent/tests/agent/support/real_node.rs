@@ -83,13 +83,14 @@ impl Node {
 
     /// Returns the data directory and the run directory.
     fn directories(&self) -> (PathBuf, PathBuf) {
-        let (data, run_dir) = (self.dir.path().join("data"), self.dir.path().join("run"));
+        let data = self.dir.path().join("data");
+        let run_dir = self.dir.path().join("run");
         std::fs::create_dir_all(&run_dir).unwrap();
         (data, run_dir)
     }
 
-    /// Starts an agent. Its code runs in a Tokio runtime of its own, so that dropping the runtime has the effect of
-    /// `kill -9`.
+    /// Starts an agent. Its code runs in a Tokio runtime of its own, so that dropping the runtime has the
+    /// effect of `kill -9`.
     pub async fn start_agent(&self) -> Agent {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -98,7 +99,9 @@ impl Node {
         let store = Store::open(&data.join("db")).unwrap();
         let reports = Arc::new(Reports::new(store.statuses().unwrap()));
         let node_config = self.node_config();
-        let (images, worker_reports, worker_shims) = (self.images(), reports.clone(), shims.clone());
+        let images = self.images();
+        let worker_reports = reports.clone();
+        let worker_shims = shims.clone();
         let agent_images = images.clone();
         let secrets_dir = run_dir.join("secrets");
         let start = async move {
@@ -148,7 +151,8 @@ impl Node {
     fn open_builder(&self, images: Images, shims: Shims, bridge: Arc<Router>, config: NodeConfig) -> Builder {
         let (data, run_dir) = self.directories();
         let containers = NodeContainers::new(Arc::new(shims), bridge, config);
-        let (root, scratch) = (data.join("build"), run_dir.join("build"));
+        let root = data.join("build");
+        let scratch = run_dir.join("build");
         Builder::open(images, Arc::new(containers), &root, &scratch).unwrap()
     }
 
@@ -225,8 +229,8 @@ impl Agent {
     pub async fn kill(self) {
         let Agent { worker, bridge, runtime, .. } = self;
         runtime.shutdown_background();
-        // The locks of the directories are released when the last references to the worker and the network are dropped.
-        // The worker itself holds the second reference to the network.
+        // The locks of the directories are released when the last references to the worker and the network
+        // are dropped. The worker itself holds the second reference to the network.
         wait_until("the killed agent to end", || {
             Arc::strong_count(&worker) == 1 && Arc::strong_count(&bridge) == 2
         })
@@ -270,7 +274,8 @@ impl Agent {
     /// Runs a shell line in a task's container, and returns its output.
     pub async fn exec(&self, task: u64, line: &str) -> String {
         let words = ["sh", "-c", line].map(str::to_owned).into();
-        let (shims, id) = (self.shims.clone(), task.to_string());
+        let shims = self.shims.clone();
+        let id = task.to_string();
         let run = async move { shims.exec(&id, ExecSpec::new(words), Duration::from_secs(30)).await };
         String::from_utf8_lossy(&self.runtime.spawn(run).await.unwrap().unwrap().output).into_owned()
     }
@@ -288,7 +293,8 @@ impl Agent {
         }
     }
 
-    /// Waits until a task is in this state. Fails at once if the task is in a later state, or has ended in another one.
+    /// Waits until a task is in this state. Fails at once if the task is in a later state, or has ended in
+    /// another one.
     pub async fn wait_for_state(&self, task: u64, state: TaskState) -> Status {
         let mut seen = None;
         wait_until(&format!("task {task} to be {state}"), || {

@@ -18,8 +18,8 @@ pub fn inside<T: Send + 'static>(netns: &Path, work: impl FnOnce() -> T + Send +
     thread.join().unwrap()
 }
 
-/// Answers this number of connections inside a task's network, each with the client's address. Then stops listening, so
-/// that another call can use the port.
+/// Answers this number of connections inside a task's network, each with the client's address. Then stops
+/// listening, so that another call can use the port.
 pub fn serve_connections(at: &Attachment, port: u16, connections: usize) {
     let (ready, wait) = std::sync::mpsc::channel();
     let netns = at.netns.clone();

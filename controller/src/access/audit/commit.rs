@@ -18,7 +18,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before another attempt while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Commits `RecordAudit` or `RecordCertificate`. If the leader changes meanwhile, the command can be committed twice.
+/// Commits `RecordAudit` or `RecordCertificate`. If the leader changes meanwhile, the command can be
+/// committed twice.
 ///
 /// # Errors
 /// When no leader commits it in time.

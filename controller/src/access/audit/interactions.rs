@@ -7,7 +7,8 @@ use wharf_proto::v1::{
     volume_job_request,
 };
 
-/// Returns the entry for an interaction with this task, or `None` if it changes nothing and shows no data of a container.
+/// Returns the entry for an interaction with this task, or `None` if it changes nothing and shows no data of
+/// a container.
 pub(crate) fn describe_interaction(
     state: &State,
     task: Option<TaskId>,
@@ -100,8 +101,9 @@ pub(crate) fn describe_volume_job(state: &State, request: &VolumeJobRequest) -> 
     Some(AuditEntry::merge(action, volumes).with_detail(detail))
 }
 
-/// Returns the name of a command's program. Its arguments can be secret. A client can also put a whole command line, or
-/// `NAME=value`, into the place of the program, so the name ends at the first character that paths seldom have.
+/// Returns the name of a command's program. Its arguments can be secret. A client can also put a whole
+/// command line, or `NAME=value`, into the place of the program, so the name ends at the first character that
+/// paths seldom have.
 fn name_program(command: &[String], is_privileged: bool) -> String {
     let program = command.first().map_or("", String::as_str);
     let end =

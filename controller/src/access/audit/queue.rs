@@ -1,5 +1,5 @@
-//! Entries and uses of certificates that wait until they are committed. Repetitions are counted, and each caller has only a few
-//! places, so a flood of refusals costs one small write each second.
+//! Entries and uses of certificates that wait until they are committed. Repetitions are counted, and each
+//! caller has only a few places, so a flood of refusals costs one small write each second.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,8 @@ use wharf_identity::Role;
 /// Person, program or container that makes a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
-    /// Name for people: that of the account, `admin ID` for an admin's certificate, or `container shop/web.1`.
+    /// Name for people: that of the account, `admin ID` for an admin's certificate, or
+    /// `container shop/web.1`.
     pub name: Arc<str>,
     /// Id of the account; `None` for an admin's certificate, and for the containers that it has created.
     pub account: Option<Arc<str>>,

@@ -25,7 +25,8 @@ const FORWARDED_TASK: HeaderName = HeaderName::from_static("wharf-forwarded-task
 /// Header with the hash of a login, if that caller is a browser at the host name of the console.
 const FORWARDED_SESSION: HeaderName = HeaderName::from_static("wharf-forwarded-session");
 
-/// Marks the requests of this controller's own endpoint of Docker's API and of its console, which name their clients as a forwarding controller does.
+/// Marks the requests of this controller's own endpoint of Docker's API and of its console, which name their
+/// clients as a forwarding controller does.
 #[derive(Clone, Debug)]
 pub struct OwnEndpoint {
     /// Id of the cluster.

@@ -2,9 +2,9 @@
 //!
 //! The request's body is read completely before it is forwarded, because a call to the leader consists of one
 //! message of limited size. So the call can be repeated if the leader fails before it has answered, or if an
-//! election is in progress. This is safe, because a write has a request id and is executed only once. The response is
-//! forwarded as it arrives. A bidirectional stream is forwarded as it arrives in both directions, and
-//! therefore cannot be repeated.
+//! election is in progress. This is safe, because a write has a request id and is executed only once. The
+//! response is forwarded as it arrives. A bidirectional stream is forwarded as it arrives in both directions,
+//! and therefore cannot be repeated.
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,8 +50,9 @@ impl Forwarder {
         }
     }
 
-    /// Has the leader handle a call. `services` handle it if this controller is the leader. `check_caller` runs before each
-    /// attempt, because a caller can hold back its request until long after it has lost its rights.
+    /// Has the leader handle a call. `services` handle it if this controller is the leader. `check_caller`
+    /// runs before each attempt, because a caller can hold back its request until long after it has lost its
+    /// rights.
     pub(super) async fn forward(
         &self,
         services: impl LocalServices,
@@ -115,8 +116,8 @@ impl Forwarder {
         self.call_leader_once(current, services, &Call { parts: &parts }, body, &mut leadership).await
     }
 
-    /// Has the leader in `current` handle a call, without repeating it. Fails if the leader changes before it has
-    /// answered.
+    /// Has the leader in `current` handle a call, without repeating it. Fails if the leader changes before it
+    /// has answered.
     async fn call_leader_once(
         &self,
         current: Leadership,

@@ -96,7 +96,8 @@ pub(super) struct CheckedBody {
     body: Option<Body>,
     direction: Direction,
     check: RightsCheck,
-    /// True if the stream ends when no leader is known. This controller would not learn that the account was removed.
+    /// True if the stream ends when no leader is known. This controller would not learn that the account was
+    /// removed.
     needs_leader: bool,
 }
 
@@ -123,7 +124,8 @@ impl HttpBody for CheckedBody {
                 Some(Status::unavailable("this controller has lost the leader; try another one"));
         }
         this.check.poll(cx, |cx| Pin::new(body).poll_frame(cx)).map(|polled| {
-            // The check of the other direction may have reset the stream first, which does not tell the client why.
+            // The check of the other direction may have reset the stream first, which does not tell the
+            // client why.
             let polled = match polled {
                 Ok(Some(Err(error))) => this.check.check().map(|()| Some(Err(error))),
                 polled => polled,
@@ -146,8 +148,8 @@ impl HttpBody for CheckedBody {
     }
 }
 
-/// Connection of a client of Docker's API, which fails when the client loses rights. This includes connections that a request
-/// has taken over, such as that of `docker exec`.
+/// Connection of a client of Docker's API, which fails when the client loses rights. This includes
+/// connections that a request has taken over, such as that of `docker exec`.
 pub struct CheckedConnection<S> {
     stream: S,
     check: RightsCheck,

@@ -67,8 +67,8 @@ pub struct AccessRule {
     pub handler: Handler,
 }
 
-/// Returns the rule for a method's path, `/package.Service/Method`. Only admins may call a method that is not listed,
-/// and the leader handles it.
+/// Returns the rule for a method's path, `/package.Service/Method`. Only admins may call a method that is not
+/// listed, and the leader handles it.
 #[must_use]
 pub fn find_access_rule(path: &str) -> AccessRule {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
@@ -94,7 +94,8 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
         ("wharf.v1.NotifyApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
-        // Sessions are not forwarded: the service redirects an agent to the leader. Its other calls use the same connection.
+        // Sessions are not forwarded: the service redirects an agent to the leader. Its other calls use the
+        // same connection.
         ("wharf.v1.AgentApi" | "wharf.v1.NeighbourApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
@@ -102,8 +103,8 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.NodeApi", "Get" | "Watch") => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
-        // Connections of containers to the controllers' Docker API. The service checks whether a container on the caller's
-        // node has mounted the socket for them.
+        // Connections of containers to the controllers' Docker API. The service checks whether a container on
+        // the caller's node has mounted the socket for them.
         ("wharf.v1.EngineApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
@@ -127,8 +128,8 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             callers: Callers::Certificates(&[Role::Controller]),
             handler: Handler::ThisController,
         },
-        // `GetRegistries` returns logins for other registries, which are encrypted in the state. The leader creates the key and
-        // sends it to the other controllers, which may not have received it yet.
+        // `GetRegistries` returns logins for other registries, which are encrypted in the state. The leader
+        // creates the key and sends it to the other controllers, which may not have received it yet.
         ("wharf.v1.RegistryApi", _) => {
             AccessRule { callers: Callers::Certificates(&[Role::Registry]), handler: Handler::Leader }
         }
@@ -154,8 +155,8 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.ControlApi", "ShowToken" | "Backup") => {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
-        // Only a new cluster can be replaced by a restored one. It has a single controller, so the stream is not
-        // forwarded.
+        // Only a new cluster can be replaced by a restored one. It has a single controller, so the stream is
+        // not forwarded.
         ("wharf.v1.ControlApi", "Restore") => {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }

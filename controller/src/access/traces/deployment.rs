@@ -1,4 +1,5 @@
-//! Turns the states that follow a request into spans: one for each changed service, its new tasks, and their steps.
+//! Turns the states that follow a request into spans: one for each changed service, its new tasks, and their
+//! steps.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +19,8 @@ use wharf_traces::Span;
 const QUIET_TIME: Duration = Duration::from_secs(3);
 /// Longest time for which a deployment is followed.
 const MAX_DURATION: Duration = Duration::from_secs(30 * 60);
-/// Number of restarts after which the tasks of a slot are left out, so that a service that always fails ends its trace.
+/// Number of restarts after which the tasks of a slot are left out, so that a service that always fails ends
+/// its trace.
 const MAX_RESTARTS: u32 = 2;
 /// Largest number of tasks of a service that get spans.
 const MAX_TASKS: usize = 500;
@@ -202,7 +204,8 @@ impl ServiceChange {
     }
 
     fn update_task(&mut self, state: &State, task: &Task, now: SystemTime, ended: &mut Vec<Span>) {
-        let (parent, reached) = (self.span.context, task.status.state);
+        let parent = self.span.context;
+        let reached = task.status.state;
         let entry = self.tasks.entry(task.id).or_insert_with(|| {
             let span = Span::begin(format!("start {}", state.task_name(task)), Some(parent), now);
             Some(TaskStart { step: Span::begin(reached.name(), Some(span.context), now), span })

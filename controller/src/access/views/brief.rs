@@ -1,4 +1,5 @@
-//! Tasks and services as lists of containers show them. `docker ps` reads thousands of them, so most fields are left out.
+//! Tasks and services as lists of containers show them. `docker ps` reads thousands of them, so most fields
+//! are left out.
 
 use wharf_cluster::{
     model::{ContainerSpec, Lifecycle, NetworkMode, Service, Task, TaskTemplate},

@@ -48,7 +48,8 @@ impl View for v1::Controller {
 /// Returns all controllers. Only the leader knows the log indexes and reachability of all others.
 pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Controller> {
     let raft_status = core.raft.status().borrow().clone();
-    let (peer_infos, reports) = (core.peers.infos(), core.peer_statuses.latest());
+    let peer_infos = core.peers.infos();
+    let reports = core.peer_statuses.latest();
     let (now, own_time) = (Instant::now(), clock::now());
     let cluster_time = core.peer_statuses.median_time(own_time, &raft_status, now);
     let last_log_index = |id: u64| {
@@ -72,7 +73,8 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
         } else {
             "learner"
         };
-        let (peer_info, report) = (peer_infos.get(&id), reports.get(&id));
+        let peer_info = peer_infos.get(&id);
+        let report = reports.get(&id);
         let last_index = last_log_index(id);
         let wrong_address = core.peer_search.describe_wrong_address(id, now);
         // Raft counts a controller as active whenever a message of it arrives, even if none reaches it.
@@ -150,9 +152,12 @@ fn describe_problems(
     controller_time: Option<Timestamp>,
     cluster_time: Option<Timestamp>,
 ) -> String {
-    let disk_problem = low_disk_free_bytes.map(|free| match is_fresh {
-        true => format!("its disk is nearly full ({} MiB free): free some space", free >> 20),
-        false => format!("its disk was nearly full ({} MiB free) when it last sent its status", free >> 20),
+    let disk_problem = low_disk_free_bytes.map(|free| {
+        if is_fresh {
+            format!("its disk is nearly full ({} MiB free): free some space", free >> 20)
+        } else {
+            format!("its disk was nearly full ({} MiB free) when it last sent its status", free >> 20)
+        }
     });
     let clock_error = controller_time
         .zip(cluster_time)

@@ -54,8 +54,8 @@ impl View for v1::Event {
     }
 }
 
-/// Returns whether an event concerns the selected stack or service, or an object in it. The name of its object is
-/// `STACK`, `STACK/SERVICE` or `STACK/SERVICE.SLOT`, for example.
+/// Returns whether an event concerns the selected stack or service, or an object in it. The name of its
+/// object is `STACK`, `STACK/SERVICE` or `STACK/SERVICE.SLOT`, for example.
 fn is_selected(filter: &Filter, event: &v1::Event) -> bool {
     let is_in_stack = if filter.is_by_owner && !event.stack.is_empty() {
         event.stack == filter.stack
@@ -102,8 +102,8 @@ impl<'a> EventConverter<'a> {
         }
     }
 
-    /// Returns the name of a task's service, or an empty string if it cannot be determined. The task's name continues with a
-    /// dot and the slot: a number, or the name of a node. All these names can contain dots.
+    /// Returns the name of a task's service, or an empty string if it cannot be determined. The task's name
+    /// continues with a dot and the slot: a number, or the name of a node. All these names can contain dots.
     fn find_service<'t>(&self, task: &'t str) -> &'t str {
         let is_service = |name: &str| {
             let exists = || name.parse().is_ok_and(|name| self.state.service_named(&name).is_some());

@@ -17,7 +17,8 @@ pub(crate) struct SortKey {
     pub(super) name: String,
     /// Slot of a task, number of an event, or id of a service, node or controller.
     pub(super) number: u64,
-    /// Id of an object whose name can change. Newer tasks have higher ids, so the newest task of a slot comes first.
+    /// Id of an object whose name can change. Newer tasks have higher ids, so the newest task of a slot comes
+    /// first.
     pub(super) id: Option<Reverse<u64>>,
 }
 
@@ -64,8 +65,8 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    /// Returns the ids in the request if it selects services or tasks only by id. Returns `None` if the request has names,
-    /// which contain a slash, or selects all objects.
+    /// Returns the ids in the request if it selects services or tasks only by id. Returns `None` if the
+    /// request has names, which contain a slash, or selects all objects.
     pub(crate) fn parse_ids<T: FromStr>(&self) -> Option<Vec<T>> {
         let has_names = self.names.is_empty() || self.names.iter().any(|name| name.contains('/'));
         (!has_names).then(|| self.names.iter().filter_map(|id| id.parse().ok()).collect())

@@ -75,7 +75,8 @@ pub(crate) fn describe_routes(
     stack: &str,
     now: Timestamp,
 ) -> Vec<v1::Route> {
-    let (entrances, mut broken) = (list_entrances(state, routing), BTreeSet::new());
+    let entrances = list_entrances(state, routing);
+    let mut broken = BTreeSet::new();
     let all = routing.table.routes.iter().zip(&routing.sources).zip(routing.find_shadows());
     all.filter(|((route, _), _)| {
         (stack.is_empty() || stack == route.stack) && rights.allows(Action::Read, &route.stack)
@@ -122,7 +123,8 @@ pub(crate) fn describe_route(
             .into_iter()
             .map(move |host| format!("{scheme}://{host}{port}"))
     });
-    let (mut ports, mut asleep) = (Vec::new(), false);
+    let mut ports = Vec::new();
+    let mut asleep = false;
     if let RouteTarget::Tasks(backend) = &route.target {
         let is_up = |task: &Task| {
             task.node
@@ -183,7 +185,8 @@ pub(crate) fn list_certificates(
     rights: &Rights,
     now: Timestamp,
 ) -> SiteCertificates {
-    let (wanted, entrances) = (list_wanted(state, routing, now), list_entrances(state, routing));
+    let wanted = list_wanted(state, routing, now);
+    let entrances = list_entrances(state, routing);
     let mut all = wanted.clone();
     for known in state.site_certificates() {
         let stacks = all.entry((known.issuer, known.name.to_string())).or_default();

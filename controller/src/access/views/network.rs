@@ -39,7 +39,8 @@ fn convert_network(state: &State, network: &model::Network) -> v1::Network {
     });
     let services = network.services.iter().filter_map(|(id, address)| {
         let service = state.service(*id).filter(|service| state.is_in_network(service, &network.name))?;
-        let (service_id, service) = (id.to_string(), service.name.to_string());
+        let service_id = id.to_string();
+        let service = service.name.to_string();
         Some(v1::NetworkMember { service_id, service, address: address.to_string() })
     });
     v1::Network {

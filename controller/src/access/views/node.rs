@@ -72,8 +72,8 @@ fn explain_node(state: &State, node: &model::Node) -> String {
     }
 }
 
-/// Names the nodes whose containers a node does not reach; empty if there are none. Both ends of a broken path report it. Only
-/// the end with more such paths gets the message, because the cause is probably there.
+/// Names the nodes whose containers a node does not reach; empty if there are none. Both ends of a broken
+/// path report it. Only the end with more such paths gets the message, because the cause is probably there.
 fn explain_unreached_nodes(state: &State, node: &model::Node) -> String {
     let own = &node.description.unreached_nodes;
     let unreached = own.iter().filter_map(|id| state.node(*id)).filter(|other| {
@@ -88,12 +88,13 @@ fn explain_unreached_nodes(state: &State, node: &model::Node) -> String {
     let names: Vec<&str> = unreached.iter().take(NAMED_NODES).map(|other| other.name.as_str()).collect();
     let others = if unreached.len() > NAMED_NODES { " and others" } else { "" };
     // A closed port breaks the checks of both ends.
-    let remedy = match first.description.unreached_nodes.is_empty() {
-        true => format!(
+    let remedy = if first.description.unreached_nodes.is_empty() {
+        format!(
             "the firewall of {} must accept forwarded packets and pings from the interfaces vx*",
             first.name
-        ),
-        false => find_remedy(node, first).to_owned(),
+        )
+    } else {
+        find_remedy(node, first).to_owned()
     };
     format!("its containers do not reach those on {}{others}: {remedy}", names.join(", "))
 }

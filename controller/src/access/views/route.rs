@@ -1,5 +1,5 @@
-//! Routes and their certificates, as clients read them. Both come from the lists of `ProxyApi`, which apply the user's rights
-//! themselves, because the text of a problem also depends on these.
+//! Routes and their certificates, as clients read them. Both come from the lists of `ProxyApi`, which apply
+//! the user's rights themselves, because the text of a problem also depends on these.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ impl View for v1::Route {
     const ALLOWS_STALE: bool = false;
 
     fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
-        let (routing, rights) = (Routing::derive(state), filter.rights.clone().unwrap_or(Rights::ADMIN));
+        let routing = Routing::derive(state);
+        let rights = filter.rights.clone().unwrap_or(Rights::ADMIN);
         select_by_name(
             filter,
             describe_routes(state, &routing, &rights, &filter.stack, core.proposer.real_time()),
@@ -32,7 +33,8 @@ impl View for v1::SiteCertificate {
     const ALLOWS_STALE: bool = false;
 
     fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
-        let (routing, rights) = (Routing::derive(state), filter.rights.clone().unwrap_or(Rights::ADMIN));
+        let routing = Routing::derive(state);
+        let rights = filter.rights.clone().unwrap_or(Rights::ADMIN);
         let mut listed = list_certificates(state, &routing, &rights, core.proposer.real_time()).certificates;
         listed.retain(|certificate| filter.stack.is_empty() || certificate.stacks.contains(&filter.stack));
         select_by_name(filter, listed).into_iter()
@@ -43,7 +45,8 @@ impl View for v1::SiteCertificate {
     }
 }
 
-/// Returns the objects with the selected names. Objects with equal keys are numbered, so that none replaces another.
+/// Returns the objects with the selected names. Objects with equal keys are numbered, so that none replaces
+/// another.
 fn select_by_name<T: Described>(filter: &Filter, listed: Vec<T>) -> Vec<(SortKey, T)> {
     let mut counts = BTreeMap::<String, u64>::new();
     let add_key = |object: T| {

@@ -75,8 +75,9 @@ impl View for v1::Service {
             | Event::TaskLost { id, .. }
             | Event::TaskEnded { id, .. } => add_service_of(*id, state, affected),
             Event::TaskReported { report } => add_service_of(report.task, state, affected),
-            // The service of a removed task is unknown. It matters only for jobs, which count their completed tasks. A
-            // run (the service of a single container, as of `wharf run`) keeps its only task until it is removed itself.
+            // The service of a removed task is unknown. It matters only for jobs, which count their completed
+            // tasks. A run (the service of a single container, as of `wharf run`) keeps its only task until
+            // it is removed itself.
             Event::TaskRemoved { .. } => {
                 let jobs = state.services().filter(|service| service.spec.mode.is_job());
                 affected
@@ -153,8 +154,8 @@ pub(crate) struct TaskCounts {
     pub desired: u32,
     /// Slots of a job that have completed. 0 for other services.
     pub completed: u32,
-    /// Slots that need no other task, because theirs has completed and is not started again. Equal to `completed` for a
-    /// job.
+    /// Slots that need no other task, because theirs has completed and is not started again. Equal to
+    /// `completed` for a job.
     pub finished: u32,
     /// Running tasks that match the current specification.
     pub up_to_date: u32,
@@ -323,7 +324,8 @@ fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::
     let policy = Some((&find_policy(state, &service.spec)?).into());
     let Assessment { stage, image, message, remedy, since } =
         assess(state, service, crate::base::clock::now())?;
-    let (checked, skipped) = (service.image_history.checked.0, service.image_history.skipped.clone());
+    let checked = service.image_history.checked.0;
+    let skipped = service.image_history.skipped.clone();
     Some(v1::ImageUpdate {
         stage: stage.to_string(),
         image,
@@ -336,7 +338,8 @@ fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::
     })
 }
 
-/// Returns the first time of a job's schedule that is not handled. It has passed if the run waits for the previous one.
+/// Returns the first time of a job's schedule that is not handled. It has passed if the run waits for the
+/// previous one.
 fn find_next_run(service: &model::Service) -> Option<Timestamp> {
     Timetable::parse(service.spec.active_schedule()?).ok()?.find_next(service.handled_until)
 }
@@ -383,7 +386,8 @@ fn convert_executions(state: &State, service: &model::Service) -> Vec<v1::JobRun
     service.executions.iter().map(convert).collect()
 }
 
-/// Returns whether a node meets the placement rules of a service, or may join later because there is none yet.
+/// Returns whether a node meets the placement rules of a service, or may join later because there is none
+/// yet.
 fn has_matching_node(state: &State, service: &model::Service) -> bool {
     // Slot 1 stands for all slots: their tasks have the same rules.
     let candidate =
@@ -392,7 +396,8 @@ fn has_matching_node(state: &State, service: &model::Service) -> bool {
     nodes.peek().is_none() || nodes.any(|node| check_placement_rules(candidate, node).is_ok())
 }
 
-/// Removes the request that created a standalone container, which only clients that ask for this container need.
+/// Removes the request that created a standalone container, which only clients that ask for this container
+/// need.
 fn omit_request(service: &mut v1::Service) {
     let template = service.spec.as_mut().and_then(|spec| spec.template.as_mut());
     let container = template.and_then(|template| template.container.as_mut());

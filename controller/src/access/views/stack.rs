@@ -42,10 +42,10 @@ fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
     for service in state.services_of(&stack.name) {
         let counts = count_tasks(state, service);
         view.services.push(service.name.to_string());
-        // `desired` is the number of completions for a job, so only its completed slots count. For other services, slots
-        // whose task has completed and is not started again (`finished`) count as running, so that `running` reaches
-        // `desired`.
-        // A run counts from its start, because it is only desired until its end.
+        // `desired` is the number of completions for a job, so only its completed slots count. For other
+        // services, slots whose task has completed and is not started again (`finished`) count as running, so
+        // that `running` reaches `desired`. A run counts from its start, because it is only desired until its
+        // end.
         let counts_completions = service.spec.mode.is_job() && !service.spec.has_runs();
         view.running += if counts_completions { counts.completed } else { counts.running + counts.finished };
         view.desired += counts.desired;
@@ -54,7 +54,8 @@ fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
     view
 }
 
-/// Returns the stacks that have no record, but that containers name in their labels, such as projects of `docker compose`.
+/// Returns the stacks that have no record, but that containers name in their labels, such as projects of
+/// `docker compose`.
 fn list_undeclared_stacks(state: &State) -> impl Iterator<Item = v1::Stack> + use<> {
     let mut stacks: BTreeMap<String, v1::Stack> = BTreeMap::new();
     for service in state.services_of(RUN_STACK) {

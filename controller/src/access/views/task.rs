@@ -77,16 +77,17 @@ impl View for v1::Task {
             Event::NodeStateChanged { node, .. } => {
                 affected.ids.extend(state.load(*node).tasks.iter().map(|task| task.0));
             }
-            // This also covers renamed nodes: a node gets a new name only together with the removal of another one.
+            // This also covers renamed nodes: a node gets a new name only together with the removal of
+            // another one.
             Event::NodeRemoved { .. } => affected.everything = true,
             _ => {}
         }
     }
 }
 
-/// Adds a task and the other tasks of its slot: when a newer task replaces an ended one, the ended one disappears from
-/// the selected objects, unless the request includes old tasks. If the task was removed, the others are unaffected,
-/// because the newest tasks of a slot are kept.
+/// Adds a task and the other tasks of its slot: when a newer task replaces an ended one, the ended one
+/// disappears from the selected objects, unless the request includes old tasks. If the task was removed, the
+/// others are unaffected, because the newest tasks of a slot are kept.
 fn add_slot(id: TaskId, state: &State, affected: &mut Affected) {
     affected.ids.insert(id.0);
     if let Some(task) = state.task(id) {
@@ -123,8 +124,8 @@ fn select_task(filter: &Filter, state: &State, task: &model::Task) -> Option<(So
     })
 }
 
-/// Returns whether a task represents the current state of its slot: it is active, or it ended by itself and no newer
-/// task has replaced it.
+/// Returns whether a task represents the current state of its slot: it is active, or it ended by itself and
+/// no newer task has replaced it.
 fn is_current(state: &State, task: &model::Task) -> bool {
     let newest = || state.slot_tasks(task.service, task.slot).last().is_none_or(|last| last.id == task.id);
     match task.status.state {
@@ -164,8 +165,8 @@ pub fn summarize_task(state: &State, task: &model::Task) -> v1::Task {
     }
 }
 
-/// Converts a task. If its status has no message and it is not running, the message contains the reason: that of the
-/// scheduler, the task for which it waits, or the end of the previous task in its slot.
+/// Converts a task. If its status has no message and it is not running, the message contains the reason: that
+/// of the scheduler, the task for which it waits, or the end of the previous task in its slot.
 #[must_use]
 pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
     let service = state.service(task.service);
@@ -175,7 +176,8 @@ pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
         service: service.map(|service| service.name.to_string()).unwrap_or_default(),
         stack: service.map(|service| service.name.stack.to_string()).unwrap_or_default(),
         image: state.template_of(task).map(|template| template.container.image.clone()).unwrap_or_default(),
-        // A task that was lost with its node is shown as one that has to stop, because another task replaces it.
+        // A task that was lost with its node is shown as one that has to stop, because another task replaces
+        // it.
         desired: if task.is_recoverable() { DesiredState::Shutdown } else { task.desired }.to_string(),
         message: explain_state(state, task),
         oom_killed: status.exit.is_some_and(|exit| exit.oom_killed),
@@ -200,8 +202,8 @@ fn convert_networks(state: &State, task: &model::Task) -> BTreeMap<String, v1::N
     let Some(container) = template.map(|template| &template.container) else { return BTreeMap::new() };
     let network_use = |name: &str| {
         let mut used = container.networks.get(name).cloned().unwrap_or_default();
-        // The task has joined this network after its creation, with names of its own. (`None` would mean that it has left the
-        // network.)
+        // The task has joined this network after its creation, with names of its own. (`None` would mean that
+        // it has left the network.)
         if let Some(Some(aliases)) = task.connections.get(name) {
             used.aliases.clone_from(aliases);
         }
@@ -225,7 +227,8 @@ fn convert_addresses(state: &State, task: &model::Task) -> Vec<v1::TaskAddress> 
     networks.filter_map(address).collect()
 }
 
-/// Returns why the task was stopped and the message in its status, or else the reason why the task does not run yet.
+/// Returns why the task was stopped and the message in its status, or else the reason why the task does not
+/// run yet.
 fn explain_state(state: &State, task: &model::Task) -> String {
     if let Some(reason) = wharf_cluster::csi::explain_task(state, task) {
         return reason;

@@ -1,4 +1,5 @@
-//! Rules for non-admin users that several kinds share: who owns an object, and which values the role view does not show.
+//! Rules for non-admin users that several kinds share: who owns an object, and which values the role view
+//! does not show.
 
 use std::collections::BTreeMap;
 use wharf_cluster::{
@@ -9,7 +10,8 @@ use wharf_cluster::{
 use wharf_engine::redact_request;
 use wharf_proto::v1;
 
-/// Returns whether an object belongs to a stack that the user may read, or an admin shares it with such a stack.
+/// Returns whether an object belongs to a stack that the user may read, or an admin shares it with such a
+/// stack.
 pub(crate) fn is_visible(state: &State, rights: &Rights, subject: Subject<'_>) -> bool {
     rights.allows(Action::Read, subject.find_owner(state).unwrap_or(RUN_STACK))
         || is_permitted_for(state, rights, Action::Read, &subject.to_privilege())

@@ -38,8 +38,9 @@ impl View for v1::Volume {
     }
 }
 
-/// Converts a volume. The message has two lists of nodes: `homes` are those whose data the volume's tasks use, and
-/// `copies` are others that have data under the same name, for example from before the volume was moved.
+/// Converts a volume. The message has two lists of nodes: `homes` are those whose data the volume's tasks
+/// use, and `copies` are others that have data under the same name, for example from before the volume was
+/// moved.
 pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
     let copies = state.nodes_with_copies(volume).map(|node| v1::VolumeHome {
         node_id: node.id.to_string(),
@@ -115,7 +116,8 @@ fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyS
 
 fn convert_csi_status(state: &State, volume: &model::Volume) -> Option<v1::CsiStatus> {
     let csi = volume.csi.as_ref()?;
-    let (users, has_job) = (Vec::from_iter(state.tasks_using_volume(&volume.name)), true);
+    let users = Vec::from_iter(state.tasks_using_volume(&volume.name));
+    let has_job = true;
     let plan = plan_volume(state, volume, &users, has_job, state.now());
     let handle = csi.storage.handle.clone().unwrap_or_default();
     Some(v1::CsiStatus {

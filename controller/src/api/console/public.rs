@@ -1,6 +1,8 @@
-//! Answers the requests for the console's host name. A node's proxy ends TLS, and its agent carries the connection to the leader.
+//! Answers the requests for the console's host name. A node's proxy ends TLS, and its agent carries the
+//! connection to the leader.
 //!
-//! Anybody can send these requests. Without a login, none causes a write or a request to a provider beyond fixed limits.
+//! Anybody can send these requests. Without a login, none causes a write or a request to a provider beyond
+//! fixed limits.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +41,8 @@ use wharf_proto::v1::EngineData;
 
 /// Cookie with the secret of a login. With this prefix, no other host of the domain can set it.
 const SESSION_COOKIE: &str = "__Host-wharf-session";
-/// Cookie of a browser that is at a provider: the secret of its attempt, the provider, and the page that it has asked for.
+/// Cookie of a browser that is at a provider: the secret of its attempt, the provider, and the page that it
+/// has asked for.
 const ATTEMPT_COOKIE: &str = "__Host-wharf-login";
 /// Time that a person has at the provider, in seconds.
 const ATTEMPT_SECONDS: u64 = 15 * 60;
@@ -53,8 +56,8 @@ const MAX_FORM_BYTES: usize = 256;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of connections of all nodes.
 const MAX_CONNECTIONS: usize = 1024;
-/// Largest number of open steps of logins, and also of open webhooks. Both need no login, and may be slow. An address gets at most
-/// 16 of each, and the other connections of a node stay free for visitors.
+/// Largest number of open steps of logins, and also of open webhooks. Both need no login, and may be slow. An
+/// address gets at most 16 of each, and the other connections of a node stay free for visitors.
 const MAX_STRANGERS: usize = 96;
 /// Interval at which a connection checks that it may stay open.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,11 +105,13 @@ impl PublicConsole {
             .map_err(|_| Status::resource_exhausted("the console has too many connections; try again"))?;
         let thread = self.console.find_thread().await?.clone();
         let (stream, responses) = open_tunnel(requests);
-        // A proxy sends the requests of all browsers through a connection, until one of them makes it its WebSocket.
+        // A proxy sends the requests of all browsers through a connection, until one of them makes it its
+        // WebSocket.
         let owner: Arc<OnceLock<Caller>> = Arc::default();
         let known_owner = owner.clone();
         let service = service_fn(move |request| {
-            let (public, owner) = (self.clone(), owner.clone());
+            let public = self.clone();
+            let owner = owner.clone();
             async move {
                 let mut response = public.answer_securely(request).await;
                 if let Some(caller) = response.extensions_mut().remove::<Caller>() {
@@ -147,10 +152,12 @@ impl PublicConsole {
         // The proxy sets this header, whatever the browser has sent.
         let ip =
             read_header(request.headers(), "x-real-ip").parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        let (address, method, uri) =
-            (SocketAddr::new(ip, 0), request.method().clone(), request.uri().clone());
+        let address = SocketAddr::new(ip, 0);
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let is_read = method == Method::GET && !request.headers().contains_key(header::UPGRADE);
-        // Browsers send cookies with the requests of other hosts in the same domain, too, which may belong to any user.
+        // Browsers send cookies with the requests of other hosts in the same domain, too, which may belong to
+        // any user.
         let is_foreign = !is_read && read_header(request.headers(), "origin") != origin;
         let query = parse_fields(uri.query().unwrap_or_default());
         match (&method, uri.path()) {
@@ -305,7 +312,8 @@ fn parse_fields(text: &str) -> BTreeMap<String, String> {
     form_urlencoded::parse(text.as_bytes()).into_owned().collect()
 }
 
-/// Returns the value of a cookie, or an empty text. Other hosts of the domain may have set cookies with any bytes.
+/// Returns the value of a cookie, or an empty text. Other hosts of the domain may have set cookies with any
+/// bytes.
 fn find_cookie<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     let cookies = headers
         .get_all(header::COOKIE)
@@ -317,7 +325,8 @@ fn find_cookie<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 fn set_cookie(mut response: Response<Body>, name: &str, value: &str, seconds: u64) -> Response<Body> {
-    // With `Strict`, a browser would be logged out after each link from a message, and on its way back from the provider.
+    // With `Strict`, a browser would be logged out after each link from a message, and on its way back from
+    // the provider.
     let cookie = format!("{name}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax");
     if let Ok(cookie) = HeaderValue::try_from(cookie) {
         response.headers_mut().append(header::SET_COOKIE, cookie);

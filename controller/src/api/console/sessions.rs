@@ -1,4 +1,5 @@
-//! Opens and ends the logins of browsers, and creates the links that give them. The state has only the hashes of their secrets.
+//! Opens and ends the logins of browsers, and creates the links that give them. The state has only the hashes
+//! of their secrets.
 
 use std::net::SocketAddr;
 
@@ -117,7 +118,8 @@ pub(super) async fn create_link(call: &Call, identity: &Identity, user: &str) ->
     let command = Command::OpenConsoleSession { session, link: None };
     let entry = audit::is_enabled(&state).then(|| Box::new(call.attribute(entry)));
     call.proposer.propose_audited(None, command, entry).await?;
-    // Browsers do not send the part after `#`, so it reaches no log, and programs that preview links do not use it up.
+    // Browsers do not send the part after `#`, so it reaches no log, and programs that preview links do not
+    // use it up.
     let url = format!("{}/login#{secret}", call.published.state().find_console_url().unwrap_or_default());
     Ok(ConsoleLink { url, user: name.to_owned(), seconds: LINK_SECONDS })
 }

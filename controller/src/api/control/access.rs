@@ -23,7 +23,9 @@ use wharf_proto::{
 
 /// Lists records. Non-admin users get the permits and quotas of their stacks.
 pub(super) async fn list(call: &Call, request: &ListAccessRequest) -> Result<ListAccessResponse, Status> {
-    let (kind, rights, name) = (parse_access_kind(&request.kind)?, call.rights(), &request.name);
+    let kind = parse_access_kind(&request.kind)?;
+    let rights = call.rights();
+    let name = &request.name;
     let action =
         if matches!(kind, AccessKind::Permit | AccessKind::Quota) { Action::Read } else { Action::Manage };
     rights.check_anywhere(action).map_err(refuse)?;
@@ -55,7 +57,8 @@ fn convert_record(state: &State, rights: &Rights, record: &AccessRecord) -> v1::
 
 /// Returns the usage of each service. The services that the client may not see have one sum without a name.
 fn list_usage(state: &State, rights: &Rights, quota: &Quota) -> Vec<v1::QuotaUsage> {
-    let (mut listed, mut others) = (Vec::new(), Usage::default());
+    let mut listed = Vec::new();
+    let mut others = Usage::default();
     let convert = |service: String, Usage { nano_cpus, memory, tasks, ports }| v1::QuotaUsage {
         service,
         nano_cpus,

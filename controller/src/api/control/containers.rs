@@ -1,5 +1,5 @@
-//! Standalone containers (of `docker run` and `docker create`): their creation and their names. In the state, each one is
-//! a service with a single task, in the stack `run`.
+//! Standalone containers (of `docker run` and `docker create`): their creation and their names. In the state,
+//! each one is a service with a single task, in the stack `run`.
 
 mod names;
 
@@ -50,7 +50,8 @@ pub(super) enum Creator {
 /// Number of generated names that a request tries.
 const NAME_ATTEMPTS: u128 = 5;
 
-/// Creates a container without starting it. Its node prepares it, and starts the program when a client asks for it.
+/// Creates a container without starting it. Its node prepares it, and starts the program when a client asks
+/// for it.
 pub(super) async fn create(
     call: &Call,
     request: CreateContainerRequest,
@@ -61,9 +62,9 @@ pub(super) async fn create(
     if !request.name.is_empty() {
         return create_with_id(call, request, creator, id).await;
     }
-    // Several containers that are created at the same time can get the same name, which only one of them keeps. The others
-    // get another name. They need another id for it, because the cluster has stored the outcome of the first. A repetition of
-    // the request finds its container in the same way.
+    // Several containers that are created at the same time can get the same name, which only one of them
+    // keeps. The others get another name. They need another id for it, because the cluster has stored the
+    // outcome of the first. A repetition of the request finds its container in the same way.
     let mut attempt = 0;
     loop {
         let id = RequestId(id.0.wrapping_add(attempt));
@@ -113,7 +114,8 @@ async fn create_with_id(
     let mut spec = create_spec(&state, request, creator)?;
     spec.lower_to(state.level());
     assign_owner(call, id, &name, &mut spec).await?;
-    let (spec, state) = (Arc::new(spec), call.published.state());
+    let spec = Arc::new(spec);
+    let state = call.published.state();
     let node = match required_node {
         Some(node) => node,
         None => choose_node(state, name.clone(), spec.clone(), preferred_label).await?,
@@ -158,7 +160,8 @@ fn create_spec(
         mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
         labels: request.labels,
         template,
-        // The container's name resolves to its own address, which Docker's clients see too, and not to a virtual IP.
+        // The container's name resolves to its own address, which Docker's clients see too, and not to a
+        // virtual IP.
         endpoint_mode: model::EndpointMode::Dnsrr,
         run: Some(model::Run {
             remove: request.remove,
@@ -168,8 +171,8 @@ fn create_spec(
     })
 }
 
-/// Returns the node on which the container has to be, if there is one: the one that the request names, or that of the
-/// containers whose namespaces or volumes the new one uses (`beside`).
+/// Returns the node on which the container has to be, if there is one: the one that the request names, or
+/// that of the containers whose namespaces or volumes the new one uses (`beside`).
 fn find_required_node(
     core: &Core,
     state: &State,
@@ -194,8 +197,8 @@ fn find_required_node(
     Ok(required.map(|(node, _)| node))
 }
 
-/// Returns the best node for the container. Nodes with other containers that have the label `preferred_label`, such as
-/// those of the same Compose project, are preferred.
+/// Returns the best node for the container. Nodes with other containers that have the label
+/// `preferred_label`, such as those of the same Compose project, are preferred.
 async fn choose_node(
     state: Arc<State>,
     name: String,
@@ -207,8 +210,8 @@ async fn choose_node(
         let preferred_label = preferred_label.as_ref().map(|(key, value)| (key.as_str(), value.as_str()));
         choose_container_node(&copy, &name, &spec, preferred_label)
     };
-    // The number of tasks in `state` decides whether this needs another thread. `None` means that the decision has
-    // panicked.
+    // The number of tasks in `state` decides whether this needs another thread. `None` means that the
+    // decision has panicked.
     let chosen = run_decision(&state, decide).await;
     let chosen = chosen.ok_or_else(|| Status::internal("the choice of a node failed"))?;
     chosen.map_err(|rejected| WriteError::Rejected(rejected).into())

@@ -14,7 +14,8 @@ use wharf_cluster::{
 use wharf_proto::v1::{self, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task};
 
 pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<PlanDrainResponse, Status> {
-    let (node, moves_volumes) = (find_node(call, &request.node)?, request.volumes);
+    let node = find_node(call, &request.node)?;
+    let moves_volumes = request.volumes;
     let state = call.published.state();
     let copy = state.clone();
     let plan = run_decision(&state, move || plan_drain(&copy, node, moves_volumes)).await;

@@ -35,9 +35,9 @@ pub(super) async fn read(core: &Core, mut request: GetRequest, reader: Reader) -
     Ok(Response::new(GetResponse { objects: found.into_values().collect(), index }))
 }
 
-/// Returns a client and a request for the leader if only the leader can answer: it alone knows the states of all
-/// controllers. Returns `None` if this controller is the leader, its own data is sufficient, or another controller has
-/// forwarded the request to it.
+/// Returns a client and a request for the leader if only the leader can answer: it alone knows the states of
+/// all controllers. Returns `None` if this controller is the leader, its own data is sufficient, or another
+/// controller has forwarded the request to it.
 pub(super) async fn prepare_leader_request(
     core: &Core,
     request: &Request<GetRequest>,

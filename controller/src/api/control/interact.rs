@@ -1,5 +1,5 @@
-//! Interaction of clients with tasks and nodes: the leader requests a stream from the agent, and relays frames between
-//! the client and the agent.
+//! Interaction of clients with tasks and nodes: the leader requests a stream from the agent, and relays
+//! frames between the client and the agent.
 //!
 //! * `target`: the task that a client names; `node_choice`: the node for an interaction without a task
 //! * `decision`, `images`: whether the client may do it
@@ -50,8 +50,8 @@ const QUEUE_CAPACITY: usize = 8;
 /// Longest time until the client's first frame.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the interaction that the client's first frame requests. The returned stream contains the frames for the
-/// client.
+/// Starts the interaction that the client's first frame requests. The returned stream contains the frames for
+/// the client.
 pub(super) async fn start_interaction(
     core: &Arc<Core>,
     request: Request<Streaming<ClientFrame>>,
@@ -100,7 +100,8 @@ pub(super) async fn start_interaction(
             .task
             .is_some_and(|task| ServiceOrTask::Task(task).check(&state, call.rights(), action).is_err())
     };
-    let (is_read_only, hides_values) = (lacks(Action::Restart), lacks(Action::ReadValues));
+    let is_read_only = lacks(Action::Restart);
+    let hides_values = lacks(Action::ReadValues);
     let service = target.task.and_then(|task| state.service(state.task(task)?.service));
     let shows_hashes = service.is_some_and(|service| {
         call.rights().allows_password_labels(find_service_owner(&service.name, &service.spec))
@@ -113,8 +114,8 @@ pub(super) async fn start_interaction(
     let rights_check = RightsCheck::new(core.clone(), caller, call.rights().clone());
     Ok(Box::pin(ReceiverStream::new(frames).map(move |frame| {
         let frame = frame?;
-        // The node kills the commands of a client that has lost access, maybe before the gate's next check. An exit code would not
-        // tell the client why.
+        // The node kills the commands of a client that has lost access, maybe before the gate's next check.
+        // An exit code would not tell the client why.
         if matches!(frame.frame, Some(server_frame::Frame::Ended(_))) {
             rights_check.check()?;
         }

@@ -1,5 +1,6 @@
-//! Logs of a task, or of all tasks of a service, which are read from the agents that store them. `target` decides which
-//! logs a request gets, `removed` adds those of removed tasks, `task` reads one of them, and `merge` sorts the lines of several.
+//! Logs of a task, or of all tasks of a service, which are read from the agents that store them. `target`
+//! decides which logs a request gets, `removed` adds those of removed tasks, `task` reads one of them, and
+//! `merge` sorts the lines of several.
 
 mod merge;
 mod removed;
@@ -59,7 +60,8 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     Ok(Box::pin(ReceiverStream::new(stream)))
 }
 
-/// Returns the service or task that a request names, unless it is gone, and the requested logs of removed tasks.
+/// Returns the service or task that a request names, unless it is gone, and the requested logs of removed
+/// tasks.
 async fn find_logs(
     call: &Call,
     sessions: &Sessions,
@@ -193,9 +195,9 @@ impl Reader {
     }
 }
 
-/// Returns the request for the log of a single task. If the client continues a broken stream, the result selects the lines
-/// from the last one that the client has received of this task. The `tail` and `since` of such a `request` are ignored: they
-/// are for older controllers, which do not know `continuation`.
+/// Returns the request for the log of a single task. If the client continues a broken stream, the result
+/// selects the lines from the last one that the client has received of this task. The `tail` and `since` of
+/// such a `request` are ignored: they are for older controllers, which do not know `continuation`.
 fn select_lines(request: &LogsRequest, task: TaskId) -> LogsRequest {
     let mut request = request.clone();
     if let Some(continuation) = request.continuation.take() {

@@ -1,6 +1,7 @@
-//! Removes, promotes and demotes controllers, and transfers leadership. A request changes the table of controllers,
-//! which is part of the cluster's state. The leader then changes the Raft group accordingly (`leader::members`).
-//! Requests wait for the Raft group, because an operator may stop a controller's program once its removal is confirmed.
+//! Removes, promotes and demotes controllers, and transfers leadership. A request changes the table of
+//! controllers, which is part of the cluster's state. The leader then changes the Raft group accordingly
+//! (`leader::members`). Requests wait for the Raft group, because an operator may stop a controller's program
+//! once its removal is confirmed.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ use wharf_proto::v1::{
 
 /// Longest time that a request waits for the Raft group to change.
 const GROUP_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which it is clear which controllers respond: a leader counts them again at every election timeout.
+/// Time after which it is clear which controllers respond: a leader counts them again at every election
+/// timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Returns the controller with this name or id.
@@ -40,7 +42,8 @@ fn find_controller(state: &State, name: &str) -> Result<Controller, Status> {
     found.cloned()
 }
 
-/// Removes a controller. Without `force`, the controller has to respond, so that it is informed of its removal.
+/// Removes a controller. Without `force`, the controller has to respond, so that it is informed of its
+/// removal.
 pub(super) async fn remove(call: &Call, request: RemoveControllerRequest) -> Result<WriteResponse, Status> {
     let response = match look_up(call, &request.request_id, |state| {
         find_controller(state, &request.controller)
@@ -95,8 +98,8 @@ pub(super) async fn set_votes(
     .await
 }
 
-/// Fails if `check` does not allow a change. First gives the controllers time to respond, because `check` may depend on
-/// it.
+/// Fails if `check` does not allow a change. First gives the controllers time to respond, because `check` may
+/// depend on it.
 async fn check_change(
     core: &Core,
     check: impl Fn(&State, &RaftStatus) -> Result<(), Obstacle>,
@@ -124,9 +127,9 @@ async fn wait_for_table_match(
     wait_for_group(core, response, matches_table, timeout_message).await
 }
 
-/// Waits until `has_followed` returns true, because the Raft group has changed in the same way as the table, as far as
-/// this controller knows. A leader that has transferred leadership continues to wait for the changes that its successor
-/// makes.
+/// Waits until `has_followed` returns true, because the Raft group has changed in the same way as the table,
+/// as far as this controller knows. A leader that has transferred leadership continues to wait for the
+/// changes that its successor makes.
 async fn wait_for_group(
     core: &Core,
     response: WriteResponse,

@@ -1,6 +1,6 @@
-//! gRPC service for agents. Each agent serves the Docker Engine API on a socket of its node, and uses this service for
-//! the requests of the socket's users. An agent reads and changes only what concerns its own node. A container is stored as a
-//! service with a single task, so `remove_service` removes a container.
+//! gRPC service for agents. Each agent serves the Docker Engine API on a socket of its node, and uses this
+//! service for the requests of the socket's users. An agent reads and changes only what concerns its own
+//! node. A container is stored as a service with a single task, so `remove_service` removes a container.
 
 mod local_names;
 mod scope;
@@ -53,17 +53,15 @@ impl NodeService {
     fn identify_scope<T>(&self, request: Request<T>) -> Result<(NodeScope, Call, T), Status> {
         let state = self.core.published.state();
         let scope = NodeScope::of_caller(&request, &state)?;
-        let (name, address) = (
-            format!("node {}", state.node_name(scope.node())),
-            Caller::from_extensions(&request)?.remote_address().ip(),
-        );
+        let name = format!("node {}", state.node_name(scope.node()));
+        let address = Caller::from_extensions(&request)?.remote_address().ip();
         // The users of a node have no roles. The scope limits them.
         let actor = Actor { name: name.into(), account: None, rights: Rights::ADMIN, address };
         Ok((scope, Call { core: self.core.clone(), actor, trace: None, caller: None }, request.into_inner()))
     }
 
-    /// Fails if `check` does not allow a write. Returns the earlier response if the write is a retry of one that was
-    /// executed: its object may not exist any more, so `check` cannot find it.
+    /// Fails if `check` does not allow a write. Returns the earlier response if the write is a retry of one
+    /// that was executed: its object may not exist any more, so `check` cannot find it.
     fn check_write(
         &self,
         request_id: &[u8],
@@ -127,8 +125,8 @@ impl NodeApi for NodeService {
 
     async fn remove_volume(&self, request: Request<RemoveVolumeRequest>) -> ApiResult<WriteResponse> {
         let (scope, call, request) = self.identify_scope(request)?;
-        // Lists contain names in the cluster. Names from requests are only used for the anonymous volumes of a container that
-        // could not be created.
+        // Lists contain names in the cluster. Names from requests are only used for the anonymous volumes of
+        // a container that could not be created.
         let state = self.core.published.state();
         let name = match state.volume(&request.name) {
             Some(_) => request.name,

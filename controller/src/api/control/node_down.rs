@@ -1,5 +1,5 @@
-//! Declares nodes down when an operator knows that they are lost (`wharf node down`), so that other nodes get their
-//! tasks.
+//! Declares nodes down when an operator knows that they are lost (`wharf node down`), so that other nodes get
+//! their tasks.
 
 use tonic::Status;
 
@@ -50,8 +50,9 @@ pub(super) async fn declare_down(
     Ok(response)
 }
 
-/// Marks the tasks of these nodes that write to shared data, on a network file system, as `orphaned`. Otherwise their
-/// successors would wait for them, because such a task may still be running on a node that is only unreachable.
+/// Marks the tasks of these nodes that write to shared data, on a network file system, as `orphaned`.
+/// Otherwise their successors would wait for them, because such a task may still be running on a node that is
+/// only unreachable.
 async fn orphan_writers(core: &Core, lost_nodes: &[NodeId]) -> Result<(), Status> {
     let state = core.published.state();
     // The load of a node contains its tasks that have not ended.

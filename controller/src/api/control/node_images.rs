@@ -1,4 +1,5 @@
-//! Lists, pulls and deletes images on nodes. All selected nodes get the request at once. Also resolves tags for clients.
+//! Lists, pulls and deletes images on nodes. All selected nodes get the request at once. Also resolves tags
+//! for clients.
 
 use std::sync::Arc;
 
@@ -78,10 +79,12 @@ pub(super) async fn send_to_nodes(
     }
     let (client, replies) = mpsc::channel(QUEUE_CAPACITY);
     for (node, name) in nodes {
-        let (sessions, client) = (sessions.clone(), client.clone());
+        let sessions = sessions.clone();
+        let client = client.clone();
         // Only the controller needs the list of nodes.
         let request = NodeImagesRequest { nodes: Vec::new(), ..request.clone() };
-        let (mut leadership, stopping) = (core.leadership.clone(), core.stopping.clone());
+        let mut leadership = core.leadership.clone();
+        let stopping = core.stopping.clone();
         tokio::spawn(async move {
             let error = tokio::select! {
                 result = relay_replies(&sessions, node, &name, request, &client) => result.err().map(|error| error.to_string()),
@@ -90,7 +93,8 @@ pub(super) async fn send_to_nodes(
                 () = stopping.cancelled() => Some("this controller is stopping; try again".to_owned()),
             };
             if let Some(error) = error {
-                // Only an agent can report that a registry does not have the image, so `missing` and `denied` stay false.
+                // Only an agent can report that a registry does not have the image, so `missing` and `denied`
+                // stay false.
                 let reply = NodeImagesReply {
                     node: name,
                     reply: Some(Reply::Error(error)),

@@ -28,7 +28,8 @@ const MAX_LABELS: usize = 256;
 /// Longest label key or value, in bytes.
 const MAX_LABEL_BYTES: usize = 1024;
 
-/// Activates, cordons or drains a node. The response to a drain names the services whose tasks find no other node.
+/// Activates, cordons or drains a node. The response to a drain names the services whose tasks find no other
+/// node.
 pub(super) async fn set_availability(
     call: &Call,
     request: SetAvailabilityRequest,
@@ -44,8 +45,8 @@ pub(super) async fn set_availability(
     Ok(WriteResponse { stranded, ..response })
 }
 
-/// Returns the services whose tasks find no other node when `node` is drained. If this cannot be determined, the result
-/// is empty, and the node is drained anyway.
+/// Returns the services whose tasks find no other node when `node` is drained. If this cannot be determined,
+/// the result is empty, and the node is drained anyway.
 async fn find_stranded_services(state: &Arc<State>, node: NodeId) -> Vec<StrandedService> {
     let copy = state.clone();
     // `run_decision` uses `state` only to choose the thread, and returns `None` if the preview panics.
@@ -92,7 +93,8 @@ fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(),
 
 pub(super) async fn replace_node(call: &Call, request: ReplaceNodeRequest) -> Result<WriteResponse, Status> {
     let ReplaceNodeRequest { request_id, node, by, volumes } = request;
-    // A retry does not find the node `by`, because the first attempt has given it the name of the replaced node.
+    // A retry does not find the node `by`, because the first attempt has given it the name of the replaced
+    // node.
     match look_up(call, &request_id, |state| Ok((find_node_in(state, &node)?, find_node_in(state, &by)?)))? {
         Lookup::Found((node, by)) => {
             write(call, &request_id, Command::ReplaceNode { node, by, volumes }).await

@@ -22,8 +22,8 @@ use wharf_proto::v1::{
     PlannedPlacement,
 };
 
-/// Returns what applying the requested specification would change, without changing anything. The request has either the
-/// whole `spec` of a stack, or only `changes` of some services.
+/// Returns what applying the requested specification would change, without changing anything. The request has
+/// either the whole `spec` of a stack, or only `changes` of some services.
 pub(super) async fn plan_stack(
     call: &Call,
     mut request: PlanStackRequest,
@@ -35,8 +35,8 @@ pub(super) async fn plan_stack(
     let is_whole = request.spec.is_some();
     let mut spec =
         stack_spec::build_requested_spec(call, &state, request.spec, request.changes, expected_version)?;
-    // The stored state has image names with a registry, and encoded secrets and configs. Only the same form of the
-    // specification can be compared with it.
+    // The stored state has image names with a registry, and encoded secrets and configs. Only the same form
+    // of the specification can be compared with it.
     state.qualify_images(&mut spec);
     let kept_images = if is_whole { keep_followed_images(&state, &mut spec) } else { Vec::new() };
     wharf_cluster::scaling::keep_scaled_numbers(&state, &mut spec);
@@ -62,7 +62,8 @@ pub(super) async fn plan_stack(
     planned.await.map_err(|error| Status::internal(format!("the plan failed: {error}")))?
 }
 
-/// Returns the error for a stack that cannot be applied. Its cause names an external volume that does not exist.
+/// Returns the error for a stack that cannot be applied. Its cause names an external volume that does not
+/// exist.
 fn convert_rejection(rejection: Rejection, spec: &StackSpec) -> Status {
     let missing = spec.volumes.keys().find(|name| rejection == Rejection::missing_external_volume(name));
     let cause = missing.map(|name| Cause::missing("volume", name));
@@ -78,7 +79,8 @@ fn describe_next_runs(spec: &StackSpec, now: Timestamp) -> impl Iterator<Item = 
     })
 }
 
-/// Returns notes about the ports that the change opens to everybody, and about limited ports that old agents do not publish.
+/// Returns notes about the ports that the change opens to everybody, and about limited ports that old agents
+/// do not publish.
 fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
     let mut notes = Vec::new();
     for (name, wanted) in &spec.services {
@@ -103,7 +105,8 @@ fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
     notes
 }
 
-/// Returns notes that name the tasks which each service displaces. Tasks that the caller may not see are only counted.
+/// Returns notes that name the tasks which each service displaces. Tasks that the caller may not see are only
+/// counted.
 fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
     const MAX_NAMED_TASKS: usize = 20;
     let is_visible =
@@ -125,8 +128,8 @@ fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(Serv
             unnamed -= 1;
         }
         if unnamed > 0 {
-            let (more, plural) =
-                (if unnamed < tasks.len() { " more" } else { "" }, if unnamed == 1 { "" } else { "s" });
+            let more = if unnamed < tasks.len() { " more" } else { "" };
+            let plural = if unnamed == 1 { "" } else { "s" };
             notes.push((
                 by.clone(),
                 format!("it displaces {unnamed}{more} task{plural} with a lower priority"),

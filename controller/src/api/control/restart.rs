@@ -1,5 +1,5 @@
-//! Restarts single tasks: stops each one, so that the orchestrator replaces it. Standalone containers keep their task, so
-//! their node restarts them instead.
+//! Restarts single tasks: stops each one, so that the orchestrator replaces it. Standalone containers keep
+//! their task, so their node restarts them instead.
 
 use tonic::Status;
 
@@ -38,7 +38,8 @@ pub(super) async fn restart_tasks(
     write(call, &request.request_id, Command::SetDesired { tasks }).await
 }
 
-/// Rejects a standalone container, which gets no other task. Its node restarts it, at the request of a client.
+/// Rejects a standalone container, which gets no other task. Its node restarts it, at the request of a
+/// client.
 pub(super) fn check_not_a_container(service: &Service) -> Result<(), Status> {
     if !service.is_standalone() {
         return Ok(());
@@ -51,8 +52,8 @@ pub(super) fn check_not_a_container(service: &Service) -> Result<(), Status> {
     )))
 }
 
-/// Returns the task with this name or id, and the desired state that has it replaced. Fails if no other task would replace
-/// it.
+/// Returns the task with this name or id, and the desired state that has it replaced. Fails if no other task
+/// would replace it.
 fn find_replaceable_task(state: &State, text: &str) -> Result<(TaskId, DesiredState), Status> {
     let ServiceOrTask::Task(id) = ServiceOrTask::find(state, text)? else {
         return Err(Status::invalid_argument(format!("{text} is a service; name one of its tasks")));

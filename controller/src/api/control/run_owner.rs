@@ -12,8 +12,8 @@ use wharf_cluster::{
     model::{RUN_STACK, ServiceName, ServiceSpec, VolumeSpec},
 };
 
-/// Labels a run with its stack, records its rights through Docker's socket, and checks it. Also creates its missing volumes in
-/// this stack, because those that a node creates belong to nobody.
+/// Labels a run with its stack, records its rights through Docker's socket, and checks it. Also creates its
+/// missing volumes in this stack, because those that a node creates belong to nobody.
 pub(super) async fn assign_owner(
     call: &Call,
     request: RequestId,

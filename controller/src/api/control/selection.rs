@@ -50,7 +50,8 @@ impl Selection {
             Reader::Node(scope) => (Some(scope), None),
             Reader::Client(rights) => (None, Some(rights).filter(|rights| !rights.is_admin())),
         };
-        let (kind, view) = (request.kind(), find_view(request.kind()));
+        let kind = request.kind();
+        let view = find_view(request.kind());
         if let Some(rights) = &rights {
             rights.check_anywhere(view.map_or(Action::Read, |view| view.action)).map_err(refuse)?;
             // This controller may not know that the account was removed.

@@ -52,8 +52,8 @@ impl ServiceOrTask {
 
 /// Returns the tasks with this name, or the task with this id, oldest first.
 pub(super) fn find_tasks<'a>(state: &'a State, text: &str) -> Vec<&'a Arc<Task>> {
-    // The name of a task is that of its service, a dot and the slot. Try every dot, because both parts can contain
-    // dots: the slot of a global service is the name of the node.
+    // The name of a task is that of its service, a dot and the slot. Try every dot, because both parts can
+    // contain dots: the slot of a global service is the name of the node.
     let named = text.rmatch_indices('.').find_map(|(dot, _)| {
         let service = state.service_named(&text.split_at(dot).0.parse().ok()?)?;
         let tasks: Vec<_> = state.tasks_of(service.id).filter(|task| state.task_name(task) == text).collect();
@@ -62,9 +62,9 @@ pub(super) fn find_tasks<'a>(state: &'a State, text: &str) -> Vec<&'a Arc<Task>>
     named.unwrap_or_else(|| text.parse().ok().and_then(|id| state.task(id)).into_iter().collect())
 }
 
-/// Returns whether clients can interact with a task: its container runs. In the state `Starting`, the container runs
-/// but is not known to be healthy yet. A standalone container may also be stopped: its node knows what is possible
-/// then.
+/// Returns whether clients can interact with a task: its container runs. In the state `Starting`, the
+/// container runs but is not known to be healthy yet. A standalone container may also be stopped: its node
+/// knows what is possible then.
 pub(super) fn has_container(task: &Task) -> bool {
     task.node.is_some() && matches!(task.status.state, TaskState::Starting | TaskState::Running)
 }
@@ -90,8 +90,8 @@ pub(super) mod tests {
         execute(state, Command::ReportTasks { reports: vec![report] });
     }
 
-    /// Returns a state in which the update of `shop/web` has failed, the previous task of its only slot, which still runs, and
-    /// the newer task, which has failed.
+    /// Returns a state in which the update of `shop/web` has failed, the previous task of its only slot,
+    /// which still runs, and the newer task, which has failed.
     pub(in crate::api::control) fn create_slot_with_failed_task() -> (State, TaskId, TaskId) {
         let mut state = State::default();
         execute(&mut state, Command::RegisterNode { description: NodeDescription::default() });
@@ -101,7 +101,8 @@ pub(super) mod tests {
         let mut add_task = |reached: TaskState| {
             let service = state.services().next().unwrap();
             let (service, template_version) = (service.id, service.template_version);
-            let (slot, desired) = (Slot::Replica(1), DesiredState::Running);
+            let slot = Slot::Replica(1);
+            let desired = DesiredState::Running;
             let task = NewTask { service, slot, template_version, desired, hold_until: None };
             execute(&mut state, Command::CreateTasks { tasks: vec![task] });
             let id = state.slot_tasks(service, slot).last().unwrap().id;
@@ -110,7 +111,8 @@ pub(super) mod tests {
             execute(&mut state, Command::RestartService { service: "shop/web".parse().unwrap() });
             id
         };
-        let (running, failed) = (add_task(TaskState::Running), add_task(TaskState::Failed));
+        let running = add_task(TaskState::Running);
+        let failed = add_task(TaskState::Failed);
         (state, running, failed)
     }
 

@@ -37,7 +37,8 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     check_local_volumes(&state, &spec.template.container)?;
     // With the registry in the name, a later change of the default registry does not affect the service.
     state.qualify_image(&mut spec.template.container.image);
-    // The stored spec also keeps the settings as a client wrote them, and changing them needs the role `deploy`.
+    // The stored spec also keeps the settings as a client wrote them, and changing them needs the role
+    // `deploy`.
     match find_operation(&state, &service, &spec).filter(|_| !call.rights().is_admin()) {
         Some(operation) => spec = operation,
         None => {
@@ -57,7 +58,8 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     Ok(ApplyServiceResponse { service: Some(convert_written_service(&state, call.rights(), service)?) })
 }
 
-/// Rejects changes of a service's dependencies on others, which can only be checked together with the whole stack.
+/// Rejects changes of a service's dependencies on others, which can only be checked together with the whole
+/// stack.
 fn check_dependencies(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Status> {
     let known = state.service_named(name).map(|service| service.spec.clone()).unwrap_or_default();
     let has_same_namespaces =

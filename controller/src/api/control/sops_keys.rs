@@ -1,8 +1,9 @@
 //! The keys of stacks for files that SOPS has encrypted with age.
 //!
-//! A key is a secret, so it is sealed, backed up, listed and removed like one. Its name has a slash, which requests cannot
-//! have in the names of secrets: no container gets it, and no other stack can take the name. It never leaves the controllers.
-//! Callers only get the data keys of single files. They may deploy the stack, so its containers could tell them the values.
+//! A key is a secret, so it is sealed, backed up, listed and removed like one. Its name has a slash, which
+//! requests cannot have in the names of secrets: no container gets it, and no other stack can take the name.
+//! It never leaves the controllers. Callers only get the data keys of single files. They may deploy the
+//! stack, so its containers could tell them the values.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Builds the desired specification of a stack. A client sends either the complete one, or only the services that
-//! change. The second kind of request is completed with the current specification.
+//! Builds the desired specification of a stack. A client sends either the complete one, or only the services
+//! that change. The second kind of request is completed with the current specification.
 
 use tonic::Status;
 
@@ -13,9 +13,9 @@ use wharf_cluster::{
 };
 use wharf_proto::{missing_error, v1};
 
-/// Returns the validated specification for a request, which has either a `spec` or `changes`. Fails if the `changes`
-/// were made for another version of the stack than the current one. `expected_version` is that version, if the client
-/// names one.
+/// Returns the validated specification for a request, which has either a `spec` or `changes`. Fails if the
+/// `changes` were made for another version of the stack than the current one. `expected_version` is that
+/// version, if the client names one.
 pub(super) fn build_requested_spec(
     call: &Call,
     state: &State,
@@ -52,7 +52,8 @@ fn complete_changes(
 ) -> Result<StackSpec, Status> {
     let name = &changes.name;
     let stack = state.stack(name).ok_or_else(|| missing_error("stack", name))?;
-    // If the stack has changed since the client read it, applying this specification would undo those changes.
+    // If the stack has changed since the client read it, applying this specification would undo those
+    // changes.
     if expected_version.is_some_and(|version| version != stack.version) {
         return Err(Status::aborted(format!("stack {name} has changed since the plan was made: plan again")));
     }
@@ -66,7 +67,8 @@ fn complete_changes(
     Ok(state.complete_spec(stack, services))
 }
 
-/// Fails if a container has a volume with a node in its name that does not exist. Only users of the node can create it.
+/// Fails if a container has a volume with a node in its name that does not exist. Only users of the node can
+/// create it.
 pub(super) fn check_local_volumes(state: &State, container: &ContainerSpec) -> Result<(), Status> {
     let is_missing = |name: &&str| creating_node(name).is_some() && state.volume(name).is_none();
     match container.volume_names().find(is_missing) {
@@ -75,13 +77,15 @@ pub(super) fn check_local_volumes(state: &State, container: &ContainerSpec) -> R
     }
 }
 
-/// Sets the current versions of the secrets and configs that a single container (`wharf run` or `docker run`) uses.
+/// Sets the current versions of the secrets and configs that a single container (`wharf run` or `docker run`)
+/// uses.
 pub(super) fn set_file_versions(
     state: &State,
     files: &mut [wharf_cluster::model::FileUse],
 ) -> Result<(), Status> {
     for file in files {
-        let (kind, name) = (file.kind, &file.source);
+        let kind = file.kind;
+        let name = &file.source;
         let known = state.file(kind, name);
         let known = known.ok_or_else(|| missing_error(kind, name))?;
         file.version = known.current.to_string();

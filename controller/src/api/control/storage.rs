@@ -54,7 +54,8 @@ pub(super) async fn store_file(call: &Call, request: StoreFileRequest) -> Result
     write(call, &request.request_id, command).await
 }
 
-/// Replaces the labels of a secret or config. Rejects the request if it contains other content than the stored one.
+/// Replaces the labels of a secret or config. Rejects the request if it contains other content than the
+/// stored one.
 pub(super) async fn label_file(call: &Call, request: LabelFileRequest) -> Result<WriteResponse, Status> {
     let LabelFileRequest { request_id, kind, name, labels, data } = request;
     let kind = parse_file_kind(&kind)?;
@@ -74,7 +75,8 @@ pub(super) async fn label_file(call: &Call, request: LabelFileRequest) -> Result
     write(call, &request_id, Command::LabelFile { kind, name, labels }).await
 }
 
-/// Returns the new labels of a secret or config, with its stack. An existing one stays in its stack unless the labels name another.
+/// Returns the new labels of a secret or config, with its stack. An existing one stays in its stack unless
+/// the labels name another.
 fn add_file_stack(
     call: &Call,
     state: &State,
@@ -134,8 +136,8 @@ async fn wait_for_removal(core: &Core, name: &str) {
     while is_pending() && changes.next().await.is_some() {}
 }
 
-/// Removes a volume, or the record of which node has the directories of a slot. If the request names a node, removes only the data that this node has under the volume's name, while the
-/// volume is on another node.
+/// Removes a volume, or the record of which node has the directories of a slot. If the request names a node,
+/// removes only the data that this node has under the volume's name, while the volume is on another node.
 pub(super) async fn remove_volume(
     call: &Call,
     request: RemoveVolumeRequest,
@@ -165,7 +167,8 @@ pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result
     write(call, &request.request_id, Command::UseVolume { name: request.name, node }).await
 }
 
-/// Parses the name of a slot, such as `shop/db.1`. Returns `None` for the name of a volume, which has no slash.
+/// Parses the name of a slot, such as `shop/db.1`. Returns `None` for the name of a volume, which has no
+/// slash.
 fn parse_slot_name(name: &str) -> Option<Result<(ServiceName, u32), Status>> {
     if !name.contains('/') {
         return None;

@@ -1,4 +1,5 @@
-//! Waiting for tasks that are about to start, so that a client can interact with a task immediately after creating it.
+//! Waiting for tasks that are about to start, so that a client can interact with a task immediately after
+//! creating it.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use wharf_cluster::{
 /// Longest time that a request waits for a task to get its image and start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns whether a task's container is about to start, and no problem is known that prevents it. In the state
-/// `Starting`, the container runs already.
+/// Returns whether a task's container is about to start, and no problem is known that prevents it. In the
+/// state `Starting`, the container runs already.
 pub(super) fn is_starting(task: &Task) -> bool {
     // The scheduler sets a message if it cannot place the task.
     let is_blocked = task.status.state <= TaskState::Pending && !task.status.message.is_empty();

@@ -40,7 +40,8 @@ pub(super) async fn reset(call: &Call, request: ResetTimeRequest) -> Result<Rese
     Ok(ResetTimeResponse { lead })
 }
 
-/// The leader's loops remember times, and a single command with the previous time would undo the change. So they stop first.
+/// The leader's loops remember times, and a single command with the previous time would undo the change. So
+/// they stop first.
 async fn set_back(call: &Call, request_id: &[u8], lead: u64) -> Result<(), Status> {
     let _pause = call.extension::<LoopControl>().pause().await;
     // Another request may have come first.

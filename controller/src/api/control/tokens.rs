@@ -29,8 +29,8 @@ pub(super) async fn rotate(call: &Call, request: &RotateTokenRequest) -> Result<
     let command = Command::RotateToken { role, secret, expires };
     call.propose(parse_request_id(&request.request_id)?, command).await?;
     tracing::info!(%role, "rotated a join token");
-    // A retry has the request id of the first attempt, so its command changes nothing. The state then has the token
-    // of the first attempt, not `secret`.
+    // A retry has the request id of the first attempt, so its command changes nothing. The state then has the
+    // token of the first attempt, not `secret`.
     create_response(&call.published.state(), role)
 }
 

@@ -11,7 +11,8 @@ use wharf_cluster::{
 };
 use wharf_proto::v1;
 
-/// Returns a service for the response to a write. A repeated request is not checked again, and its caller may have lost roles.
+/// Returns a service for the response to a write. A repeated request is not checked again, and its caller may
+/// have lost roles.
 pub(super) fn convert_written_service(
     state: &State,
     rights: &Rights,

@@ -1,6 +1,6 @@
-//! Watches: they send the current objects first, and then every change until the client disconnects. A watcher
-//! remembers the objects that it has sent and compares them with the current ones. If it falls behind, it compares all
-//! objects. So no change is lost, but several may be merged.
+//! Watches: they send the current objects first, and then every change until the client disconnects. A
+//! watcher remembers the objects that it has sent and compares them with the current ones. If it falls
+//! behind, it compares all objects. So no change is lost, but several may be merged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,8 +34,8 @@ use wharf_proto::v1::{GetRequest, Kind, Object, WatchResponse, watch_response};
 const QUEUE_CAPACITY: usize = 64;
 /// Shortest interval between two updates. Changes within it are merged.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval is at least this many times as long as it took to find the last update, so that a watch of a large cluster
-/// does not take a whole processor.
+/// The interval is at least this many times as long as it took to find the last update, so that a watch of a
+/// large cluster does not take a whole processor.
 const PAUSE_FACTOR: u32 = 3;
 
 pub(super) async fn watch(
@@ -78,8 +78,8 @@ struct ClientDisconnected;
 struct Watcher {
     core: Arc<Core>,
     selection: Selection,
-    /// Objects as the client has received them, by [`SortKey::into_identity`], which stays the same if an object is
-    /// renamed.
+    /// Objects as the client has received them, by [`SortKey::into_identity`], which stays the same if an
+    /// object is renamed.
     sent: BTreeMap<SortKey, Object>,
     client: mpsc::Sender<Result<WatchResponse, Status>>,
 }
@@ -101,7 +101,8 @@ impl Watcher {
         }
     }
 
-    /// Sends the objects `first` and then every change. Returns without an error when the client has disconnected.
+    /// Sends the objects `first` and then every change. Returns without an error when the client has
+    /// disconnected.
     async fn follow(&mut self, mut changes: Changes, first: Vec<Object>, index: u64) -> Result<(), Status> {
         for object in first {
             if self.send(watch_response::Change::Added, Some(object), index).await.is_err() {
@@ -140,14 +141,16 @@ impl Watcher {
         }
     }
 
-    /// Sends the differences from the objects that were sent before. Returns the earliest time of the next update.
+    /// Sends the differences from the objects that were sent before. Returns the earliest time of the next
+    /// update.
     async fn send_differences(&mut self, affected: Affected) -> Result<Instant, ClientDisconnected> {
         let view = self.core.published.view();
         let started = Instant::now();
         // A service counts its tasks.
-        let differences = match affected.everything || self.selection.filter.kind == Kind::Service {
-            true => offload::run_in_place(&view.state, || self.find_differences(&view.state, affected)),
-            false => self.find_differences(&view.state, affected),
+        let differences = if affected.everything || self.selection.filter.kind == Kind::Service {
+            offload::run_in_place(&view.state, || self.find_differences(&view.state, affected))
+        } else {
+            self.find_differences(&view.state, affected)
         };
         let pause = UPDATE_INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
         for (change, object) in differences {
@@ -169,8 +172,8 @@ impl Watcher {
                 now.map(|(key, object)| (key.into_identity(), object)).collect();
             let current: BTreeSet<&SortKey> = now.iter().map(|(identity, _)| identity).collect();
             for (identity, before) in &self.sent {
-                // The state keeps only the latest events. When it drops an old one, the client is not informed, because
-                // the event did happen.
+                // The state keeps only the latest events. When it drops an old one, the client is not
+                // informed, because the event did happen.
                 if !current.contains(identity) && self.selection.filter.kind != Kind::Event {
                     differences.push((watch_response::Change::Removed, before.clone()));
                 }

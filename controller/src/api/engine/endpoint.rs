@@ -1,5 +1,6 @@
-//! Serves a connection of Docker's API with the rights of its client. The engine makes no decisions about access: it calls this
-//! controller's gRPC API in the client's name, and its calls pass the gate like those of `wharf`.
+//! Serves a connection of Docker's API with the rights of its client. The engine makes no decisions about
+//! access: it calls this controller's gRPC API in the client's name, and its calls pass the gate like those
+//! of `wharf`.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -25,7 +26,8 @@ use wharf_identity::{CredentialsCell, Identity, IdentityError, Peer, Role};
 
 /// Time without a connection after which the commands and events of a client are forgotten.
 const IDLE_TIME: Duration = Duration::from_secs(10 * 60);
-/// Interval at which the clients' rights are read again. An engine repeats a refused watch only after a longer time.
+/// Interval at which the clients' rights are read again. An engine repeats a refused watch only after a
+/// longer time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Endpoint of Docker's API for the whole cluster.
@@ -70,8 +72,8 @@ impl Endpoint {
         Caller::from_peer(Peer::local(self.admin.clone()))
     }
 
-    /// Returns the identity with which a container's calls are forwarded. A leader of an older version knows neither containers nor
-    /// users: it gives an admin all rights, and refuses a user.
+    /// Returns the identity with which a container's calls are forwarded. A leader of an older version knows
+    /// neither containers nor users: it gives an admin all rights, and refuses a user.
     pub(super) fn choose_container_identity(&self, rights: &Rights) -> Identity {
         Identity { role: if rights.is_admin() { Role::Admin } else { Role::User }, ..self.admin.clone() }
     }
@@ -112,7 +114,8 @@ impl Endpoint {
         if actor.rights.is_admin() {
             return self.admins.clone();
         }
-        let (mut users, used) = (self.users.lock(), Instant::now());
+        let mut users = self.users.lock();
+        let used = Instant::now();
         let key = (actor.account.clone(), caller.container(), actor.rights.clone());
         let entry = users.entry(key).or_insert_with(|| UserEngine {
             engine: create_engine(&self.channel, caller),
@@ -123,7 +126,8 @@ impl Endpoint {
         entry.engine.clone()
     }
 
-    /// Drops the engines of clients that are gone or have lost rights, for ever. Each engine watches the cluster.
+    /// Drops the engines of clients that are gone or have lost rights, for ever. Each engine watches the
+    /// cluster.
     pub(super) async fn forget_idle_clients(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

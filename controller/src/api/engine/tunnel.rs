@@ -1,5 +1,5 @@
-//! Connections of containers to the cluster's endpoint, the Docker API of the controllers. The container's agent
-//! forwards them, because it knows the controllers and has a certificate.
+//! Connections of containers to the cluster's endpoint, the Docker API of the controllers. The container's
+//! agent forwards them, because it knows the controllers and has a certificate.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -56,8 +56,8 @@ impl EngineApi for EngineService {
         tokio::spawn(async move {
             match found {
                 Ok(caller) => endpoint.serve(caller, server).await,
-                // The refusal is an HTTP response. If this call failed instead, the agent would tell the container that it cannot
-                // reach the cluster.
+                // The refusal is an HTTP response. If this call failed instead, the agent would tell the
+                // container that it cannot reach the cluster.
                 Err(message) => refuse_connection(server, StatusCode::FORBIDDEN, message).await,
             }
         });
@@ -66,7 +66,8 @@ impl EngineApi for EngineService {
     }
 }
 
-/// Waits until the container is no longer on the node, because it was moved or the node was removed from the cluster.
+/// Waits until the container is no longer on the node, because it was moved or the node was removed from the
+/// cluster.
 async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named: Option<String>) {
     // Refused connections end by themselves, after the client has received the reason.
     let mut checks = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
@@ -78,7 +79,8 @@ async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named: Option
     }
 }
 
-/// Returns the container of a connection and its rights, or the reason for a refusal. `named` is the id that the agent has sent.
+/// Returns the container of a connection and its rights, or the reason for a refusal. `named` is the id that
+/// the agent has sent.
 fn find_container(
     state: &State,
     node: Option<NodeId>,

@@ -1,4 +1,5 @@
-//! Collects the parts of a scrape: from each controller its own series, and through the leader the counters of all agents.
+//! Collects the parts of a scrape: from each controller its own series, and through the leader the counters
+//! of all agents.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -48,7 +49,8 @@ impl Collector {
 
     /// Returns the series of all controllers that answer.
     pub(super) async fn collect_controllers(&self) -> Page {
-        let (state, mut page) = (self.core.published.state(), Page::default());
+        let state = self.core.published.state();
+        let mut page = Page::default();
         let texts = join_all(state.controllers().map(|controller| self.ask_controller(controller))).await;
         for (controller, text) in state.controllers().zip(texts) {
             let labels = Labels::default().with("controller", &name_controller(&state, controller.id));
@@ -96,7 +98,8 @@ impl Collector {
         if let Some((_, usage)) = last.as_ref().filter(|(at, _)| at.elapsed() < USAGE_LIFETIME) {
             return Some(usage.clone());
         }
-        let (state, deadline) = (self.core.published.state(), Instant::now() + AGENTS_TIMEOUT);
+        let state = self.core.published.state();
+        let deadline = Instant::now() + AGENTS_TIMEOUT;
         let nodes: Vec<NodeId> =
             state.nodes().map(|node| node.id).filter(|id| sessions.is_responding(*id)).collect();
         let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);

@@ -7,7 +7,8 @@ use wharf_cluster::{ids::ControllerId, state::State};
 use wharf_identity::Credentials;
 use wharf_metrics::{Labels, Page};
 
-/// Returns the label of a controller. A machine can have the name of the one that it replaces, but series must differ.
+/// Returns the label of a controller. A machine can have the name of the one that it replaces, but series
+/// must differ.
 pub(super) fn name_controller(state: &State, id: ControllerId) -> String {
     let Some(own) = state.controller(id) else { return id.to_string() };
     let is_taken = state.controllers().any(|other| other.id < id && other.name == own.name);
@@ -18,7 +19,8 @@ pub(super) fn name_controller(state: &State, id: ControllerId) -> String {
 pub(super) fn describe_controller(core: &Core, credentials: &Credentials, data_dir: &Path) -> String {
     let state = core.published.state();
     let name = name_controller(&state, core.id);
-    let (mut page, labels) = (Page::default(), Labels::default().with("controller", &name));
+    let mut page = Page::default();
+    let labels = Labels::default().with("controller", &name);
     page.add("wharf_controller_info", "Version of a controller.", &labels.with("version", OWN_VERSION), 1);
     let raft = core.raft.status().borrow().clone();
     let mut add = |name, help, value: u64| page.add(name, help, &labels, value);

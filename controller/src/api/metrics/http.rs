@@ -1,5 +1,5 @@
-//! Serves `/metrics` and `/targets` over HTTPS, to readers with a token or a certificate. They get only the stacks of their roles.
-//! The port also takes webhooks. All other paths belong to the console.
+//! Serves `/metrics` and `/targets` over HTTPS, to readers with a token or a certificate. They get only the
+//! stacks of their roles. The port also takes webhooks. All other paths belong to the console.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -38,7 +38,8 @@ use wharf_identity::{Peer, Protocols, Role, Throttle, TlsError, server_config, t
 use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::ClusterUsage;
 
-/// Longest wait for the current state. Without it, readers still get the metrics of the controllers, which show the cause.
+/// Longest wait for the current state. Without it, readers still get the metrics of the controllers, which
+/// show the cause.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest time between two requests of a connection. Prometheus keeps its connection between scrapes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -63,15 +64,20 @@ pub(crate) async fn serve(
     listener: Option<TcpListener>,
 ) -> Result<(), TlsError> {
     let Some(listener) = listener else { return Ok(()) };
-    let (cell, stopping) = (&collector.credentials, &collector.core.stopping);
+    let cell = &collector.credentials;
+    let stopping = &collector.core.stopping;
     let mut connections =
         tls_incoming_of_member(listener, server_config(cell, Protocols::Http1)?, Some(cell.clone()));
     let logins = Arc::new(Throttle::default());
     while let Some(Some(Ok(stream))) = stopping.run_until_cancelled(connections.next()).await {
-        let (collector, caller) = (collector.clone(), Caller::from_peer(stream.peer().clone()));
-        let (console, logins) = (console.clone(), logins.clone());
+        let collector = collector.clone();
+        let caller = Caller::from_peer(stream.peer().clone());
+        let console = console.clone();
+        let logins = logins.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (collector, console, caller) = (collector.clone(), console.clone(), caller.clone());
+            let collector = collector.clone();
+            let console = console.clone();
+            let caller = caller.clone();
             let logins = logins.clone();
             async move {
                 Ok::<_, Infallible>(match (request.method(), request.uri().path()) {
@@ -100,7 +106,8 @@ async fn answer(
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Response<Body> {
-    let (core, (request, _)) = (&collector.core, request.into_parts());
+    let core = &collector.core;
+    let (request, _) = request.into_parts();
     let path = request.uri.path();
     // A token that this controller does not know may be a new one. Asking the leader about it needs a permit.
     let permit = match find_rights(&core.published.state(), caller, &request.headers) {

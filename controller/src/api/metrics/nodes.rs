@@ -34,7 +34,8 @@ pub(super) fn add_node(
 }
 
 fn add_state(page: &mut Page, labels: &Labels, state: &State, node: &Node) {
-    let (load, is_ready) = (state.load(node.id), node.status.state == NodeState::Ready);
+    let load = state.load(node.id);
+    let is_ready = node.status.state == NodeState::Ready;
     let has_trouble = !node.description.trouble.is_empty();
     let is_schedulable = is_ready && node.availability == Availability::Active && !has_trouble;
     let mut add = |name, help, value: u64| page.add(name, help, labels, value);
@@ -71,7 +72,8 @@ fn add_standbys(
     }
 }
 
-/// Adds the containers that a reader may see. Names come from the state, so a node cannot report for another one.
+/// Adds the containers that a reader may see. Names come from the state, so a node cannot report for another
+/// one.
 fn add_containers(
     page: &mut Page,
     labels: &Labels,

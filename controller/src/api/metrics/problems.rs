@@ -7,7 +7,8 @@ use wharf_metrics::{Labels, Page};
 use wharf_problems::{Severity, may_read};
 use wharf_proto::v1::Problem;
 
-/// Adds the numbers of the problems that a reader may see. Each severity always has a series, so that sums are 0 and not absent.
+/// Adds the numbers of the problems that a reader may see. Each severity always has a series, so that sums
+/// are 0 and not absent.
 pub(super) fn add_problems(page: &mut Page, problems: &[Problem], rights: &Rights) {
     let mut counts = BTreeMap::from(
         [Severity::Critical, Severity::Warning].map(|severity| ([severity.name(), "", "", "active"], 0_u64)),

@@ -101,8 +101,8 @@ fn add_slot(
     tasks: &[&std::sync::Arc<Task>],
 ) {
     let Some(newest) = tasks.iter().max_by_key(|task| task.id) else { return };
-    let (labels, container) =
-        (labels.with("task", &state.task_name(newest)), newest.status.container.as_deref());
+    let labels = labels.with("task", &state.task_name(newest));
+    let container = newest.status.container.as_deref();
     let restarts = container.map_or(newest.restarts, |container| container.restarts);
     // The runs of a job share its slots, so their restarts form no counter.
     if !service.spec.has_runs() {
@@ -145,8 +145,8 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
     }
 }
 
-/// Recognizes a failed health check where the field `unhealthy` is missing: in reports of agents, and in records of
-/// clusters, from before feature level 6.
+/// Recognizes a failed health check where the field `unhealthy` is missing: in reports of agents, and in
+/// records of clusters, from before feature level 6.
 fn is_unhealthy_by_old_text(message: &str) -> bool {
     message.starts_with("unhealthy")
 }

@@ -10,7 +10,8 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Returns the targets that a reader may see. `networks` are those of the scraper; it is in all of them if the list is empty.
+/// Returns the targets that a reader may see. `networks` are those of the scraper; it is in all of them if
+/// the list is empty.
 pub(super) fn list_targets(state: &State, rights: &Rights, networks: &[&str]) -> Value {
     let running =
         state.tasks().filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);
@@ -18,7 +19,8 @@ pub(super) fn list_targets(state: &State, rights: &Rights, networks: &[&str]) ->
 }
 
 fn describe_target(state: &State, rights: &Rights, networks: &[&str], task: &Task) -> Option<Value> {
-    let (service, container) = (state.service(task.service)?, &state.template_of(task)?.container);
+    let service = state.service(task.service)?;
+    let container = &state.template_of(task)?.container;
     let read_label =
         |name: &str| container.labels.get(name).or(service.spec.labels.get(name)).map(String::as_str);
     let port = read_label("prometheus.io/port")?.parse().ok()?;
@@ -37,7 +39,8 @@ fn describe_target(state: &State, rights: &Rights, networks: &[&str], task: &Tas
     Some(json!({ "targets": [find_address(state, networks, (task, container), port)?], "labels": labels }))
 }
 
-/// Returns the address at which the scraper reaches a port of a task: in a shared network, or else on the task's node.
+/// Returns the address at which the scraper reaches a port of a task: in a shared network, or else on the
+/// task's node.
 fn find_address(
     state: &State,
     networks: &[&str],

@@ -19,7 +19,8 @@ use wharf_proto::v1::{NewClusterRepository, OpenRepository};
 const KEY: &str = "key";
 
 impl Vault {
-    /// Returns a new repository in the form that the state stores. `policy` has the checked settings of `request`.
+    /// Returns a new repository in the form that the state stores. `policy` has the checked settings of
+    /// `request`.
     pub(crate) fn encrypt_repository(
         &self,
         state: &State,

@@ -34,7 +34,8 @@ impl Vault {
                     true
                 }
                 Err(status) => {
-                    let (registry, reason) = (&login.registry, status.message());
+                    let registry = &login.registry;
+                    let reason = status.message();
                     tracing::warn!(registry, reason, "skipped a registry login");
                     false
                 }
@@ -43,8 +44,8 @@ impl Vault {
     }
 }
 
-/// Returns the additional data that binds an encrypted password to its registry and user. With other data, the password
-/// cannot be decrypted.
+/// Returns the additional data that binds an encrypted password to its registry and user. With other data,
+/// the password cannot be decrypted.
 fn create_additional_data(login: &v1::RegistryLogin) -> String {
     format!("registry/{}/{}", login.registry, login.user)
 }

@@ -135,7 +135,8 @@ impl AuditApi for AuditService {
         if !is_enabled(&state) {
             return Err(WriteError::Level { needed: Level::FIFTH, cluster: state.level() }.into());
         }
-        let ((client, stream), core) = (mpsc::channel(2), self.core.clone());
+        let (client, stream) = mpsc::channel(2);
+        let core = self.core.clone();
         tokio::spawn(async move { send_entries(&core, request.into_inner(), &client).await });
         Ok(Response::new(ReceiverStream::new(stream)))
     }

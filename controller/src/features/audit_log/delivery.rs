@@ -1,5 +1,6 @@
-//! Loop of the leader that sends the audit log to an HTTP server, as lines of JSON. The state has the number of the last accepted
-//! entry, so each entry arrives at least once, also after a change of the leader. Writes never wait for the server.
+//! Loop of the leader that sends the audit log to an HTTP server, as lines of JSON. The state has the number
+//! of the last accepted entry, so each entry arrives at least once, also after a change of the leader. Writes
+//! never wait for the server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,7 +36,8 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
         .with_min_delay(POLL_INTERVAL * 2)
         .with_max_delay(MAX_RETRY_DELAY)
         .without_max_times();
-    let (mut client, mut retry_delays) = (None, backoff.build());
+    let mut client = None;
+    let mut retry_delays = backoff.build();
     core.extension::<DeliveryError>().0.lock().take();
     loop {
         let state = core.published.state();
@@ -73,7 +75,8 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
 
 /// Returns the lines of the next entries, and the number of the last of them.
 fn create_batch(state: &State, delivered: u64) -> (Vec<u8>, u64) {
-    let (mut body, mut sequence) = (Vec::new(), delivered);
+    let mut body = Vec::new();
+    let mut sequence = delivered;
     for record in state.audit_records_after(delivered) {
         // Texts and numbers can always be written to memory.
         let _ = serde_json::to_writer(&mut body, &convert_record(state, &record));

@@ -17,7 +17,8 @@ use wharf_proto::{
     },
 };
 
-/// Interval at which the agent's session is checked during a call. The agent itself limits the time of the call.
+/// Interval at which the agent's session is checked during a call. The agent itself limits the time of the
+/// call.
 const SESSION_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn call_plugin(
@@ -49,7 +50,8 @@ pub(super) async fn call_plugin(
 
 fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall> {
     use csi_call::Action as Request;
-    let (mut id, none) = (call.id.clone(), CsiNoArguments {});
+    let mut id = call.id.clone();
+    let none = CsiNoArguments {};
     let action = match call.action.clone() {
         Action::Create { origin: CsiOrigin::SnapshotOf(source), .. } => {
             id = source;

@@ -1,5 +1,5 @@
-//! Takes the next step of each CSI volume. A volume has one step at a time, and never waits for another volume. The steps end
-//! with this loop, and the next leader continues from the records.
+//! Takes the next step of each CSI volume. A volume has one step at a time, and never waits for another
+//! volume. The steps end with this loop, and the next leader continues from the records.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -39,7 +39,8 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     let mut busy: HashMap<Id, Arc<str>> = HashMap::new();
     let mut activities: BTreeMap<Arc<str>, Activity> = BTreeMap::new();
     loop {
-        let (state, now) = (core.published.state(), core.proposer.now());
+        let state = core.published.state();
+        let now = core.proposer.now();
         let volumes: Vec<&Arc<Volume>> = state.volumes().filter(|volume| volume.csi.is_some()).collect();
         let users = if volumes.is_empty() { BTreeMap::new() } else { state.list_csi_users() };
         activities.retain(|name, activity| {
@@ -50,19 +51,23 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
                 activities.entry(volume.name.clone()).or_insert_with(|| Activity::Idle(Retries::default()));
             let Activity::Idle(mut own) = std::mem::replace(entry, Activity::StepRunning) else { continue };
             let users = users.get(&*volume.name).map_or(&[][..], Vec::as_slice);
-            // This is read after the state. A job that ends in between has changed the record, so the plan has no effect.
+            // This is read after the state. A job that ends in between has changed the record, so the plan
+            // has no effect.
             let has_job = core.extension::<ResourceLocks>().is_volume_busy(&volume.name);
             let Plan { command, calls, .. } = plan_volume(&state, volume, users, has_job, now);
             // After a change of the leader, agents need some time to connect.
             let mut due = own.select_due(&state, volume, &calls, now).into_iter();
-            let (core, sessions) = (core.clone(), sessions.clone());
+            let core = core.clone();
+            let sessions = sessions.clone();
             let step = match (command, due.find(|call| sessions.is_responding(call.node))) {
                 (Some(command), _) => steps.spawn(async move {
                     propose(&core, command).await;
                     own
                 }),
                 (None, Some(call)) => {
-                    let (state, volume, call) = (state.clone(), volume.clone(), call.clone());
+                    let state = state.clone();
+                    let volume = volume.clone();
+                    let call = call.clone();
                     steps.spawn(async move {
                         make_call(&core, &sessions, (&state, &volume), &call, &mut own).await;
                         own

@@ -90,8 +90,8 @@ impl Write for ChunkWriter {
     }
 }
 
-/// Replaces this cluster, which has to be empty, by the one in a backup. The response contains a certificate for the
-/// restored cluster, because its certificate authority is another one.
+/// Replaces this cluster, which has to be empty, by the one in a backup. The response contains a certificate
+/// for the restored cluster, because its certificate authority is another one.
 pub(crate) async fn restore(
     core: &Arc<Core>,
     request: Request<Streaming<RestoreRequest>>,
@@ -103,7 +103,8 @@ pub(crate) async fn restore(
         .cloned()
         .ok_or_else(|| Status::unauthenticated("only an admin can restore a backup"))?;
     let _restore_lock = core.extension::<ClusterReplacement>().lock()?;
-    // Checked before the client sends the backup. `replace_with` checks it again when no more writes are possible.
+    // Checked before the client sends the backup. `replace_with` checks it again when no more writes are
+    // possible.
     check_cluster_is_empty(&core.read_latest().await?.state)?;
 
     let mut stream = request.into_inner();
@@ -117,8 +118,8 @@ pub(crate) async fn restore(
     tracing::warn!(%remote, %admin, cluster = response.cluster_id, "replacing this cluster by one from a backup");
     let task_core = core.clone();
     let result = tokio::spawn(async move {
-        // Runs as a separate task, so that the replacement completes even if the client disconnects. The controller then
-        // starts again with the restored state.
+        // Runs as a separate task, so that the replacement completes even if the client disconnects. The
+        // controller then starts again with the restored state.
         task_core
             .extension::<ClusterReplacement>()
             .replace_with(&task_core.raft, &task_core.published, stager)

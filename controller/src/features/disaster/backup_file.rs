@@ -24,8 +24,8 @@ pub(crate) fn write_backup(out: impl Write, header: &Header, state: &State) -> i
     writer.finish().map(drop)
 }
 
-/// Returns the key that encrypts secrets. A restored cluster needs it to decrypt them. The key is empty if the cluster
-/// has none yet.
+/// Returns the key that encrypts secrets. A restored cluster needs it to decrypt them. The key is empty if
+/// the cluster has none yet.
 fn find_vault_key(core: &Core, state: &State) -> Result<SecretsKey, Status> {
     if state.cluster().is_none_or(|info| info.vault.is_empty()) {
         return Ok(SecretsKey::default());

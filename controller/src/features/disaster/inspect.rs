@@ -1,5 +1,5 @@
-//! Implements `wharf-controller inspect`: prints the log and the state of a stopped controller as a `table` or as
-//! `json`, without the secrets in them. Changes nothing on the disk.
+//! Implements `wharf-controller inspect`: prints the log and the state of a stopped controller as a `table`
+//! or as `json`, without the secrets in them. Changes nothing on the disk.
 
 mod json;
 mod table;
@@ -81,7 +81,8 @@ enum Content {
 /// # Errors
 /// When a controller is running, or the log cannot be read.
 pub fn run(options: &InspectOptions, out: &mut dyn Write) -> Result<()> {
-    let (from, to) = (options.from.unwrap_or(0), options.to.unwrap_or(u64::MAX));
+    let from = options.from.unwrap_or(0);
+    let to = options.to.unwrap_or(u64::MAX);
     ensure!(from <= to, "--from {from} is higher than --to {to}");
     let store = LogStore::open_read_only(&find_log(&options.data_dir)?)?;
     let log = OfflineLog::open(&store)?;

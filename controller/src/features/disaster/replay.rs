@@ -1,4 +1,5 @@
-//! Computes the cluster's state from the log of a stopped controller, for `wharf-controller inspect` and `--recover`.
+//! Computes the cluster's state from the log of a stopped controller, for `wharf-controller inspect` and
+//! `--recover`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +14,8 @@ use wharf_codec::{decode_command, decode_snapshot};
 
 /// Returns the path of the log in a data directory, or an error if there is none.
 pub(super) fn find_log(data_dir: &Path) -> Result<PathBuf> {
-    let (path, shown) = (data_dir.join(LOG_FILE), data_dir.display());
+    let path = data_dir.join(LOG_FILE);
+    let shown = data_dir.display();
     ensure!(
         path.exists(),
         "no controller data in {shown}; use --data-dir to name the controller's data directory"
@@ -21,8 +23,9 @@ pub(super) fn find_log(data_dir: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns the state and the members at the end of the log, including entries that may not be committed. Each part of the
-/// log has the feature level that its reader must support. This version supports all levels up to `Level::NEWEST`.
+/// Returns the state and the members at the end of the log, including entries that may not be committed. Each
+/// part of the log has the feature level that its reader must support. This version supports all levels up to
+/// `Level::NEWEST`.
 ///
 /// # Errors
 /// When the log cannot be read or decoded.

@@ -67,7 +67,8 @@ fn check_names(names: &[String]) -> Result<(), Status> {
 impl HistoryApi for HistoryService {
     async fn read_usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageHistory>, Status> {
         let (rights, sessions) = self.begin(&request, Action::Read)?;
-        let (request, state) = (request.into_inner(), self.0.published.state());
+        let request = request.into_inner();
+        let state = self.0.published.state();
         check_names(&request.names)?;
         let mut query = choose_steps(&request, clock::now().0).ok_or_else(|| {
             Status::invalid_argument("the time must begin before its end, and end within the last 8 days")
@@ -92,7 +93,8 @@ impl HistoryApi for HistoryService {
                 return Err(Status::invalid_argument("kind: only nodes, services and routes have a history"));
             }
         };
-        let (question, mut sum) = (What::UsageHistory(query.clone()), UsageSum::default());
+        let question = What::UsageHistory(query.clone());
+        let mut sum = UsageSum::default();
         let mut take = |node: NodeId, answer: Data| {
             let Data::UsageHistory(mut part) = answer else { return };
             if is_for_nodes {
@@ -117,7 +119,8 @@ impl HistoryApi for HistoryService {
         request: Request<RemovedLogsRequest>,
     ) -> Result<Response<RemovedLogs>, Status> {
         let (rights, sessions) = self.begin(&request, Action::Logs)?;
-        let (name, state) = (request.into_inner().name, self.0.published.state());
+        let name = request.into_inner().name;
+        let state = self.0.published.state();
         check_names(std::slice::from_ref(&name))?;
         Ok(Response::new(list_removed_logs(&sessions, &state, &rights, &name).await))
     }

@@ -1,5 +1,5 @@
-//! Decides which part of the past a user may read. Roles name stacks, and the name of a removed stack can go to other people. So a
-//! role for some stacks only covers the stacks that have these names now.
+//! Decides which part of the past a user may read. Roles name stacks, and the name of a removed stack can go
+//! to other people. So a role for some stacks only covers the stacks that have these names now.
 
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},

@@ -16,7 +16,8 @@ use wharf_proto::v1::{RemovedLog, RemovedLogs, RemovedLogsRequest, open_stream::
 /// Largest number of logs in a list. The logs of the newest tasks are kept.
 const MAX_LOGS: usize = 5000;
 
-/// Returns the logs that have this name and that the user may read, in the order of their tasks. An empty name means all.
+/// Returns the logs that have this name and that the user may read, in the order of their tasks. An empty
+/// name means all.
 pub(crate) async fn list_removed_logs(
     sessions: &Sessions,
     state: &State,

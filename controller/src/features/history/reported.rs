@@ -1,4 +1,5 @@
-//! Latest measurements of all nodes, and the names for which each node stores a history. Agents send both in their sessions.
+//! Latest measurements of all nodes, and the names for which each node stores a history. Agents send both in
+//! their sessions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +40,8 @@ pub struct Recent {
     pub nodes: BTreeMap<NodeId, Arc<NodeUse>>,
     /// Sums of all nodes for the routes that have had requests, by their stack and name.
     pub routes: BTreeMap<RouteName, RouteRequests>,
-    /// Latest results at all nodes, for the routes whose last request at some node has failed, or a recent one.
+    /// Latest results at all nodes, for the routes whose last request at some node has failed, or a recent
+    /// one.
     pub outcomes: BTreeMap<RouteName, RouteOutcomes>,
     /// Milliseconds by which the clock of each node is ahead of the controllers' clocks.
     pub clock_offsets: BTreeMap<NodeId, i64>,
@@ -83,17 +85,20 @@ struct Measurements {
     parts: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
     /// Older agents do not report this.
     balance: BTreeMap<NodeId, NodeReport>,
-    /// Time of each route's last successful request. It outlives the report, so that the loss of a node revives no failures of others.
+    /// Time of each route's last successful request. It outlives the report, so that the loss of a node
+    /// revives no failures of others.
     successes: BTreeMap<RouteName, u64>,
     /// Results of each node, for the routes of `Recent::outcomes`.
     failures: BTreeMap<NodeId, Vec<(RouteName, RouteOutcomes)>>,
 }
 
 impl Measurements {
-    /// Adds or subtracts the requests of a node. Sums wrap, so that they are right again after a report of absurd numbers.
+    /// Adds or subtracts the requests of a node. Sums wrap, so that they are right again after a report of
+    /// absurd numbers.
     fn change_sums(&mut self, routes: &[RecentRoute], change: fn(u64, u64) -> u64) {
         for route in routes {
-            let (key, part) = ((route.stack.clone(), route.name.clone()), route.requests.unwrap_or_default());
+            let key = (route.stack.clone(), route.name.clone());
+            let part = route.requests.unwrap_or_default();
             let old = self.sums.routes.remove(&key).unwrap_or_default();
             let new = RouteRequests {
                 requests: change(old.requests, part.requests),
@@ -161,7 +166,8 @@ impl Measurements {
 impl Reported {
     /// Replaces the measurements of a node. `clocks` is the time of the controllers' clocks, if it is known.
     pub(crate) fn set_usage(&self, node: NodeId, usage: RecentUsage, clocks: Option<Timestamp>) {
-        let (mut machine, mut routes) = (usage.node.unwrap_or_default(), usage.routes);
+        let mut machine = usage.node.unwrap_or_default();
+        let mut routes = usage.routes;
         machine.disks.retain(|disk| disk.path.len() <= MAX_NAME_LENGTH);
         machine.disks.truncate(MAX_DISKS);
         routes.retain(|route| route.stack.len() + route.name.len() <= MAX_NAME_LENGTH);
@@ -185,7 +191,8 @@ impl Reported {
                 report.tasks.into_iter().take(MAX_MEASURED_TASKS).map(|(id, bytes)| (TaskId(id), bytes));
             let own_volumes =
                 report.own_volumes.into_iter().take(MAX_REPORTED_TASKS).map(|(id, has)| (TaskId(id), has));
-            let (tasks, own_volumes) = (tasks.collect(), Arc::new(own_volumes.collect()));
+            let tasks = tasks.collect();
+            let own_volumes = Arc::new(own_volumes.collect());
             measurements
                 .balance
                 .insert(node, NodeReport { size: report.size, used: report.used, tasks, own_volumes });
@@ -220,7 +227,8 @@ impl Reported {
         }
     }
 
-    /// Returns the nodes that may have measurements or logs with one of these names. Without names, these are all.
+    /// Returns the nodes that may have measurements or logs with one of these names. Without names, these are
+    /// all.
     pub(super) fn select_nodes(&self, state: &State, names: &[String]) -> Vec<NodeId> {
         let wanted: BTreeSet<u32> = names.iter().map(|name| hash_name(name)).collect();
         let mut stored = self.names.lock();
@@ -288,7 +296,8 @@ mod tests {
             let description = NodeDescription { hostname, ..NodeDescription::default() };
             execute(&mut state, Command::RegisterNode { description });
         }
-        let (nodes, reported) = (Vec::from_iter(state.nodes().map(|node| node.id)), Reported::default());
+        let nodes = Vec::from_iter(state.nodes().map(|node| node.id));
+        let reported = Reported::default();
         for (node, name, overflows) in [(0, "blog", false), (1, "shop", false), (2, "blog", true)] {
             reported.set_names(
                 nodes[node],

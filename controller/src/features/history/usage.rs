@@ -10,7 +10,8 @@ use wharf_proto::{
 /// Lengths of steps in minutes.
 const STEPS: [u64; 12] = [1, 2, 5, 10, 20, 30, 60, 120, 180, 360, 720, 1440];
 
-/// Returns a query with the shortest steps that the nodes still have for the requested time. Returns `None` if this time is empty.
+/// Returns a query with the shortest steps that the nodes still have for the requested time. Returns `None`
+/// if this time is empty.
 pub(super) fn choose_steps(request: &UsageRequest, now: u64) -> Option<UsageQuery> {
     let until = if request.until == 0 { now } else { request.until.min(now) };
     let since = request.since.max(now.saturating_sub(RESOLUTIONS[2].1));
@@ -23,7 +24,8 @@ pub(super) fn choose_steps(request: &UsageRequest, now: u64) -> Option<UsageQuer
     let fits =
         |step: &u64| step.is_multiple_of(resolution) && until / step - since / step < u64::from(points);
     let step = STEPS.into_iter().map(|minutes| minutes * MINUTE).find(fits).unwrap_or(DAY);
-    let (since, until) = (since / step * step, (until / step + 1) * step);
+    let since = since / step * step;
+    let until = (until / step + 1) * step;
     Some(UsageQuery { kind: request.kind, since, until, step, ..UsageQuery::default() })
 }
 

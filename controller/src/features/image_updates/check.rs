@@ -1,4 +1,5 @@
-//! Asks the registry of a service for new images. [`crate::features::registry_lookup`] decides who sends the requests.
+//! Asks the registry of a service for new images. [`crate::features::registry_lookup`] decides who sends the
+//! requests.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +18,8 @@ use wharf_proto::v1::{ImageTags, ProbeImage, node_images_reply::Reply};
 
 /// Largest number of images whose variants are cached.
 const MAX_CACHED_IMAGES: usize = 20_000;
-/// A list of tags that takes longer than this is cached for [`LIST_LIFETIME`], because it costs the registry hundreds of requests.
+/// A list of tags that takes longer than this is cached for [`LIST_LIFETIME`], because it costs the registry
+/// hundreds of requests.
 const SLOW_LIST: Duration = Duration::from_secs(60);
 const LIST_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 

@@ -1,4 +1,5 @@
-//! Settings for the services that follow new images because of labels, under the names of the options of `wharf image updates`.
+//! Settings for the services that follow new images because of labels, under the names of the options of
+//! `wharf image updates`.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,6 @@
-//! Logins of browsers at a provider, for the console: the flow with a code and PKCE (RFC 7636). The controller stores nothing until
-//! the provider has confirmed a person, because the browser keeps the only secret of its attempt.
+//! Logins of browsers at a provider, for the console: the flow with a code and PKCE (RFC 7636). The
+//! controller stores nothing until the provider has confirmed a person, because the browser keeps the only
+//! secret of its attempt.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +24,8 @@ use wharf_cluster::{model::Provider, state::State};
 use wharf_identity::oidc::{IdToken, ProviderClient, Url};
 use wharf_proto::v1::IdentityToken;
 
-/// Time for which the addresses of a provider are kept, or the failure to read them. Strangers cannot cause more requests for them.
+/// Time for which the addresses of a provider are kept, or the failure to read them. Strangers cannot cause
+/// more requests for them.
 const DISCOVERY_TIME: Duration = Duration::from_secs(30);
 /// Largest number of codes that are exchanged at the same time.
 const MAX_EXCHANGES: usize = 16;
@@ -96,7 +98,8 @@ impl BrowserLogins {
         Ok(page)
     }
 
-    /// Checks the parameters with which a browser has returned, and creates or updates the account of its user.
+    /// Checks the parameters with which a browser has returned, and creates or updates the account of its
+    /// user.
     pub(crate) async fn finish(
         &self,
         core: &Core,

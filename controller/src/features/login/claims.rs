@@ -58,7 +58,8 @@ impl Applicant {
             provider.rules.iter().filter(|rule| matches_rule(rule, &claims)).collect();
         let mut subject = json!([provider.issuer, claims.get("sub")]);
         if provider.is_for_jobs {
-            // Jobs with one subject can match different rules, and a renamed repository passes its subjects on to another one.
+            // Jobs with one subject can match different rules, and a renamed repository passes its subjects
+            // on to another one.
             subject = json!([
                 subject,
                 JOB_OWNER_CLAIMS.map(|claim| claims.get(claim)),
@@ -82,9 +83,9 @@ impl Applicant {
         !self.grants.is_empty() || !self.groups.is_empty()
     }
 
-    /// Returns the name of this holder's account, and the account if it exists. If the name belongs to another subject, this one
-    /// gets it with a suffix. So nobody takes over or ends an account by choosing its name at the provider. A person whose
-    /// name has changed keeps the account.
+    /// Returns the name of this holder's account, and the account if it exists. If the name belongs to
+    /// another subject, this one gets it with a suffix. So nobody takes over or ends an account by choosing
+    /// its name at the provider. A person whose name has changed keeps the account.
     pub(super) fn find_account<'a>(
         &self,
         state: &'a State,
@@ -142,7 +143,8 @@ pub(super) fn lacks_claims(provider: &Provider, claims: &Claims) -> bool {
     !provider.is_for_jobs && (lacks_name || list_rule_claims(provider).any(is_missing))
 }
 
-/// Describes the claims about a holder for a message. Claims that rules use come first, because the end may be cut off.
+/// Describes the claims about a holder for a message. Claims that rules use come first, because the end may
+/// be cut off.
 pub(super) fn describe_claims(provider: &Provider, claims: &Claims) -> String {
     let mut shown: Vec<_> =
         claims.iter().filter(|(name, _)| !PROTOCOL_CLAIMS.contains(&name.as_str())).collect();
@@ -156,7 +158,8 @@ pub(super) fn describe_claims(provider: &Provider, claims: &Claims) -> String {
     format!("these claims have arrived: {}{note}", shorten(&shown.join(" "), MAX_DESCRIPTION_LENGTH))
 }
 
-/// Returns the start of a text, without control characters. Other characters beyond ASCII count as they do in a header.
+/// Returns the start of a text, without control characters. Other characters beyond ASCII count as they do in
+/// a header.
 fn shorten(text: &str, limit: usize) -> String {
     let mut length = 0;
     let fits = |c: &char| {

@@ -1,4 +1,5 @@
-//! Loop of the leader that removes the accounts of logins that ended long ago. Each branch of a repository gets its own.
+//! Loop of the leader that removes the accounts of logins that ended long ago. Each branch of a repository
+//! gets its own.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Cache of the keys with which providers sign. Everybody can send tokens, so the requests to a provider are limited: one at a
-//! time, with a pause between them, and its result serves all logins that were waiting.
+//! Cache of the keys with which providers sign. Everybody can send tokens, so the requests to a provider are
+//! limited: one at a time, with a pause between them, and its result serves all logins that were waiting.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

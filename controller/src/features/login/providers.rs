@@ -30,8 +30,8 @@ use wharf_proto::v1::{IdentityToken, PublicProvider};
 /// Time by which a login may be shorter than its provider allows. Each command of a job logs in, and this
 /// saves most of them a write.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(60);
-/// Greatest age of a person's identity token. Clients use it at once, but Entra ID dates it back by 5 minutes.
-/// Microsoft does not document that; see <https://github.com/openid/AppAuth-iOS/issues/264>.
+/// Greatest age of a person's identity token. Clients use it at once, but Entra ID dates it back by 5
+/// minutes. Microsoft does not document that; see <https://github.com/openid/AppAuth-iOS/issues/264>.
 const MAX_TOKEN_AGE: Duration = Duration::from_secs(15 * 60);
 
 /// Returns the settings that clients need to get an identity token. The rules are not public.
@@ -92,7 +92,8 @@ pub(super) async fn log_in(
     let issued = token.read_issue_time(SystemTime::now()).map_err(refuse)?;
     let issued = Timestamp(u64::try_from(issued.as_millis()).unwrap_or(u64::MAX));
     keys.check_signature(name, provider, &token).await?;
-    let (mut claims, mut unread) = (token.claims, None);
+    let mut claims = token.claims;
+    let mut unread = None;
     if !proof.access_token.is_empty() && lacks_claims(provider, &claims) {
         // The identity token alone may be enough. Fewer claims never give more roles.
         let result = add_user_info(provider, &proof.access_token, &mut claims).await;
@@ -105,10 +106,12 @@ pub(super) async fn log_in(
 
     let state = core.published.state();
     let (account_name, known) = applicant.find_account(&state);
-    (attempt.account, attempt.is_identified) = (Some(account_name.clone()), true);
+    attempt.account = Some(account_name.clone());
+    attempt.is_identified = true;
     check_issue_time(&state, provider, &applicant, issued, clock::now())?;
     if !applicant.is_admitted() {
-        // The provider has taken the groups away, so earlier certificates end, too. An outage must not have that effect.
+        // The provider has taken the groups away, so earlier certificates end, too. An outage must not have
+        // that effect.
         if known.is_some() && unread.is_none() {
             remove_account(core, &account_name).await?;
         }
@@ -127,7 +130,8 @@ pub(super) async fn log_in(
         ));
     }
     let id = store_account(core, &state, (name, provider), &applicant, issued).await?;
-    // A change of the provider has ended the accounts that existed then. It has missed one that was stored afterwards.
+    // A change of the provider has ended the accounts that existed then. It has missed one that was stored
+    // afterwards.
     if find_provider(&core.published.state(), name).is_none_or(|(current, _)| current != version) {
         remove_account(core, &account_name).await?;
         return Err(Status::unavailable(format!("provider {name} has just been changed; try again")));
@@ -135,8 +139,8 @@ pub(super) async fn log_in(
     Ok(id)
 }
 
-/// Refuses a kept identity token, which would bring back a removed account or the roles of an earlier login. Jobs that share an
-/// account have the same roles, and use one token for all their commands.
+/// Refuses a kept identity token, which would bring back a removed account or the roles of an earlier login.
+/// Jobs that share an account have the same roles, and use one token for all their commands.
 fn check_issue_time(
     state: &State,
     provider: &Provider,

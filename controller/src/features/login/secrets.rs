@@ -1,5 +1,5 @@
-//! Checks tokens and one-time codes. All refusals of one kind have the same message, so that a stranger learns nothing about
-//! the accounts.
+//! Checks tokens and one-time codes. All refusals of one kind have the same message, so that a stranger
+//! learns nothing about the accounts.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ pub(super) async fn check_token(core: &Core, text: &str, attempt: &mut Attempt) 
     })
 }
 
-/// Checks a code and removes it from its account. `key_hash` identifies the key that is to get the certificate.
+/// Checks a code and removes it from its account. `key_hash` identifies the key that is to get the
+/// certificate.
 pub(super) async fn redeem_code(
     core: &Core,
     text: &str,
@@ -94,8 +95,9 @@ pub(super) async fn redeem_code(
     }
 }
 
-/// Returns the id of all attempts to redeem a code for one key. Users choose the ids of their own writes, so they must not be
-/// able to calculate this one: a write with it would pass for a redeemed code. It therefore depends on a key of the controllers.
+/// Returns the id of all attempts to redeem a code for one key. Users choose the ids of their own writes, so
+/// they must not be able to calculate this one: a write with it would pass for a redeemed code. It therefore
+/// depends on a key of the controllers.
 fn derive_request_id(controllers_key: &str, code: &AccessToken, key_hash: &[u8]) -> RequestId {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, controllers_key.as_bytes()));
     for part in [b"redeem", code.account.as_bytes(), code.hash_secret().as_bytes(), key_hash] {
@@ -127,7 +129,8 @@ mod tests {
                 expires: secret_expires.map(Timestamp),
                 issued: None,
             });
-            let (id, expires) = (token.account.as_str().into(), expires.map(Timestamp));
+            let id = token.account.as_str().into();
+            let expires = expires.map(Timestamp);
             let account = Account {
                 id,
                 kind,

@@ -1,4 +1,5 @@
-//! Adds the claims that a provider leaves out of its identity tokens, and gives only at its UserInfo endpoint.
+//! Adds the claims that a provider leaves out of its identity tokens, and gives only at its UserInfo
+//! endpoint.
 
 use anyhow::{bail, ensure};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -8,13 +9,15 @@ use serde_json::Value;
 use wharf_cluster::model::Provider;
 use wharf_identity::oidc::{Claims, ProviderClient};
 
-/// Adds to the claims of a verified identity token. The leader asks the provider itself, because a client could send any claims.
+/// Adds to the claims of a verified identity token. The leader asks the provider itself, because a client
+/// could send any claims.
 pub(super) async fn add_user_info(
     provider: &Provider,
     access_token: &str,
     claims: &mut Claims,
 ) -> anyhow::Result<()> {
-    // The same person may have a token of another client, for which the provider fills the claims differently.
+    // The same person may have a token of another client, for which the provider fills the claims
+    // differently.
     let hash = URL_SAFE_NO_PAD.encode(&digest(&SHA256, access_token.as_bytes()).as_ref()[..16]);
     if claims.get("at_hash").is_some_and(|expected| *expected != *hash) {
         bail!("the access token belongs to another login (claim at_hash)");

@@ -1,7 +1,9 @@
-//! Decides from where each node gets the layers of an image (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
+//! Decides from where each node gets the layers of an image
+//! (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
 //!
-//! Nodes pass a layer on while it arrives. So every question is answered at once, and the nodes that want a layer form a tree.
-//! Its root reads from the registry, or from a node that has the image. An answer looks at a fixed number of nodes.
+//! Nodes pass a layer on while it arrives. So every question is answered at once, and the nodes that want a
+//! layer form a tree. Its root reads from the registry, or from a node that has the image. An answer looks at
+//! a fixed number of nodes.
 
 #[cfg(test)]
 mod tests;
@@ -29,8 +31,8 @@ use wharf_proto::{
 const READERS_PER_NODE: u32 = 2;
 /// Number of nodes with the image, and of nodes that are getting the layer, among which a source is chosen.
 const SAMPLE_SIZE: usize = 48;
-/// Number of downloads from the registry before a layer travels between sites, where links are often slow or cost money. This
-/// leaves one of three for a failure.
+/// Number of downloads from the registry before a layer travels between sites, where links are often slow or
+/// cost money. This leaves one of three for a failure.
 const REGISTRY_READS_BEFORE_OTHER_SITES: u32 = 2;
 /// Largest number of failed nodes that are read from a question.
 const MAX_FAILED: usize = 16;
@@ -111,7 +113,8 @@ impl Tree {
         Some(source)
     }
 
-    /// Returns a node, the one from which it reads, and so on. No node gets a source that reads from it, so this ends.
+    /// Returns a node, the one from which it reads, and so on. No node gets a source that reads from it, so
+    /// this ends.
     fn list_upstream(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         std::iter::successors(Some(node), move |node| match self.members.get(&find_place(*node)) {
             Some(Stage::ReadsFrom(source)) => Some(*source),
@@ -226,8 +229,8 @@ impl ImageSpread {
         let previous = tree.set_stage(node, None);
         tree.suspects.extend(previous.filter(|source| failed.contains(source)));
 
-        // Without the registry, the sender of the first document vouches that the repository has the image. All other blobs
-        // follow from its digests.
+        // Without the registry, the sender of the first document vouches that the repository has the image.
+        // All other blobs follow from its digests.
         let is_vouching = !question.is_layer && blob.digest == blob.target;
         let is_allowed =
             |source: NodeId| !is_vouching || state.node(source).is_some_and(|found| state.is_trusted(found));
@@ -261,7 +264,8 @@ impl ImageSpread {
         found
     }
 
-    /// Returns some of the nodes that have a blob or are getting it: those that follow `node` in the order of places.
+    /// Returns some of the nodes that have a blob or are getting it: those that follow `node` in the order of
+    /// places.
     fn list_candidates(
         &self,
         tree: &Tree,
@@ -291,7 +295,8 @@ impl ImageSpread {
         failed: &[NodeId],
     ) -> Option<(Rank, SocketAddr)> {
         let port = Some(self.offers.get(&source)?.port).filter(|port| *port != 0)?;
-        let (from, to) = (state.node(reader)?, state.node(source)?);
+        let from = state.node(reader)?;
+        let to = state.node(source)?;
         let address: IpAddr = to.description.address.parse().ok()?;
         // Relays carry only the packets of containers.
         let way = Some(Relays::default().choose_path(from, to)).filter(|way| way.has_fixed_endpoint())?;

@@ -63,7 +63,8 @@ impl NotifyService {
     }
 }
 
-/// Returns the owner of a caller's notification channels. Admins' channels belong to the cluster, so that notifications continue when an admin leaves.
+/// Returns the owner of a caller's notification channels. Admins' channels belong to the cluster, so that
+/// notifications continue when an admin leaves.
 fn find_owner(call: &Call) -> Option<Arc<str>> {
     call.actor.account.clone().filter(|_| !call.rights().is_admin())
 }
@@ -127,9 +128,10 @@ fn create_spec(
         url: url.map_err(|error| Status::internal(format!("cannot encrypt the URL: {error}")))?.into(),
         ca_pem: request.ca_pem.clone(),
         owner: find_owner(call),
-        added_by: match call.rights().is_admin() && state.level() >= Level::SEVENTH {
-            true => call.actor.name.to_string(),
-            false => String::new(),
+        added_by: if call.rights().is_admin() && state.level() >= Level::SEVENTH {
+            call.actor.name.to_string()
+        } else {
+            String::new()
         },
         stacks,
         is_critical_only: request.critical_only,
@@ -159,8 +161,8 @@ async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResp
 /// Sends a test message, or makes one call. `advice` ends the error.
 async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), Status> {
     call.record_decision(audit::describe("target.test", &*spec.name), Ok(())).await?;
-    let (message, mut memory) =
-        (write_test(&spec.name, &call.actor.name, call.proposer.now()), DeliveryState::default());
+    let message = write_test(&spec.name, &call.actor.name, call.proposer.now());
+    let mut memory = DeliveryState::default();
     let reason = match tokio::time::timeout(TEST_TIMEOUT, send(call, spec, &message, &mut memory)).await {
         Ok(Ok(_)) => return Ok(()),
         Ok(Err(failure)) => failure.reason,
@@ -268,7 +270,8 @@ impl NotifyApi for NotifyService {
     }
 
     async fn test_target(&self, request: Request<TargetRequest>) -> ApiResult<WriteResponse> {
-        let (call, name) = (self.begin(&request, Action::Deploy)?, request.into_inner().name);
+        let call = self.begin(&request, Action::Deploy)?;
+        let name = request.into_inner().name;
         check_target_name(&name)?;
         let target = call.read_latest().await?.state.target(&name).cloned();
         let target = target
@@ -291,14 +294,16 @@ impl NotifyApi for NotifyService {
     }
 
     async fn set_silence(&self, request: Request<SetSilenceRequest>) -> ApiResult<WriteResponse> {
-        let (call, request) = (self.begin(&request, Action::Restart)?, request.into_inner());
+        let call = self.begin(&request, Action::Restart)?;
+        let request = request.into_inner();
         let change = NotifyChange::Silence(create_silence(&call, &request)?);
         write(&call, &request.request_id, Command::Notify { change }).await.map(Response::new)
     }
 
     async fn list_silences(&self, request: Request<ListNotifyRequest>) -> ApiResult<v1::Silences> {
         let call = self.begin(&request, Action::Read)?;
-        let (state, now) = (call.read_latest().await?.state, call.proposer.now());
+        let state = call.read_latest().await?.state;
+        let now = call.proposer.now();
         let shown =
             state.silences().filter(|silence| silence.until > now && may_see_silence(call.rights(), silence));
         let silences = shown.map(|silence| {

@@ -1,5 +1,5 @@
-//! Sends the waiting messages of a target in their order, or calls its URL at intervals. A message leaves the state only after the
-//! target has accepted it, so it arrives at least once.
+//! Sends the waiting messages of a target in their order, or calls its URL at intervals. A message leaves the
+//! state only after the target has accepted it, so it arrives at least once.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,7 +51,8 @@ pub(super) async fn run(
     spec: Arc<TargetSpec>,
     memory: Arc<Mutex<DeliveryState>>,
 ) -> Result<(), WriteError> {
-    let (mut delays, interval) = (RetryDelays::default(), Duration::from_millis(spec.interval));
+    let mut delays = RetryDelays::default();
+    let interval = Duration::from_millis(spec.interval);
     let mut memory = memory.lock().await;
     loop {
         let Some(target) = core.published.state().target(&spec.name).cloned() else { return Ok(()) };
@@ -98,7 +99,8 @@ async fn record(
         Ok(Delivered::Completely) => "",
         Ok(Delivered::Partly(reason)) | Err(Failure { reason, .. }) => reason.as_str(),
     };
-    let (name, is_new) = (target.spec.name.to_string(), reason != target.failure);
+    let name = target.spec.name.to_string();
+    let is_new = reason != target.failure;
     if is_new && !reason.is_empty() {
         tracing::warn!(name, reason, "cannot reach a target of messages");
     }
@@ -214,9 +216,10 @@ fn configure_tls(ca_pem: &str) -> Result<ClientConfig, HttpError> {
 
 async fn connect(Destination { host, port, pinned }: &Destination) -> Result<TcpStream, Failure> {
     let connecting = async {
-        match pinned.is_empty() {
-            true => TcpStream::connect((host.as_str(), *port)).await,
-            false => TcpStream::connect(pinned.as_slice()).await,
+        if pinned.is_empty() {
+            TcpStream::connect((host.as_str(), *port)).await
+        } else {
+            TcpStream::connect(pinned.as_slice()).await
         }
     };
     let stream = timeout(REQUEST_TIMEOUT, connecting).await.unwrap_or_else(|elapsed| Err(elapsed.into()));

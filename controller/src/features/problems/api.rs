@@ -1,4 +1,5 @@
-//! Serves the list of problems. Each controller gets it from the leader, and applies the rights of its own caller.
+//! Serves the list of problems. Each controller gets it from the leader, and applies the rights of its own
+//! caller.
 
 use std::{sync::Arc, time::Duration};
 
@@ -89,7 +90,8 @@ pub(crate) async fn read_own_problems(
     // The last list is better than none.
     let _ = timeout(ROUND_TIMEOUT, core.extension::<PublishedProblems>().request_round()).await;
     let list = core.extension::<PublishedProblems>().list.borrow().clone().ok_or_else(describe_election)?;
-    let (state, now) = (core.published.state(), core.proposer.now());
+    let state = core.published.state();
+    let now = core.proposer.now();
     let mut problems = select_problems(&list.problems, &Rights::ADMIN, stack);
     for problem in &mut problems {
         problem.silenced_until = wharf_notify::find_silence(&state, problem, now).map_or(0, |end| end.0);

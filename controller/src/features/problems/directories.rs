@@ -14,7 +14,8 @@ use wharf_problems::{describe_split_path, find_conflict_problem, find_split_prob
 /// Time between two examinations of such a problem. A change of another object can end it.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns the volumes that bind a task to a node, each with the name of that node. Volumes that cannot be moved come first.
+/// Returns the volumes that bind a task to a node, each with the name of that node. Volumes that cannot be
+/// moved come first.
 pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a str, &'a str)> {
     let names = state.volumes_of(task);
     let mut volumes = Vec::from_iter(names.iter().filter_map(|name| state.volume(name)));

@@ -1,4 +1,5 @@
-//! Examines the parts of the cluster that are due, and keeps their problems. This needs neither a clock nor the network.
+//! Examines the parts of the cluster that are due, and keeps their problems. This needs neither a clock nor
+//! the network.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ use wharf_problems::{
 };
 use wharf_proto::v1::{self, Problem};
 
-/// Number of tasks and other objects after which a round ends, so that a lost node need not wait for a million tasks.
+/// Number of tasks and other objects after which a round ends, so that a lost node need not wait for a
+/// million tasks.
 const ROUND_BUDGET: usize = 50_000;
 /// Cost of a part without its tasks, in that unit.
 const PART_COST: usize = 20;
@@ -46,7 +48,8 @@ pub struct Facts {
     pub timing: Timing,
     /// `None` in most rounds.
     pub measurements: Option<Measurements>,
-    /// True once agents and controllers have had the time to connect to this leader, and to send their measurements.
+    /// True once agents and controllers have had the time to connect to this leader, and to send their
+    /// measurements.
     pub has_connections: bool,
     pub has_measurements: bool,
     pub now: Timestamp,
@@ -58,7 +61,8 @@ pub struct Measurements {
     /// Use of the nodes, and results of the routes.
     pub recent: Recent,
     pub(super) proxy_failures: Vec<(NodeId, String)>,
-    /// Problems that were found beside the rounds: of registries, of removed nodes, and by the simulated loss of each node.
+    /// Problems that were found beside the rounds: of registries, of removed nodes, and by the simulated loss
+    /// of each node.
     pub(super) observed: Vec<Problem>,
 }
 
@@ -209,7 +213,8 @@ impl Examiner {
     }
 
     fn examine_measurements(&self, facts: &Facts, measurements: &Measurements) -> Vec<Problem> {
-        let (state, recent) = (&facts.state, &measurements.recent);
+        let state = &facts.state;
+        let recent = &measurements.recent;
         let of_disks = recent.nodes.iter().filter_map(|(id, usage)| {
             let disks = usage.disks.iter().map(|disk| Disk {
                 path: &disk.path,
@@ -246,8 +251,8 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     if state.active_backup_policy(volume).is_none() {
         return Examination::default();
     }
-    let (overdue, view) =
-        (find_overdue_time(volume).map(Timestamp), crate::access::views::convert_backups(state, volume));
+    let overdue = find_overdue_time(volume).map(Timestamp);
+    let view = crate::access::views::convert_backups(state, volume);
     let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now.0);
     if let Some((problem, absence)) =
         problem.as_mut().zip(find_absent_node(state, volume.nodes.keys().copied()))

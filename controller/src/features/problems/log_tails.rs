@@ -1,4 +1,5 @@
-//! Adds the last lines of a failed task's log to its problem. The lines are read beside the rounds, so a slow node delays nothing.
+//! Adds the last lines of a failed task's log to its problem. The lines are read beside the rounds, so a slow
+//! node delays nothing.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,7 +19,8 @@ const MAX_PROBLEMS: usize = 100;
 /// Largest number of lines, and of the characters of each.
 const MAX_LINES: usize = 5;
 const MAX_LINE_CHARS: usize = 200;
-/// Shortest time between two reads for one problem, unless the first one has brought the lines of its present task.
+/// Shortest time between two reads for one problem, unless the first one has brought the lines of its present
+/// task.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ids of a problem and of the task whose log is read for it.
@@ -93,7 +95,8 @@ impl LogTails {
     }
 }
 
-/// Returns the task whose log explains a problem, and its node. The log of a task that still runs would be outdated at once.
+/// Returns the task whose log explains a problem, and its node. The log of a task that still runs would be
+/// outdated at once.
 fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)> {
     let id = find_logged_task(problem)?.parse().ok()?;
     if let Some(task) = state.task(id) {

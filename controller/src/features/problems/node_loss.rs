@@ -1,5 +1,5 @@
-//! Finds the nodes whose loss the cluster would not survive, if an admin has asked for that. Each node needs a simulation, so this
-//! runs beside the rounds and takes its time.
+//! Finds the nodes whose loss the cluster would not survive, if an admin has asked for that. Each node needs
+//! a simulation, so this runs beside the rounds and takes its time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +46,8 @@ pub(super) async fn watch(core: Arc<Core>, risks: LossRisks) {
         drop(view);
         risks.lock().retain(|node, _| nodes.contains(node));
         for node in nodes {
-            let (started, state) = (Instant::now(), core.published.state());
+            let started = Instant::now();
+            let state = core.published.state();
             let copy = state.clone();
             let problem = run_decision(&state, move || examine(&copy, node)).await.flatten();
             drop(state);

@@ -1,4 +1,5 @@
-//! Parts of the cluster that have to be examined. A leader with a million tasks looks only at the parts that events concern.
+//! Parts of the cluster that have to be examined. A leader with a million tasks looks only at the parts that
+//! events concern.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

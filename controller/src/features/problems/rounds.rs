@@ -1,4 +1,5 @@
-//! Loop of the leader that keeps the list of problems. Each round examines what has changed since the last one.
+//! Loop of the leader that keeps the list of problems. Each round examines what has changed since the last
+//! one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,13 +28,15 @@ use wharf_problems::{PastProblems, Timing};
 
 /// Time between two rounds, unless a reader waits or parts are left.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a round is at least this many times as long as the round, so that a busy cluster keeps its leader's time.
+/// The pause after a round is at least this many times as long as the round, so that a busy cluster keeps its
+/// leader's time.
 const PAUSE_FACTOR: u32 = 3;
 /// Longest such pause.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// Time between two polls of what agents report in their sessions. This costs time for each node.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
-/// Time in which agents and controllers connect to a new leader, and the time in which agents send their measurements.
+/// Time in which agents and controllers connect to a new leader, and the time in which agents send their
+/// measurements.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
 const MEASUREMENT_TIME: Duration = Duration::from_secs(45);
 
@@ -49,8 +52,10 @@ impl Drop for Term<'_> {
 
 /// Runs while this controller leads.
 pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
-    let (mut changes, term) = (core.published.subscribe(), Term(core.extension::<PublishedProblems>()));
-    let (started, mut examiner) = (Instant::now(), Examiner::default());
+    let mut changes = core.published.subscribe();
+    let term = Term(core.extension::<PublishedProblems>());
+    let started = Instant::now();
+    let mut examiner = Examiner::default();
     let mut next_measurement = started;
     let mut timing = Timing::default();
     let mut compiled = ProblemList::default();
@@ -62,8 +67,8 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     watchers.spawn(node_loss::watch(core.clone(), risks.clone()));
     watchers.spawn(registries::watch(core.clone(), sessions.clone(), outages.clone()));
     loop {
-        let (round, readers) =
-            (Instant::now(), std::mem::take(&mut *core.extension::<PublishedProblems>().readers.lock()));
+        let round = Instant::now();
+        let readers = std::mem::take(&mut *core.extension::<PublishedProblems>().readers.lock());
         while let Some(change) = changes.try_next() {
             examiner.observe(&core.published.state(), &change);
         }

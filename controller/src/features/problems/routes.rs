@@ -43,7 +43,8 @@ impl RouteIndex {
         let entrances = list_entrances(state, routing);
         // The dispatcher derives them again after many events that change nothing.
         let is_same = self.routing == *routing && self.entrances == entrances;
-        (self.routing, self.entrances) = (routing.clone(), entrances);
+        self.routing = routing.clone();
+        self.entrances = entrances;
         if is_same {
             return false;
         }
@@ -62,7 +63,8 @@ impl RouteIndex {
         true
     }
 
-    /// Follows the states of the nodes with a proxy. Returns whether the routes have lost their last proxy, or got one back.
+    /// Follows the states of the nodes with a proxy. Returns whether the routes have lost their last proxy,
+    /// or got one back.
     pub(super) fn update_proxies(&mut self, state: &State) -> bool {
         let with_proxy = || state.nodes().filter(|node| !self.routing.list_ports(state, node).is_empty());
         let are_all_down = with_proxy().all(|node| node.status.state == NodeState::Down);
@@ -83,7 +85,8 @@ impl RouteIndex {
     pub(super) fn examine(&self, state: &State, name: &str, now: Timestamp) -> Examination {
         let mut examination = Examination::default();
         for (position, shadow) in self.by_name.get(name).into_iter().flatten() {
-            let (route, source) = (&self.routing.table.routes[*position], &self.routing.sources[*position]);
+            let route = &self.routing.table.routes[*position];
+            let source = &self.routing.sources[*position];
             let view = describe_route(state, &self.entrances, route, source, shadow.clone(), now);
             let is_served = route.serves_http && self.entrances.contains(&Entrance::Http)
                 || route.serves_https && self.entrances.contains(&Entrance::Https);
@@ -109,7 +112,8 @@ impl RouteIndex {
         examination
     }
 
-    /// Returns the problem that the recent requests of a route show. It ends with the route, or when people stop its service.
+    /// Returns the problem that the recent requests of a route show. It ends with the route, or when people
+    /// stop its service.
     pub(super) fn examine_requests(
         &self,
         state: &State,
@@ -119,7 +123,8 @@ impl RouteIndex {
         now: Timestamp,
     ) -> Option<v1::Problem> {
         let (position, _) = self.by_name.get(name)?.first()?;
-        let (route, source) = (&self.routing.table.routes[*position], &self.routing.sources[*position]);
+        let route = &self.routing.table.routes[*position];
+        let source = &self.routing.sources[*position];
         let mut traffic = Traffic { counts, outcomes, replaced: 0, is_listed };
         // Most routes have a few failures. Only the others are worth a look at their tasks.
         find_route_errors(&v1::Route::default(), traffic, now.0)?;
@@ -138,7 +143,8 @@ impl RouteIndex {
     }
 }
 
-/// Returns the time since which a service has its present version and none of its earlier tasks. Waking repairs nothing.
+/// Returns the time since which a service has its present version and none of its earlier tasks. Waking
+/// repairs nothing.
 fn find_replacement_time(state: &State, service: &Service) -> Timestamp {
     let rollout = service.rollout.as_ref().filter(|rollout| !rollout.state.is_active());
     let running =

@@ -33,7 +33,8 @@ const KINDS_OF_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::Slo
 pub(super) struct Absence<'a>(&'a Node);
 
 impl Absence<'_> {
-    /// Names the node in a problem, so that the node's own problem becomes its cause. A drained node has none.
+    /// Names the node in a problem, so that the node's own problem becomes its cause. A drained node has
+    /// none.
     pub(super) fn explain(&self, problem: &mut Problem) {
         problem.node.clone_from(&self.0.name);
         if self.0.availability == Availability::Drained {
@@ -58,7 +59,8 @@ pub(super) fn examine_service(
     has_route: bool,
     now: Timestamp,
 ) -> Examination {
-    let (mut slots, mut count) = (Vec::new(), 0);
+    let mut slots = Vec::new();
+    let mut count = 0;
     for (_, tasks) in state.slots_of(service.id) {
         count += tasks.len();
         if !is_slot_calm(state, service, &tasks, now) {
@@ -145,7 +147,8 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
     })
 }
 
-/// Marks the failure of a job as planned, if a drain or a shutdown has stopped it. Its work is still missing afterwards.
+/// Marks the failure of a job as planned, if a drain or a shutdown has stopped it. Its work is still missing
+/// afterwards.
 fn excuse_stopped_job(state: &State, problem: &mut Problem) {
     let task = find_logged_task(problem).and_then(|id| state.task(id.parse().ok()?));
     // The remedy for a run that hangs is such a signal.

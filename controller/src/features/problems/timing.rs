@@ -1,12 +1,13 @@
-//! Collects the facts about time: the controllers' clocks, and for how long the cluster had no leader before this term.
+//! Collects the facts about time: the controllers' clocks, and for how long the cluster had no leader before
+//! this term.
 
 use std::time::Duration;
 
 use crate::{base::clock::millis, core::Core};
 use wharf_problems::Timing;
 
-/// Largest distance between the end of a controller's time without a leader and the start of the term. A controller that
-/// finds the leader at another time was only disconnected itself.
+/// Largest distance between the end of a controller's time without a leader and the start of the term. A
+/// controller that finds the leader at another time was only disconnected itself.
 const ELECTION_TIME: Duration = Duration::from_secs(10);
 
 /// Updates the timing. It keeps the longest outage, because a controller forgets its own when it stops.

@@ -1,5 +1,5 @@
-//! Encrypts and decrypts the chunks and listings of one stack. Ids and encryption depend on the stack's name, so nobody can
-//! find out whether another stack has a file.
+//! Encrypts and decrypts the chunks and listings of one stack. Ids and encryption depend on the stack's name,
+//! so nobody can find out whether another stack has a file.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ impl<'a> Contents<'a> {
         Contents { key, state, stack }
     }
 
-    /// Returns the id of the chunk with this digest. Unlike the digest, it does not allow guessing the content.
+    /// Returns the id of the chunk with this digest. Unlike the digest, it does not allow guessing the
+    /// content.
     pub(super) fn name_chunk(&self, digest: &str) -> Arc<str> {
         self.key.digest(&format!("project-chunk/{}", self.stack), digest.as_bytes()).into()
     }

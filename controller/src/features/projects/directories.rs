@@ -1,5 +1,5 @@
-//! Turns the writable relative paths of a request into volumes, and gives their mounts the project's files. Paths that a stack has
-//! had on nodes before feature level 7 stay where they are.
+//! Turns the writable relative paths of a request into volumes, and gives their mounts the project's files.
+//! Paths that a stack has had on nodes before feature level 7 stay where they are.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,7 +64,8 @@ impl<'a> Staging<'a> {
         past: &PreviousMounts<'_>,
         binds: Vec<OfferedBind<'a>>,
     ) -> Result<bool, Status> {
-        let (state, stack) = (self.contents.state, self.contents.stack);
+        let state = self.contents.state;
+        let stack = self.contents.stack;
         let has_agents =
             state.nodes().next().is_none() || state.nodes().any(|node| node.description.has_directories);
         if state.level() < Level::SEVENTH
@@ -87,7 +88,8 @@ impl<'a> Staging<'a> {
             let is_guessed = bind.is_writable && stored.is_some_and(|layout| !layout.has_directories);
             let service = spec.services.get(&offer.service);
             let is_global = service.is_some_and(is_global);
-            // Read-only files that are too large to be stored with the stack need a volume, too. A global service needs them on each node.
+            // Read-only files that are too large to be stored with the stack need a volume, too. A global
+            // service needs them on each node.
             let needs_upload = (offer.meaning(), offer.content()) == (Meaning::Node, Content::Data)
                 && !self.project.is_relocated
                 && !is_global;
@@ -148,15 +150,16 @@ impl<'a> Staging<'a> {
         Ok(!has_guesses)
     }
 
-    /// Splits off the mounts that `x-wharf-from` decides, and those that are paths of nodes already. The latter get that path,
-    /// also if their service is new, or the project is somewhere else now.
+    /// Splits off the mounts that `x-wharf-from` decides, and those that are paths of nodes already. The
+    /// latter get that path, also if their service is new, or the project is somewhere else now.
     fn take_node_paths(
         &self,
         spec: &v1::StackSpec,
         past: &PreviousMounts<'_>,
         binds: Vec<OfferedBind<'a>>,
     ) -> (Vec<OfferedBind<'a>>, Vec<OfferedBind<'a>>) {
-        let (state, stack) = (self.contents.state, self.contents.stack);
+        let state = self.contents.state;
+        let stack = self.contents.stack;
         let mounts =
             state.services_of(stack).flat_map(|service| service.spec.template.container.directory_mounts());
         let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();
@@ -203,7 +206,8 @@ impl<'a> Staging<'a> {
                 places.entry(bind.offer.source.as_str()).or_insert_with(|| old.to_owned());
             }
         }
-        let (mut others, mut rest) = (Vec::new(), Vec::new());
+        let mut others = Vec::new();
+        let mut rest = Vec::new();
         for bind in binds {
             let source = bind.offer.source.as_str();
             let find_outer = || {
@@ -222,8 +226,8 @@ impl<'a> Staging<'a> {
         (others, rest)
     }
 
-    /// Returns whether a mount that a guess has made read-only stays so. An upgrade must restart nothing, so it does until its
-    /// files change. `comparisons` has the results so far, by source and version.
+    /// Returns whether a mount that a guess has made read-only stays so. An upgrade must restart nothing, so
+    /// it does until its files change. `comparisons` has the results so far, by source and version.
     fn stays_uploaded(
         &mut self,
         past: &PreviousMounts<'_>,
@@ -279,7 +283,8 @@ impl<'a> Staging<'a> {
         offered
     }
 
-    /// Adds a mount to which nothing can write, or that an older client offers. Returns true if a guess has made it read-only.
+    /// Adds a mount to which nothing can write, or that an older client offers. Returns true if a guess has
+    /// made it read-only.
     fn add_read_only(
         &mut self,
         spec: &mut v1::StackSpec,
@@ -412,7 +417,8 @@ impl<'a> Staging<'a> {
         Ok(DirectoryMount { version: version.id.clone(), lineage, ..mount })
     }
 
-    /// Adds mounts for the volumes within the source of a mount, so that its container sees what others write there.
+    /// Adds mounts for the volumes within the source of a mount, so that its container sees what others write
+    /// there.
     fn add_inner_directories(
         &mut self,
         spec: &mut v1::StackSpec,
@@ -447,8 +453,8 @@ impl<'a> Staging<'a> {
     }
 }
 
-/// Completes the files of each source by those of the sources within it that have the same volume. The client leaves them out if
-/// they look like data, and the node would take that for their removal.
+/// Completes the files of each source by those of the sources within it that have the same volume. The client
+/// leaves them out if they look like data, and the node would take that for their removal.
 fn add_inner_files(offered: &mut BTreeMap<String, Offered<'_>>, arrangement: &Arrangement) {
     let find_volume = |source: &str| arrangement.find_mount(source).map(|mount| mount.volume);
     // Outer sources come first, so that an entry which exists has all files below it.
@@ -471,7 +477,8 @@ fn add_inner_files(offered: &mut BTreeMap<String, Offered<'_>>, arrangement: &Ar
     }
 }
 
-/// Fails if the stack has settings for a path that is only a part of another volume. Its backups would silently never run.
+/// Fails if the stack has settings for a path that is only a part of another volume. Its backups would
+/// silently never run.
 fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(), Status> {
     let DirectoryMount { source, volume, subpath, .. } = mount;
     let name = name_volume(&spec.name, source);
@@ -484,8 +491,8 @@ fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(),
     )))
 }
 
-/// Gives the volumes within a directory its backups, unless they have their own. Containers see all of them as one directory.
-/// Returns the mounts that can have no backups, each with the volume around it.
+/// Gives the volumes within a directory its backups, unless they have their own. Containers see all of them
+/// as one directory. Returns the mounts that can have no backups, each with the volume around it.
 fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) -> Vec<(DirectoryMount, String)> {
     let mut omitted = Vec::new();
     // The nearest directory comes first.
@@ -506,7 +513,8 @@ fn is_global(service: &v1::ServiceSpec) -> bool {
     matches!(service.mode, Some(v1::service_spec::Mode::Global(_) | v1::service_spec::Mode::GlobalJob(_)))
 }
 
-/// Returns only the directories of a tree that has nothing but placeholders. PostgreSQL and others refuse a new directory that contains a placeholder file.
+/// Returns only the directories of a tree that has nothing but placeholders. PostgreSQL and others refuse a
+/// new directory that contains a placeholder file.
 fn remove_placeholders(mut tree: ProjectListing) -> ProjectListing {
     if tree.has_only_placeholders() {
         tree.entries.retain(|entry| entry.path.is_empty() || entry.kind() == Kind::Directory);

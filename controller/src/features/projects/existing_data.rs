@@ -1,5 +1,5 @@
-//! Keeps services from starting without their data: plans the upload of what the client's machine has, and notices the data that a
-//! changed path leaves behind.
+//! Keeps services from starting without their data: plans the upload of what the client's machine has, and
+//! notices the data that a changed path leaves behind.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,9 @@ impl<'a> Staging<'a> {
         mount: &DirectoryMount,
         binding: Option<Binding>,
     ) -> Result<(), Status> {
-        let (offer, state, volume) = (bind.offer, self.contents.state, &mount.volume);
+        let offer = bind.offer;
+        let state = self.contents.state;
+        let volume = &mount.volume;
         let previous = self.find_previous(&offer.service, &offer.source);
         let previous = previous.map(|(version, _)| self.versions.read_stored(version)).transpose()?;
         let has_travelled = previous.is_some_and(|files| !files.has_only_placeholders());
@@ -125,8 +127,8 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Warns if a new directory takes the place of one with data. Fails if it means the same directory, and only the Compose file
-    /// has moved. `stored` is the layout of the previous project.
+    /// Warns if a new directory takes the place of one with data. Fails if it means the same directory, and
+    /// only the Compose file has moved. `stored` is the layout of the previous project.
     pub(super) fn check_left_data(
         &mut self,
         spec: &v1::StackSpec,

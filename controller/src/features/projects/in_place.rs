@@ -1,5 +1,5 @@
-//! Uses existing data where it is, if the client runs on the machine of a node. The volume of such a directory is a bind mount, so
-//! it needs the same permit as any other path of a node.
+//! Uses existing data where it is, if the client runs on the machine of a node. The volume of such a
+//! directory is a bind mount, so it needs the same permit as any other path of a node.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -31,7 +31,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the name of the node that has a directory of the client, if the stack may use it there.
 pub(super) async fn locate(call: &Call, request: LocateDirectoryRequest) -> Result<Option<String>, Status> {
-    let (stack, directory) = (request.stack, request.directory.unwrap_or_default());
+    let stack = request.stack;
+    let directory = request.directory.unwrap_or_default();
     check_name("stack", &stack)?;
     call.rights().check_creation(&stack).map_err(refuse)?;
     check_text("directory.path", &directory.path)?;
@@ -51,8 +52,8 @@ pub(super) async fn locate(call: &Call, request: LocateDirectoryRequest) -> Resu
     Ok(matches!(checked, Ok(Ok(()))).then(|| node.name.clone()))
 }
 
-/// Returns whether a volume or a writable bind mount has this path, or a path around or within it. Two stacks must not write to
-/// one database.
+/// Returns whether a volume or a writable bind mount has this path, or a path around or within it. Two stacks
+/// must not write to one database.
 fn is_mounted(state: &State, path: &str) -> bool {
     let devices = state.volumes().filter_map(|volume| volume.spec.options.get(DEVICE_OPTION));
     let binds = state.services().flat_map(|service| service.spec.template.container.data_directories());
@@ -61,15 +62,16 @@ fn is_mounted(state: &State, path: &str) -> bool {
 }
 
 impl<'a> Staging<'a> {
-    /// Gives the directories that are used in place their node and their options. Directories of earlier requests keep them, wherever
-    /// this project comes from.
+    /// Gives the directories that are used in place their node and their options. Directories of earlier
+    /// requests keep them, wherever this project comes from.
     pub(super) fn declare_in_place(
         &self,
         spec: &mut v1::StackSpec,
         binds: &[OfferedBind<'a>],
         arrangement: &mut Arrangement,
     ) -> Result<(), Status> {
-        let (state, stack) = (self.contents.state, self.contents.stack);
+        let state = self.contents.state;
+        let stack = self.contents.stack;
         for (name, _) in arrangement.list_volumes().filter(|(_, directory)| directory.node.is_some()) {
             let options = state.volume(name).map(|volume| volume.spec.options.clone()).unwrap_or_default();
             let declared = spec.volumes.entry(name.to_owned()).or_default();
@@ -96,10 +98,11 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns whether the existing data of a source can be used in place. Settings of its volume, files of the project beside the
-    /// data, and copies of a directory around it need a volume that the agent manages.
+    /// Returns whether the existing data of a source can be used in place. Settings of its volume, files of
+    /// the project beside the data, and copies of a directory around it need a volume that the agent manages.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
-        let (state, name) = (self.contents.state, name_volume(self.contents.stack, &offer.source));
+        let state = self.contents.state;
+        let name = name_volume(self.contents.stack, &offer.source);
         let settings = spec.volumes.get(&name).cloned().unwrap_or_default();
         let has_settings = v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default();
         let is_around = |other: &OfferedMount| {

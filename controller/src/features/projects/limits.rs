@@ -1,6 +1,8 @@
-//! Limits the files that nodes keep in memory for a project. Clients know these limits, too, but a user can write another client.
+//! Limits the files that nodes keep in memory for a project. Clients know these limits, too, but a user can
+//! write another client.
 //!
-//! The limits of the state are not enough: they count each chunk once, and a small listing can repeat a chunk many times.
+//! The limits of the state are not enough: they count each chunk once, and a small listing can repeat a chunk
+//! many times.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -42,7 +44,8 @@ fn check_size(subject: &str, size: (u64, usize), limit: (u64, usize)) -> Result<
 
 /// Checks the files that a request offers for its mounts.
 pub(super) fn check_trees(project: &Project) -> Result<(), Status> {
-    let (mut bytes, mut entries) = (0, 0);
+    let mut bytes = 0;
+    let mut entries = 0;
     for (path, partial) in &project.partial_trees {
         check_size(
             &format!("project: the data of {path:.200?} has"),
@@ -107,7 +110,9 @@ fn check_files(
         return Err(WriteError::Rejected(reject_missing_files(&name.stack)).into());
     }
     let contents = Contents::new(call.vault.key_for_stored_data(state)?, state, &name.stack);
-    let (mut bytes, mut entries, mut counted) = (0_u64, 0, BTreeSet::new());
+    let mut bytes = 0_u64;
+    let mut entries = 0;
+    let mut counted = BTreeSet::new();
     for version in container.project_versions() {
         let size = match sizes.entry(version.to_owned()) {
             Entry::Occupied(known) => *known.get(),

@@ -1,5 +1,6 @@
-//! Decides about the mounts of a project that are not directories of its stack: read-only ones, those with `x-wharf-from`, and those
-//! from before feature level 7. What a mount has meant so far counts most, because a node may have its data.
+//! Decides about the mounts of a project that are not directories of its stack: read-only ones, those with
+//! `x-wharf-from`, and those from before feature level 7. What a mount has meant so far counts most, because
+//! a node may have its data.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -27,7 +28,8 @@ pub(super) enum Initial<'a> {
     Nothing,
     /// The files of the request.
     Offered,
-    /// The files that the service has already. New files would replace its tasks, and change nothing for them.
+    /// The files that the service has already. New files would replace its tasks, and change nothing for
+    /// them.
     Kept(&'a str),
 }
 
@@ -113,8 +115,8 @@ impl<'a> PreviousMounts<'a> {
         Decision::KeepOnNode { path, initial, note }
     }
 
-    /// Returns whether a path of the nodes is what the offered source has meant before the project came from another place: from
-    /// a repository instead of a directory, or the other way round.
+    /// Returns whether a path of the nodes is what the offered source has meant before the project came from
+    /// another place: from a repository instead of a directory, or the other way round.
     fn is_same_place(&self, previous: &str, offer: &OfferedMount) -> bool {
         let previous = Path::new(previous);
         let has_moved = match self.relocated_root {
@@ -126,7 +128,8 @@ impl<'a> PreviousMounts<'a> {
     }
 }
 
-/// Returns the part of a source that does not depend on the place of the Compose file: `data/db` for `../data/db`.
+/// Returns the part of a source that does not depend on the place of the Compose file: `data/db` for
+/// `../data/db`.
 pub(super) fn remove_dots(source: &str) -> String {
     Vec::from_iter(source.split('/').filter(|name| !matches!(*name, "." | ".."))).join("/")
 }
@@ -135,8 +138,9 @@ fn find_node_path(mount: &Mount) -> Option<&str> {
     if let MountKind::Bind { source, .. } = &mount.kind { Some(source) } else { None }
 }
 
-/// Returns whether nodes have rejected all tasks of a service, as they do if a user has forgotten a file of the project. Adding the
-/// file then mends the service. Stacks of older versions have no project, and keep their meaning in any case.
+/// Returns whether nodes have rejected all tasks of a service, as they do if a user has forgotten a file of
+/// the project. Adding the file then mends the service. Stacks of older versions have no project, and keep
+/// their meaning in any case.
 fn has_only_failed_attempts(state: &State, service: &Service) -> bool {
     let states = || state.tasks_of(service.id).map(|task| task.status.state);
     state.project_version(&service.name.stack).is_some()
@@ -182,13 +186,16 @@ mod tests {
     }
 
     fn offer(service: &str, meaning: Meaning) -> OfferedMount {
-        let (service, target, source) = (service.to_owned(), "/data".to_owned(), "./data".to_owned());
+        let service = service.to_owned();
+        let target = "/data".to_owned();
+        let source = "./data".to_owned();
         OfferedMount { service, target, source, meaning: meaning.into(), ..OfferedMount::default() }
     }
 
     #[test]
     fn a_path_of_a_node_stays_one_until_the_user_chooses() {
-        let (path, state) = ("/home/a/shop/data", create_state("/home/a/shop/data"));
+        let path = "/home/a/shop/data";
+        let state = create_state("/home/a/shop/data");
         let past = PreviousMounts::new(&state, "shop", None);
         // A new service of the stack shares the path.
         for offer in
@@ -206,7 +213,8 @@ mod tests {
 
     #[test]
     fn data_stays_in_its_place_when_a_project_moves_to_a_repository_and_back() {
-        let (local, relocated) = ("/home/a/shop/data", "/var/lib/wharf/projects/shop/data");
+        let local = "/home/a/shop/data";
+        let relocated = "/var/lib/wharf/projects/shop/data";
         for (old, new, root) in
             [(local, relocated, Some("/var/lib/wharf/projects/shop")), (relocated, local, None)]
         {

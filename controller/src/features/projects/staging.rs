@@ -1,4 +1,5 @@
-//! Prepares the project of a request: gives its mounts their meaning, and finds the contents that the cluster lacks.
+//! Prepares the project of a request: gives its mounts their meaning, and finds the contents that the cluster
+//! lacks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -82,7 +83,8 @@ impl StagedProject {
         }
         let key = match call.vault.key_for_new_data(state) {
             Ok(key) => key,
-            // A new cluster has its key in a moment. One that has lost it can still apply stacks without files.
+            // A new cluster has its key in a moment. One that has lost it can still apply stacks without
+            // files.
             Err(_)
                 if project.mounts.is_empty()
                     && state.cluster().is_some_and(|info| !info.vault.is_empty()) =>
@@ -94,7 +96,8 @@ impl StagedProject {
         StagedProject::create(&Contents::new(key, state, &stack), &project, spec, call.proposer.now())
     }
 
-    /// Replaces the bind mounts of `spec` that a checked project offers. It uses neither a clock nor the network.
+    /// Replaces the bind mounts of `spec` that a checked project offers. It uses neither a clock nor the
+    /// network.
     ///
     /// # Errors
     /// If a service would lack files or data.
@@ -147,7 +150,8 @@ impl StagedProject {
         Some(Command::StoreProjectContents { stack: self.stack.clone(), contents })
     }
 
-    /// Returns the state as it will be after the upload, except for the bytes of the chunks. Fails if the upload would.
+    /// Returns the state as it will be after the upload, except for the bytes of the chunks. Fails if the
+    /// upload would.
     pub(crate) fn simulate_upload(&self, call: &Call, state: &State) -> Result<State, Status> {
         let mut state = state.clone();
         let Some(command) = self.create_dry_upload() else { return Ok(state) };
@@ -308,7 +312,8 @@ impl<'a> Staging<'a> {
     }
 
     fn add_project(&mut self, spec: &mut v1::StackSpec) -> Result<(), Status> {
-        let (project, contents) = (self.project, self.contents);
+        let project = self.project;
+        let contents = self.contents;
         let mut given = project.listing.clone().unwrap_or_default();
         let root = given.layout.as_ref().map(|layout| layout.root.clone()).filter(|_| project.is_relocated);
         let past = PreviousMounts::new(contents.state, contents.stack, root.as_deref());
@@ -402,7 +407,8 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Returns the version and the lineage of the files that a service has for a source, or else another service of the stack.
+    /// Returns the version and the lineage of the files that a service has for a source, or else another
+    /// service of the stack.
     pub(super) fn find_previous(&self, service: &str, source: &str) -> Option<(&'a str, &'a str)> {
         let services = self.previous.get(source)?;
         let mut all = services.get(service).into_iter().chain(services.values());

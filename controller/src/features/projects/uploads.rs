@@ -37,7 +37,8 @@ pub(super) async fn start(
     check_name("stack", &stack)?;
     call.rights().check_creation(&stack).map_err(refuse)?;
     let sessions = require_sessions(&call.core)?;
-    let (name, state) = (name_volume(&stack, &source), call.read_latest().await?.state);
+    let name = name_volume(&stack, &source);
+    let state = call.read_latest().await?.state;
     check_volume_name(&name)?;
     let node = state
         .node_named(&node)

@@ -1,4 +1,5 @@
-//! Gives the offered files of mounts their versions. Two listings are compared once, however many services mount them.
+//! Gives the offered files of mounts their versions. Two listings are compared once, however many services
+//! mount them.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -43,7 +44,8 @@ pub(super) struct Versions<'a> {
     pub(super) new: NewContents,
     /// Listings of the cluster that were decrypted, by version.
     stored: BTreeMap<String, Arc<ProjectListing>>,
-    /// Results by source, number of entries, and previous version. A source has fewer entries without its placeholders.
+    /// Results by source, number of entries, and previous version. A source has fewer entries without its
+    /// placeholders.
     compared: BTreeMap<(String, usize, Option<String>), Arc<Version>>,
 }
 
@@ -58,8 +60,8 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Returns the version of a source's files. It is `previous` if they differ at most in their owners and times. `data` are
-    /// the paths that `tree` leaves out.
+    /// Returns the version of a source's files. It is `previous` if they differ at most in their owners and
+    /// times. `data` are the paths that `tree` leaves out.
     pub(super) fn add_files(
         &mut self,
         source: &str,
@@ -81,12 +83,13 @@ impl<'a> Versions<'a> {
             },
             None => {
                 // Controllers of a lower level would give the same files another version.
-                let listing = match self.contents.state.level() < Level::SEVENTH {
-                    true => ProjectListing {
+                let listing = if self.contents.state.level() < Level::SEVENTH {
+                    ProjectListing {
                         entries: tree.entries.iter().map(remove_details).collect(),
                         layout: None,
-                    },
-                    false => add_times(&before, tree, self.now),
+                    }
+                } else {
+                    add_times(&before, tree, self.now)
                 };
                 listing.check()?;
                 let is_removed = |entry: &&ProjectEntry| {
@@ -110,14 +113,16 @@ impl<'a> Versions<'a> {
 
     /// Returns the version of a listing, and records what the cluster lacks of it.
     pub(super) fn add_listing(&mut self, listing: &ProjectListing) -> Result<Arc<str>, Status> {
-        let (contents, encoded) = (self.contents, listing.encode_to_vec());
+        let contents = self.contents;
+        let encoded = listing.encode_to_vec();
         let version = contents.name_listing(&encoded);
         if contents.state.project_content(contents.stack, &version).is_some() {
             return Ok(version);
         }
         let mut parts = Vec::new();
         for (digest, size) in listing.chunks() {
-            let (id, size) = (contents.name_chunk(digest), size as u64);
+            let id = contents.name_chunk(digest);
+            let size = size as u64;
             match contents.state.project_content(contents.stack, &id) {
                 None => drop(self.new.chunks.insert(digest.to_owned(), (id.clone(), size))),
                 // The sizes limit what nodes have to store.
@@ -160,7 +165,8 @@ fn is_same_file(first: &ProjectEntry, second: &ProjectEntry) -> bool {
     first.path == second.path && first.mode == second.mode && has_same_content(first, second)
 }
 
-/// Returns whether two listings differ at most in owners and times, which depend on the machine that has the project.
+/// Returns whether two listings differ at most in owners and times, which depend on the machine that has the
+/// project.
 pub(super) fn has_same_files(first: &ProjectListing, second: &ProjectListing) -> bool {
     first.entries.len() == second.entries.len()
         && first.entries.iter().zip(&second.entries).all(|(a, b)| is_same_file(a, b))

@@ -25,12 +25,14 @@ use wharf_cluster::{
 };
 use wharf_routes::control::{Certificate, Challenge};
 
-/// Longest wait for all proxies to have an answer. A node that is just being lost must not prevent the request.
+/// Longest wait for all proxies to have an answer. A node that is just being lost must not prevent the
+/// request.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest duration of a request for a certificate, without the delay for name servers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
-/// Limits of the interval between questions about a renewal, and the interval after a failure. RFC 9773 suggests them.
+/// Limits of the interval between questions about a renewal, and the interval after a failure. RFC 9773
+/// suggests them.
 const QUESTION_INTERVALS: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(86_400));
 const INTERVAL_WITHOUT_ADVICE: Duration = Duration::from_secs(6 * 3600);
 
@@ -94,7 +96,9 @@ impl AcmeClient {
             ChallengeKind::TlsAlpn => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
             ChallengeKind::Dns => (ChallengeType::Dns01, "dns-01"),
         };
-        let (mut answers, mut authorizations, mut requested) = (Vec::new(), order.authorizations(), Ok(()));
+        let mut answers = Vec::new();
+        let mut authorizations = order.authorizations();
+        let mut requested = Ok(());
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status == AuthorizationStatus::Valid {
                 continue;
@@ -147,7 +151,8 @@ impl AcmeClient {
             .map_err(|status| status.message().to_owned().into())
     }
 
-    /// Creates an order. If possible, it names the certificate that it replaces, which frees it from the authority's limits.
+    /// Creates an order. If possible, it names the certificate that it replaces, which frees it from the
+    /// authority's limits.
     async fn create_order(
         &self,
         account: &Account,
@@ -193,7 +198,8 @@ impl AcmeClient {
         published
     }
 
-    /// Returns a time in the window that the authority suggests for a renewal, and the time until the next question.
+    /// Returns a time in the window that the authority suggests for a renewal, and the time until the next
+    /// question.
     pub(super) async fn ask_about_renewal(
         &self,
         issued: &IssuedCertificate,
@@ -204,8 +210,8 @@ impl AcmeClient {
             let (advice, delay) = account.renewal_info(&identify(issued)?).await.ok()?;
             let to_millis =
                 |time: time::OffsetDateTime| u64::try_from(time.unix_timestamp()).ok()?.checked_mul(1000);
-            let (start, end) =
-                (to_millis(advice.suggested_window.start)?, to_millis(advice.suggested_window.end)?);
+            let start = to_millis(advice.suggested_window.start)?;
+            let end = to_millis(advice.suggested_window.end)?;
             // The fingerprint is random, but gives the same time with each question.
             let offset = u64::from_str_radix(issued.fingerprint.get(..16)?, 16)
                 .ok()?
@@ -228,7 +234,8 @@ fn identify(issued: &IssuedCertificate) -> Option<CertificateIdentifier<'static>
 
 /// Creates the certificate of TLS-ALPN-01 (RFC 8737).
 fn create_tls_answer(name: &str, proof: &KeyAuthorization) -> Result<Challenge, rcgen::Error> {
-    let (mut params, key) = (rcgen::CertificateParams::new([name.to_owned()])?, rcgen::KeyPair::generate()?);
+    let mut params = rcgen::CertificateParams::new([name.to_owned()])?;
+    let key = rcgen::KeyPair::generate()?;
     params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(proof.digest().as_ref())];
     let chain = params.self_signed(&key)?.pem();
     Ok(Challenge::Tls(Certificate {

@@ -36,7 +36,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// First and longest delay after a check that has not ended with the wanted records.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Shortest time between two repeated checks of any names. It leaves most of Cloudflare's rate limit to changes.
+/// Shortest time between two repeated checks of any names. It leaves most of Cloudflare's rate limit to
+/// changes.
 const REPEAT_SPACING: Duration = Duration::from_secs(2);
 /// Largest number of names that are checked at the same time.
 const MAX_CHECKS: usize = 16;
@@ -55,7 +56,8 @@ struct Check {
     due: Instant,
 }
 
-/// Memory of the loop. It begins anew with other settings for the provider, which may be the cure for its failures.
+/// Memory of the loop. It begins anew with other settings for the provider, which may be the cure for its
+/// failures.
 #[derive(Default)]
 struct Keeper {
     settings: AcmeSettings,
@@ -128,7 +130,8 @@ fn list_stored_addresses(state: &State, host: &ManagedHost) -> BTreeSet<IpAddr> 
 }
 
 impl Keeper {
-    /// Returns the names for which something has changed, or else the name whose repeated check is most overdue.
+    /// Returns the names for which something has changed, or else the name whose repeated check is most
+    /// overdue.
     fn select_due(
         &mut self,
         state: &State,

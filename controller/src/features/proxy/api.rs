@@ -54,7 +54,8 @@ impl ProxyService {
             .ok_or_else(|| Status::unavailable("the leader is changing; try again"))
     }
 
-    /// Returns the latest state and its routes. The dispatcher's routes may not contain the caller's last change yet.
+    /// Returns the latest state and its routes. The dispatcher's routes may not contain the caller's last
+    /// change yet.
     async fn read_routing(&self) -> Result<(Arc<State>, Routing), Status> {
         let state = self.core.read_latest().await?.state;
         let routing = Routing::derive(&state);
@@ -131,10 +132,8 @@ impl ProxyApi for ProxyService {
         let call = Call::from_request(&self.core, &request)?;
         let SiteCertificateRequest { request_id, name } = request.into_inner();
         let _changing = self.core.extension::<RecordLock>().0.lock().await;
-        let (name, state) = (
-            parse_host(&name).map_err(|cause| Status::invalid_argument(cause.to_string()))?,
-            self.core.read_latest().await?.state,
-        );
+        let name = parse_host(&name).map_err(|cause| Status::invalid_argument(cause.to_string()))?;
+        let state = self.core.read_latest().await?.state;
         let known =
             state.site_certificate(Issuer::Cluster, &name).or(state.site_certificate(Issuer::Acme, &name));
         let known = known.ok_or_else(|| {
@@ -150,7 +149,8 @@ impl ProxyApi for ProxyService {
     }
 
     async fn get_proxy(&self, _: Request<GetProxyRequest>) -> Result<Response<ProxyDescription>, Status> {
-        let ((state, routing), sessions) = (self.read_routing().await?, self.find_sessions()?);
+        let (state, routing) = self.read_routing().await?;
+        let sessions = self.find_sessions()?;
         let find_status =
             |node| sessions.with_dispatcher(|dispatcher, _, _| dispatcher.find_proxy_status(node));
         let mut nodes: Vec<_> = state
@@ -168,7 +168,8 @@ impl ProxyApi for ProxyService {
     async fn set_proxy(&self, request: Request<SetProxyRequest>) -> Result<Response<WriteResponse>, Status> {
         let call = Call::from_request(&self.core, &request)?;
         let _changing = self.core.extension::<RecordLock>().0.lock().await;
-        let (request, state) = (request.into_inner(), self.core.read_latest().await?.state);
+        let request = request.into_inner();
+        let state = self.core.read_latest().await?.state;
         if ["dns-credentials-file", "eab-key-file"].iter().any(|name| request.settings.contains_key(*name)) {
             self.core.vault.key_for_new_data(&state)?;
         }
@@ -196,8 +197,9 @@ impl ProxyApi for ProxyService {
         &self,
         request: Request<ReadProxyLogRequest>,
     ) -> Result<Response<ProxyLog>, Status> {
-        let (mut request, state, sessions) =
-            (request.into_inner(), self.core.published.state(), self.find_sessions()?);
+        let mut request = request.into_inner();
+        let state = self.core.published.state();
+        let sessions = self.find_sessions()?;
         let is_for_all = request.node.is_empty();
         let nodes = state.nodes().filter(|node| {
             if is_for_all { sessions.is_responding(node.id) } else { node.name == request.node }
@@ -209,7 +211,8 @@ impl ProxyApi for ProxyService {
         request.tail = request
             .tail
             .min(MAX_LOG_LINES / u32::try_from(nodes.len()).unwrap_or(u32::MAX).clamp(1, MAX_LOG_LINES));
-        let (sessions, request) = (&sessions, &request);
+        let sessions = &sessions;
+        let request = &request;
         let answers = stream::iter(nodes).map(|(id, name)| async move {
             let lines = tokio::time::timeout(LOG_TIMEOUT, read_log(sessions, id, request.clone())).await;
             Some((name, lines.ok()??))

@@ -1,5 +1,5 @@
-//! The cluster's authority for host names that no public one accepts. Clients of the cluster's API do not trust it, so a certificate
-//! for a route is not an identity.
+//! The cluster's authority for host names that no public one accepts. Clients of the cluster's API do not
+//! trust it, so a certificate for a route is not an identity.
 
 use std::sync::Arc;
 

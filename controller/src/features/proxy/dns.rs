@@ -1,4 +1,5 @@
-//! Changes records at the cluster's DNS provider: the TXT records of the challenge DNS-01, and the addresses of host names.
+//! Changes records at the cluster's DNS provider: the TXT records of the challenge DNS-01, and the addresses
+//! of host names.
 
 mod aliases;
 mod cloudflare;
@@ -60,7 +61,8 @@ impl DnsClient {
             .map(|stored| core.vault.decrypt_for_proxy(&core.published.state(), purpose, stored.bytes()));
         let credentials =
             credentials.transpose().map_err(|status| anyhow!("{}", status.message()))?.unwrap_or_default();
-        let (url, ca_pem) = (provider.url.clone(), settings.ca_pem.clone());
+        let url = provider.url.clone();
+        let ca_pem = settings.ca_pem.clone();
         let client =
             tokio::task::spawn_blocking(move || create_internet_client(&url, &ca_pem, REQUEST_TIMEOUT))
                 .await??;
@@ -97,7 +99,8 @@ impl DnsClient {
         })
     }
 
-    /// Creates the record for a name or wildcard at the end of its aliases, and waits until all name servers should have it.
+    /// Creates the record for a name or wildcard at the end of its aliases, and waits until all name servers
+    /// should have it.
     pub(super) async fn add_record(&mut self, name: &str, value: &str) -> Result<()> {
         let record = format!("_acme-challenge.{}", name.trim_start_matches("*."));
         // A leader without a name server can still get certificates for the names that have no alias.

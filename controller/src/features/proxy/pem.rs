@@ -87,11 +87,13 @@ pub(super) fn check_pair(chain: &str, key: &str) -> Result<CheckedPair> {
         !names.is_empty(),
         "the first certificate has no host names (subjectAltName); that of the server must come before its issuers"
     );
-    let parsed_key =
-        PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| match key.contains("ENCRYPTED") {
-            true => anyhow!("the key has a passphrase; to remove it: openssl pkey -in FILE -out NEW"),
-            false => anyhow!("there is no private key in PEM form (BEGIN PRIVATE KEY)"),
-        })?;
+    let parsed_key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| {
+        if key.contains("ENCRYPTED") {
+            anyhow!("the key has a passphrase; to remove it: openssl pkey -in FILE -out NEW")
+        } else {
+            anyhow!("there is no private key in PEM form (BEGIN PRIVATE KEY)")
+        }
+    })?;
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let certificates = certificates.map_err(|error| anyhow!("the chain is damaged: {error}"))?;
     // The chain is stored unencrypted, and its file may have contained the key, too.

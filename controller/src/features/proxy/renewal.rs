@@ -1,4 +1,5 @@
-//! Loop of the leader that gets and renews the certificates of routes. Its requests end with it, and the next leader repeats them.
+//! Loop of the leader that gets and renews the certificates of routes. Its requests end with it, and the next
+//! leader repeats them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +43,8 @@ const MAX_REQUESTS: usize = 8;
 /// Largest number of certificates that the cluster's authority issues in one step.
 const MAX_BATCH: usize = 100;
 
-/// Work for ACME certificates. A job returns the fingerprint of a certificate, and when to ask again about its renewal.
+/// Work for ACME certificates. A job returns the fingerprint of a certificate, and when to ask again about
+/// its renewal.
 #[derive(Default)]
 struct AcmeJobs {
     jobs: JoinSet<Option<(String, Duration)>>,
@@ -55,7 +57,9 @@ struct AcmeJobs {
 /// Runs while this controller leads.
 pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
     let client = Arc::new(AcmeClient::new(core.clone(), sessions.clone()));
-    let (mut acme, mut handled, mut next_check) = (AcmeJobs::default(), Weak::new(), Instant::now());
+    let mut acme = AcmeJobs::default();
+    let mut handled = Weak::new();
+    let mut next_check = Instant::now();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
@@ -63,9 +67,11 @@ pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) 
         {
             continue;
         }
-        (handled, next_check) = (Arc::downgrade(&routing), Instant::now() + CHECK_INTERVAL);
+        handled = Arc::downgrade(&routing);
+        next_check = Instant::now() + CHECK_INTERVAL;
         let _changing = core.extension::<RecordLock>().0.lock().await;
-        let (state, now) = (core.published.state(), core.proposer.real_time());
+        let state = core.published.state();
+        let now = core.proposer.real_time();
         if core.vault.key_for_new_data(&state).is_err() {
             continue;
         }
@@ -141,7 +147,9 @@ impl AcmeJobs {
             let needs_question = fingerprint
                 .is_some_and(|key| self.next_questions.get(key).is_none_or(|time| *time <= Instant::now()));
             let job = if is_due(state, Issuer::Acme, name, core.proposer.real_time()) {
-                let (core, client, name) = (core.clone(), client.clone(), name.clone());
+                let core = core.clone();
+                let client = client.clone();
+                let name = name.clone();
                 self.jobs.spawn(async move {
                     let result = Box::pin(client.request_certificate(&name, challenge)).await;
                     store_result(&core, &name, result).await;

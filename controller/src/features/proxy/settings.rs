@@ -138,7 +138,8 @@ pub(super) fn change(
     Ok(settings)
 }
 
-/// Refuses a new floating address that belongs to a node. The others would take it as soon as that node is drained or down.
+/// Refuses a new floating address that belongs to a node. The others would take it as soon as that node is
+/// drained or down.
 pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> Result<()> {
     let new = changed.floating_address.filter(|new| Some(*new) != state.proxy_settings().floating_address);
     let Some(new) = new.map(|new| new.to_string()) else { return Ok(()) };
@@ -155,8 +156,8 @@ pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> 
     }
 }
 
-/// Refuses a new host name for the console that a route names. The console would take its requests, and its pages may have left
-/// scripts in the browsers of visitors.
+/// Refuses a new host name for the console that a route names. The console would take its requests, and its
+/// pages may have left scripts in the browsers of visitors.
 pub(super) fn check_console_host(state: &State, changed: &ProxySettings) -> Result<()> {
     let host = changed.console_host.as_str();
     if host.is_empty() || host == state.proxy_settings().console_host {
@@ -185,7 +186,8 @@ pub(super) fn check_takeovers(state: &State, changed: &ProxySettings) -> Result<
 }
 
 fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<()> {
-    let (options, acme) = (&mut settings.options, &mut settings.acme);
+    let options = &mut settings.options;
+    let acme = &mut settings.acme;
     let items = || value.split(',').map(str::trim).filter(|item| !item.is_empty());
     let parse_port = || value.parse().ok().context("must be a port, or 0 for none");
     match name {
@@ -226,8 +228,8 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
                 "letsencrypt-staging" => LETS_ENCRYPT_STAGING.to_owned(),
                 url => check_url(url, &["https"])?,
             };
-            // These belonged to the former authority. With the file, a public authority would be asked for internal names. New
-            // values are set after this option.
+            // These belonged to the former authority. With the file, a public authority would be asked for
+            // internal names. New values are set after this option.
             let find_server = |url: &str| Url::parse(url).ok().map(|url| url.origin());
             if find_server(&directory) != find_server(&acme.directory) {
                 acme.ca_pem.clear();

@@ -57,9 +57,10 @@ pub(crate) async fn plan(
     drop(state);
     let deadline = Instant::now() + REPORT_TIME;
     loop {
-        let (state, reports) =
-            (call.published.state(), sessions.extension::<Reported>().read_balance_reports());
-        let (copy, selection) = (state.clone(), selection.clone());
+        let state = call.published.state();
+        let reports = sessions.extension::<Reported>().read_balance_reports();
+        let copy = state.clone();
+        let selection = selection.clone();
         let plan = run_decision(&state, move || plan_rebalance(&copy, &reports, &selection)).await;
         let plan = plan.ok_or_else(describe_panic)?;
         if !plan.lacks_reports || Instant::now() >= deadline {
@@ -122,10 +123,12 @@ pub(crate) async fn continue_plan(
     if request.moves.len() > MAX_MOVES {
         return Err(Status::invalid_argument(format!("moves: must be at most {MAX_MOVES}")));
     }
-    let (state, now) = (call.read_latest().await?.state, call.proposer.now());
+    let state = call.read_latest().await?.state;
+    let now = call.proposer.now();
     let moves = request.moves.iter().map(|step| parse_move(&state, step)).collect::<Option<Vec<_>>>();
     let moves = moves.ok_or_else(|| Status::invalid_argument("moves: must be those of a plan"))?;
-    let (copy, followed) = (state.clone(), moves.clone());
+    let copy = state.clone();
+    let followed = moves.clone();
     let progress =
         run_decision(&state, move || follow_moves(&copy, &followed, now)).await.ok_or_else(describe_panic)?;
     drop(state);

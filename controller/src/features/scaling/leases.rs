@@ -1,4 +1,5 @@
-//! Keeps services awake while the leader works with their tasks. Such work ends with the leadership, so leases are not replicated.
+//! Keeps services awake while the leader works with their tasks. Such work ends with the leadership, so
+//! leases are not replicated.
 
 use std::{
     collections::BTreeMap,
@@ -40,10 +41,11 @@ impl Leases {
 }
 
 impl Lease {
-    /// Returns once the scaler knows the lease. An earlier decision that stops the service is applied by then, so the caller cannot
-    /// choose a task that is about to stop.
+    /// Returns once the scaler knows the lease. An earlier decision that stops the service is applied by
+    /// then, so the caller cannot choose a task that is about to stop.
     pub(crate) async fn take(sessions: &Sessions, service: ServiceId, purpose: Purpose) -> Lease {
-        let (leases, reference) = (&sessions.extension::<ReportedLoads>().leases, Arc::new(()));
+        let leases = &sessions.extension::<ReportedLoads>().leases;
+        let reference = Arc::new(());
         let mut rounds = {
             let mut granted = leases.granted.lock();
             granted.push((service, purpose, Arc::downgrade(&reference)));

@@ -62,7 +62,8 @@ type ApiResult<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl SourceApi for SourceService {
     async fn set_source(&self, request: Request<SetSourceRequest>) -> ApiResult<WriteResponse> {
-        let (call, request) = (self.begin(&request, &request.get_ref().name)?, request.into_inner());
+        let call = self.begin(&request, &request.get_ref().name)?;
+        let request = request.into_inner();
         let source = Box::new(change_source(&call, &call.published.state(), &request)?);
         let response = write(&call, &request.request_id, SourceChange::Set { source }.into()).await?;
         poll_now(&call, &request.name, POLL_WAIT).await;
@@ -70,7 +71,8 @@ impl SourceApi for SourceService {
     }
 
     async fn remove_source(&self, request: Request<SourceRequest>) -> ApiResult<WriteResponse> {
-        let (call, request) = (self.begin(&request, &request.get_ref().name)?, request.into_inner());
+        let call = self.begin(&request, &request.get_ref().name)?;
+        let request = request.into_inner();
         write(&call, &request.request_id, SourceChange::Remove { name: request.name }.into())
             .await
             .map(Response::new)
@@ -101,7 +103,8 @@ impl SourceApi for SourceService {
     }
 
     async fn deploy_source(&self, request: Request<SourceRequest>) -> ApiResult<WriteResponse> {
-        let (call, request) = (self.begin(&request, &request.get_ref().name)?, request.into_inner());
+        let call = self.begin(&request, &request.get_ref().name)?;
+        let request = request.into_inner();
         // The user may have pushed just now, and does not mean the commit before.
         let source = call.published.state().find_source_of(&request.name).map(|source| source.name.clone());
         if let Some(source) = source {
@@ -118,14 +121,15 @@ impl SourceApi for SourceService {
     }
 
     async fn approve_source(&self, request: Request<ApproveSourceRequest>) -> ApiResult<WriteResponse> {
-        let (call, request) = (self.begin(&request, &request.get_ref().name)?, request.into_inner());
+        let call = self.begin(&request, &request.get_ref().name)?;
+        let request = request.into_inner();
         let change = SourceChange::Approve { stack: request.name, number: request.deployment };
         write(&call, &request.request_id, change.into()).await.map(Response::new)
     }
 }
 
-/// Returns the source that a request asks for, without its stacks. It has the caller's rights: otherwise, a user could give an
-/// admin's source another repository.
+/// Returns the source that a request asks for, without its stacks. It has the caller's rights: otherwise, a
+/// user could give an admin's source another repository.
 fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Result<Source, Status> {
     let name = request.name.as_str();
     let spec = SourceSpec::from(
@@ -135,7 +139,8 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
     let remote = Remote::parse(&spec.url).map_err(Status::invalid_argument)?;
     check_connection(state, call.rights(), Some(name), &remote.host, remote.port).map_err(refuse)?;
     let known = state.source(name).map(|known| Source::clone(known)).unwrap_or_default();
-    let (has_moved, has_forge_moved) = (known.spec.url != spec.url, known.spec.forge_url != spec.forge_url);
+    let has_moved = known.spec.url != spec.url;
+    let has_forge_moved = known.spec.forge_url != spec.forge_url;
     let mut source = Source {
         name: name.into(),
         version: request.expected_version,
@@ -195,7 +200,8 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
     Ok(source)
 }
 
-/// Returns the time for which a source keeps the data of former previews. An existing source deletes none until a user asks for that.
+/// Returns the time for which a source keeps the data of former previews. An existing source deletes none
+/// until a user asks for that.
 fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<u64>, Status> {
     match (request.keep_preview_data, state.source(&request.name)) {
         (Some(0), _) => Ok(None),
@@ -206,7 +212,8 @@ fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<
     }
 }
 
-/// Replaces the known keys of a server, if any are given. Each is `TYPE KEY`, and may be a whole line of `ssh-keyscan`.
+/// Replaces the known keys of a server, if any are given. Each is `TYPE KEY`, and may be a whole line of
+/// `ssh-keyscan`.
 fn replace_host_keys(source: &mut Source, remote: &Remote, keys: &[String]) -> Result<(), Status> {
     let host = remote.name_known_host();
     source.host_keys.retain(|line| keys.is_empty() || line.split(' ').next() != Some(host.as_str()));

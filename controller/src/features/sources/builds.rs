@@ -1,5 +1,5 @@
-//! Has nodes build the images of a commit, as `wharf apply --build` does. An image whose inputs are the same as before is not
-//! built again.
+//! Has nodes build the images of a commit, as `wharf apply --build` does. An image whose inputs are the same
+//! as before is not built again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,7 +61,8 @@ pub(super) struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Gives the services with a build their images, with digests. Returns these by the digests of their inputs.
+    /// Gives the services with a build their images, with digests. Returns these by the digests of their
+    /// inputs.
     pub(super) async fn build_images(
         &self,
         stack: &mut Stack,
@@ -115,7 +116,8 @@ impl Builder<'_> {
         if !self.keys.previews {
             return Ok(name);
         }
-        // A branch must not move a tag that others pull, and needs a permit for the repositories of other stacks.
+        // A branch must not move a tag that others pull, and needs a permit for the repositories of other
+        // stacks.
         let repository = ImageParts::split(&name).repository;
         let rights = Rights::ADMIN.confine_to(stack);
         let is_refused = check_image_write(self.state, &rights, ImageWrite::Push(repository)).is_err();
@@ -150,7 +152,8 @@ impl Builder<'_> {
                 .secrets
                 .insert(id.to_owned(), self.client.decrypt_file(&used.source, content, self.keys).await?);
         }
-        let (checkout, build) = (self.checkout.clone(), build.clone());
+        let checkout = self.checkout.clone();
+        let build = build.clone();
         let (dockerfile, files) = run_blocking(move || read_inputs(&checkout, &build)).await?;
         request.dockerfile = dockerfile;
         // The times of files are those of the checkout.
@@ -289,8 +292,10 @@ async fn receive_result(
     mut frames: wharf_client::Frames,
     missing_sender: MissingSender,
 ) -> Result<String, AttemptError> {
-    let (mut decoder, mut missing) = (Decoder::default(), Vec::new());
-    let (mut outputs, mut failed_step) = (BTreeMap::<u32, Vec<u8>>::new(), None);
+    let mut decoder = Decoder::default();
+    let mut missing = Vec::new();
+    let mut outputs = BTreeMap::<u32, Vec<u8>>::new();
+    let mut failed_step = None;
     loop {
         match frames.next().await {
             Ok(Some(Frame::Output(bytes))) => decoder.push(&bytes),
@@ -301,7 +306,8 @@ async fn receive_result(
             // A lost node, or a registry that refuses the image, is not the commit's fault.
             Err(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
                 let output = failed_step.and_then(|step| outputs.remove(&step)).unwrap_or_default();
-                let (cause, output) = (status.message(), String::from_utf8_lossy(&output));
+                let cause = status.message();
+                let output = String::from_utf8_lossy(&output);
                 return Err(AttemptError::Permanent(format!("the build has failed\n{cause}\n{output}")));
             }
             Err(status) => return Err(AttemptError::transient(status.message())),
@@ -360,7 +366,8 @@ fn read_text(checkout: &Checkout, path: &Path) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// Lists the files of a context. Links in it stay links, so only its own path and those of the ignore files have to be checked.
+/// Lists the files of a context. Links in it stay links, so only its own path and those of the ignore files
+/// have to be checked.
 fn list_context(
     checkout: &Checkout,
     name: Option<String>,

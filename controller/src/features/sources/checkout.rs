@@ -1,5 +1,5 @@
-//! Downloads the files of one commit, with its submodules, into a new directory. Nothing of an earlier commit is needed, so force
-//! pushes and new leaders need no special handling.
+//! Downloads the files of one commit, with its submodules, into a new directory. Nothing of an earlier commit
+//! is needed, so force pushes and new leaders need no special handling.
 
 use std::{
     collections::BTreeMap,
@@ -38,7 +38,8 @@ const MAX_SUBJECT_LENGTH: usize = 160;
 /// Largest file that is searched for paths, in bytes.
 const MAX_SEARCHED_BYTES: u64 = 1 << 20;
 
-/// Downloads a commit, and adds its author and its subject. Returns the directory with its files, which lasts as long as `git`.
+/// Downloads a commit, and adds its author and its subject. Returns the directory with its files, which lasts
+/// as long as `git`.
 pub(super) async fn check_out(git: &Git, commit: &mut Commit) -> Result<PathBuf, AttemptError> {
     let files = tokio::select! {
         files = download_project(git, commit) => files?,
@@ -52,7 +53,8 @@ pub(super) async fn check_out(git: &Git, commit: &mut Commit) -> Result<PathBuf,
 }
 
 async fn download_project(git: &Git, commit: &mut Commit) -> Result<PathBuf, AttemptError> {
-    let (spec, server) = (&git.source.spec, git.connect(&git.remote).await?);
+    let spec = &git.source.spec;
+    let server = git.connect(&git.remote).await?;
     let repository = Repository { data: git.home.path().join("data"), files: git.home.path().join("files") };
     download(git, &server, &repository, &commit.id, &spec.directory).await?;
     let described = git
@@ -84,8 +86,8 @@ async fn download(
     commit: &str,
     directory: &str,
 ) -> Result<(), AttemptError> {
-    // Each way downloads more than the one before. With the filter, the checkout gets the contents that it needs. Old servers, and
-    // those that only serve files, send nothing but whole branches and tags.
+    // Each way downloads more than the one before. With the filter, the checkout gets the contents that it
+    // needs. Old servers, and those that only serve files, send nothing but whole branches and tags.
     let ways: [&[&str]; 3] = [
         &["--filter=blob:none", "--depth=1", "origin", commit],
         &["--depth=1", "origin", commit],
@@ -163,8 +165,8 @@ async fn download_submodules(
         }
         let repository = Repository { data: git.home.path().join(format!("data-{count}")), files };
         let add_place = |error: AttemptError| {
-            let (path, name) =
-                (repository.files.strip_prefix(&top.files).unwrap_or(&repository.files), &git.source.name);
+            let path = repository.files.strip_prefix(&top.files).unwrap_or(&repository.files);
+            let name = &git.source.name;
             AttemptError::Transient(format!(
                 "submodule {}: {error}; without submodules: wharf source set {name} --submodules=false",
                 path.display()
@@ -177,8 +179,8 @@ async fn download_submodules(
     Ok(())
 }
 
-/// Downloads one submodule, and returns the server and the address that have worked. For an SSH address at the host of the source,
-/// the token comes first, because GitHub allows a deploy key for only one repository.
+/// Downloads one submodule, and returns the server and the address that have worked. For an SSH address at
+/// the host of the source, the token comes first, because GitHub allows a deploy key for only one repository.
 async fn download_submodule(
     git: &Git,
     repository: &Repository,
@@ -247,8 +249,8 @@ fn has_parent_path(text: &[u8]) -> bool {
     text.split(|byte| !is_in_name(byte)).any(|word| word == b"..")
 }
 
-/// Returns whether a project may name files outside of its directory, so that the rest of the repository is needed. A file that
-/// is missing in the checkout would be taken for data of a node.
+/// Returns whether a project may name files outside of its directory, so that the rest of the repository is
+/// needed. A file that is missing in the checkout would be taken for data of a node.
 fn may_need_rest(directory: &Path) -> bool {
     if !directory.canonicalize().is_ok_and(|real| real == directory) {
         return true;
@@ -293,12 +295,13 @@ async fn watch_size(directory: &Path) -> AttemptError {
                 )));
             }
             let disk = rustix::fs::statvfs(&directory).map_err(AttemptError::transient)?;
-            match disk.f_bavail.saturating_mul(disk.f_frsize) < MIN_FREE_BYTES {
-                true => Err(AttemptError::Transient(format!(
+            if disk.f_bavail.saturating_mul(disk.f_frsize) < MIN_FREE_BYTES {
+                Err(AttemptError::Transient(format!(
                     "the leader's disk has less than {} MiB left for a checkout",
                     MIN_FREE_BYTES >> 20
-                ))),
-                false => Ok(()),
+                )))
+            } else {
+                Ok(())
             }
         });
         if let Err(error) = checked.await {

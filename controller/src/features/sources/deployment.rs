@@ -1,5 +1,6 @@
-//! Takes a commit to its stack: downloads and loads it, builds and pins its images, makes the plan, and applies it with the rights
-//! of the source's author. Until that last step, an attempt changes no stack, so any leader can repeat it.
+//! Takes a commit to its stack: downloads and loads it, builds and pins its images, makes the plan, and
+//! applies it with the rights of the source's author. Until that last step, an attempt changes no stack, so
+//! any leader can repeat it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -138,7 +139,8 @@ impl Attempt<'_> {
                 .map_err(wharf_client::Error::from)?;
             return self.take_step(DeploymentStep::Wait { prepared, plan }).await;
         }
-        let (stack_name, number) = (name.to_owned(), deployment.number);
+        let stack_name = name.to_owned();
+        let number = deployment.number;
         let enclose = move |command: Command| -> Command {
             let step =
                 Box::new(DeploymentStep::Apply { prepared: prepared.clone(), command: Box::new(command) });
@@ -157,7 +159,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns the stack of a checkout with its secrets and its built images, and what the state keeps about it.
+    /// Returns the stack of a checkout with its secrets and its built images, and what the state keeps about
+    /// it.
     async fn load(
         &self,
         client: &Client,
@@ -165,7 +168,8 @@ impl Attempt<'_> {
         checkout: &Arc<Checkout>,
         commit: &Commit,
     ) -> Result<(Stack, Preparation), AttemptError> {
-        let (state, vault) = (self.core.published.state(), &self.core.vault);
+        let state = self.core.published.state();
+        let vault = &self.core.vault;
         let variables =
             vault.read_source_variables(&state, self.source).map_err(wharf_client::Error::from)?;
         let vault_key = vault.key_for_stored_data(&state).map_err(wharf_client::Error::from)?;
@@ -180,12 +184,13 @@ impl Attempt<'_> {
         let permit = share.files.acquire().await;
         let mut stack = load_project(request).await?;
         drop(permit);
-        let (keys, mut warnings) = match self.is_preview() {
-            true => (
+        let (keys, mut warnings) = if self.is_preview() {
+            (
                 Keys::of_previews(&self.source.name),
                 change_spec(&mut stack, |spec| separate_networks(&state, spec))?,
-            ),
-            false => (Keys::of_stack(self.name), Vec::new()),
+            )
+        } else {
+            (Keys::of_stack(self.name), Vec::new())
         };
         warnings.extend(client.decrypt_stack(&mut stack, &keys).await?);
         warnings.extend(stack.warnings.iter().map(|warning| checkout.shorten_paths(&warning.to_string())));
@@ -196,15 +201,16 @@ impl Attempt<'_> {
         // The text of the Compose files is left out, so that a new comment undoes no change by hand.
         let mut meaning = stack.spec.clone();
         if let Some(project) = &mut meaning.project {
-            (project.listing, project.chunks) = (None, BTreeMap::new());
+            project.listing = None;
+            project.chunks = BTreeMap::new();
         }
         let fingerprint = vault_key.digest("source/stack", &meaning.encode_to_vec());
         let changes = limit_lines(warnings.iter());
         Ok((stack, Preparation { commit: commit.clone(), fingerprint, builds, changes }))
     }
 
-    /// Returns the images that need no build. The registry keeps each image that a version of a service uses. An approved plan
-    /// means the images with which it was made.
+    /// Returns the images that need no build. The registry keeps each image that a version of a service uses.
+    /// An approved plan means the images with which it was made.
     fn list_earlier_builds(&self, state: &State) -> BTreeMap<String, String> {
         let templates = state.services_of(self.name).flat_map(|service| service.templates.values());
         let kept: BTreeSet<&String> = templates.map(|template| &template.spec.container.image).collect();
@@ -214,10 +220,13 @@ impl Attempt<'_> {
         usable.chain(&self.deployment.builds).map(|(key, image)| (key.clone(), image.clone())).collect()
     }
 
-    /// Gives the images their registries and digests. A commit that does not name another image does not update it.
+    /// Gives the images their registries and digests. A commit that does not name another image does not
+    /// update it.
     async fn pin_images(&self, client: &Client, spec: &mut v1::StackSpec) -> Result<(), AttemptError> {
-        let (state, current) = (self.core.published.state(), CurrentImages::fetch(client, self.name).await?);
-        let (default_registry, mut problems) = (state.default_registry(), Vec::new());
+        let state = self.core.published.state();
+        let current = CurrentImages::fetch(client, self.name).await?;
+        let default_registry = state.default_registry();
+        let mut problems = Vec::new();
         let short_names = ShortNames::find(spec);
         if let Some(host) = find_image_store(&state) {
             let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };

@@ -1,7 +1,9 @@
-//! Webhooks and commit statuses of the servers of repositories: GitHub, GitLab, Gitea or Forgejo, and Bitbucket.
+//! Webhooks and commit statuses of the servers of repositories: GitHub, GitLab, Gitea or Forgejo, and
+//! Bitbucket.
 //!
 //! * `webhooks`: receives the calls that make a source poll its repository sooner
-//! * `statuses`: the leader's loop that shows the results of deployments at their commits; `api`: its requests
+//! * `statuses`: the leader's loop that shows the results of deployments at their commits; `api`: its
+//!   requests
 
 mod api;
 pub(crate) mod statuses;

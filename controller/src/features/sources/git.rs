@@ -1,5 +1,5 @@
-//! Runs the program `git` for a source. It gets no configuration, keys or variables of the controller, asks no questions, and
-//! connects only to the one server that was checked for the command.
+//! Runs the program `git` for a source. It gets no configuration, keys or variables of the controller, asks
+//! no questions, and connects only to the one server that was checked for the command.
 
 use std::{
     fs::{File, Permissions},
@@ -95,7 +95,8 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Server that a source may contact, with the settings that lead `git` there. The repository is the remote `origin`.
+/// Server that a source may contact, with the settings that lead `git` there. The repository is the remote
+/// `origin`.
 pub(super) struct Server {
     remote: Remote,
     settings: Vec<String>,
@@ -156,7 +157,8 @@ impl Git {
 
     /// Checks that the source may make this controller contact the server of a repository.
     pub(super) async fn connect(&self, remote: &Remote) -> Result<Server, AttemptError> {
-        let (state, Remote { host, port, .. }) = (self.core.published.state(), remote);
+        let state = self.core.published.state();
+        let Remote { host, port, .. } = remote;
         // A branch chooses the hosts of its submodules, so the permits of its preview count for them.
         let is_own_host = *host == self.remote.host;
         let stack = if is_own_host { &*self.source.name } else { self.stack.as_str() };
@@ -203,7 +205,8 @@ impl Git {
                 .settings
                 .push(format!("http.curloptResolve={host}:{port}:{}", Vec::from_iter(addresses).join(",")));
         }
-        // The token goes to no other server, and is in no argument, which all users of the machine could read.
+        // The token goes to no other server, and is in no argument, which all users of the machine could
+        // read.
         let token = read_secret(&self.core, &self.source, SourceSecret::Token)?;
         if let Some(token) = token.filter(|_| remote.has_same_server(&self.remote)) {
             let user = if self.source.spec.user.is_empty() { TOKEN_USER } else { &self.source.spec.user };
@@ -295,7 +298,8 @@ impl Git {
 
     /// Turns the errors of `git` into one line with the next step. They exist only as text.
     fn explain(&self, remote: &Remote, errors: &str) -> String {
-        let (name, has) = (&self.source.name, |text: &str| errors.contains(text));
+        let name = &self.source.name;
+        let has = |text: &str| errors.contains(text);
         let reason = if has("Host key verification failed") {
             format!(
                 "the server has another key than before; if that is right: wharf source set {name} --forget-host-keys"
@@ -353,7 +357,8 @@ async fn read_output(mut command: Command) -> io::Result<Result<String, String>>
             Rlimit { current: Some(MAX_MEMORY), maximum: Some(MAX_MEMORY) },
         );
     }
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let (output, errors) =
         tokio::try_join!(read_limited(stdout, MAX_OUTPUT), read_limited(stderr, MAX_ERRORS))?;
     let status = child.wait().await?;

@@ -36,7 +36,8 @@ pub(super) fn create_webhook_secret() -> Result<String, Status> {
 
 /// Creates a key. The format of the private one is described in the file `PROTOCOL.key` of OpenSSH.
 pub(super) fn create_deploy_key(source: &str) -> Result<DeployKey, Status> {
-    let (seed, comment) = (draw_bytes()?, format!("wharf-{source}"));
+    let seed = draw_bytes()?;
+    let comment = format!("wharf-{source}");
     let pair =
         Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|error| Status::internal(error.to_string()))?;
     let point: &[u8] = pair.public_key().as_ref();

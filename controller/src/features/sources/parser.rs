@@ -1,5 +1,5 @@
-//! Parses the files of commits in a process of its own. Variables let a short Compose file or Dockerfile stand for gigabytes, and each
-//! new leader would try the commit again.
+//! Parses the files of commits in a process of its own. Variables let a short Compose file or Dockerfile
+//! stand for gigabytes, and each new leader would try the commit again.
 
 use std::{
     collections::BTreeSet,
@@ -44,7 +44,8 @@ enum Question {
 /// Images of a build, or the reason why the files are invalid.
 type Answer = Result<BTreeSet<String>, String>;
 
-/// Reads a question about the files of a commit from standard input, and writes the answer to standard output.
+/// Reads a question about the files of a commit from standard input, and writes the answer to standard
+/// output.
 ///
 /// # Errors
 /// If the limits cannot be set, the stack is too large, or the controller has left.

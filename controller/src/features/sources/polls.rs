@@ -27,7 +27,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for which the default branch is taken as known while no branch changes.
 const DEFAULT_BRANCH_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Last listing with the default branch. A server names that branch only with all references, including those of pull requests.
+/// Last listing with the default branch. A server names that branch only with all references, including those
+/// of pull requests.
 struct FullListing {
     spec: SourceSpec,
     listing: Listing,
@@ -61,7 +62,8 @@ pub(crate) fn request_poll(core: &Core, name: &str) -> Result<(), Status> {
 
 /// Waits up to `limit` for the result of a poll that begins after this call.
 pub(super) async fn poll_now(core: &Core, name: &str, limit: Duration) {
-    let (signals, asked) = (find_signals(core, name), Instant::now());
+    let signals = find_signals(core, name);
+    let asked = Instant::now();
     let mut recorded = signals.recorded.subscribe();
     signals.requested.notify_one();
     // A slow server delays the poll, and not the caller.

@@ -1,4 +1,5 @@
-//! Loads the Compose project in a checkout. It reads nothing outside of the checkout, and no variable of the controller.
+//! Loads the Compose project in a checkout. It reads nothing outside of the checkout, and no variable of the
+//! controller.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +30,8 @@ const PREVIEW_PREFIX: &str = "PREVIEW_";
 /// Files of a commit, as the project of one stack.
 pub(super) struct Checkout {
     tree: Directory,
-    /// Path at which the files pretend to be. It is the same for all commits and leaders, because `./data` is a path of nodes.
+    /// Path at which the files pretend to be. It is the same for all commits and leaders, because `./data` is
+    /// a path of nodes.
     root: PathBuf,
 }
 
@@ -68,7 +70,8 @@ impl Checkout {
         Loader::confined(&self.tree, &self.root)
     }
 
-    /// Returns where a path of the project is on the disk. Fails if it leads out of the checkout, also by a link.
+    /// Returns where a path of the project is on the disk. Fails if it leads out of the checkout, also by a
+    /// link.
     pub(super) fn locate(&self, path: &Path) -> std::io::Result<PathBuf> {
         Ok(self.tree.0.join(self.create_loader().locate(path)?))
     }
@@ -85,7 +88,8 @@ impl ProjectRequest {
     pub(super) fn load(self) -> Result<Stack, AttemptError> {
         let ProjectRequest { files, source, spec, stack: name, commit, mut variables } = self;
         let checkout = Checkout::new(files, &name);
-        let (loader, preview) = (checkout.create_loader(), find_preview_label(&source, &name));
+        let loader = checkout.create_loader();
+        let preview = find_preview_label(&source, &name);
         if preview.is_some() {
             // Whoever can push a branch could read the others.
             let rename = |(name, value): (String, String)| {
@@ -111,7 +115,8 @@ impl ProjectRequest {
             profiles: spec.profiles.clone(),
         };
         if input.files.is_empty() {
-            // The file of a parent directory describes another stack, which would replace all services of this one.
+            // The file of a parent directory describes another stack, which would replace all services of
+            // this one.
             let is_own = |file: &PathBuf| file.is_relative() || file.starts_with(&input.working_dir);
             let found = loader.find_files(&input).filter(|found| found.files.first().is_some_and(is_own));
             let found = found.ok_or_else(|| {
@@ -120,7 +125,8 @@ impl ProjectRequest {
                     spec.directory
                 ))
             })?;
-            (input.files, input.env_files) = (found.files, found.env_files);
+            input.files = found.files;
+            input.env_files = found.env_files;
         }
         let mut stack = loader.load_stack(&input).map_err(|error| {
             let cause =

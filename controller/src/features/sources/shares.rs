@@ -1,5 +1,6 @@
-//! Limits the part of the leader's work on sources that one user can occupy, for example with a slow server. Work takes a permit of
-//! its share first, so it waits for the limits of all sources with at most a few others of the same user.
+//! Limits the part of the leader's work on sources that one user can occupy, for example with a slow server.
+//! Work takes a permit of its share first, so it waits for the limits of all sources with at most a few
+//! others of the same user.
 
 use std::{
     collections::BTreeMap,
@@ -62,7 +63,8 @@ mod tests {
 
     #[test]
     fn a_slow_download_holds_up_only_the_sources_of_its_user() {
-        let (shares, of_user) = (Shares::default(), Rights::ADMIN.confine_to("shop"));
+        let shares = Shares::default();
+        let of_user = Rights::ADMIN.confine_to("shop");
         let find = |name: &str, account: Option<&str>, rights: &Rights| {
             let author = Delegate { account: account.map(str::to_owned), ..Delegate::default() };
             shares.find(&Source { name: name.into(), author, ..Source::default() }, rights)

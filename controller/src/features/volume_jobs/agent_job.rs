@@ -1,4 +1,5 @@
-//! Sends the steps of a job to the agent that has a volume, and receives its replies. Each error names the node.
+//! Sends the steps of a job to the agent that has a volume, and receives its replies. Each error names the
+//! node.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Checks requests for moves, snapshots, backups and restores of volumes and for moves of tasks, and starts them ([`crate::features::volume_jobs`]).
+//! Checks requests for moves, snapshots, backups and restores of volumes and for moves of tasks, and starts
+//! them ([`crate::features::volume_jobs`]).
 
 use std::sync::Arc;
 
@@ -43,8 +44,10 @@ pub(crate) async fn move_volume(
 ) -> Result<ResponseStream<MoveVolumeProgress>, Status> {
     let core = &call.core;
     let sessions = require_sessions(core)?;
-    let (to, request_id) = (find_node(core, &request.to)?, parse_request_id(&request.request_id)?);
-    let (state, command) = (core.published.state(), Command::MoveVolume { name: request.name.clone(), to });
+    let to = find_node(core, &request.to)?;
+    let request_id = parse_request_id(&request.request_id)?;
+    let state = core.published.state();
+    let command = Command::MoveVolume { name: request.name.clone(), to };
     call.record_decision(describe_command(&state, &command), call.check(&state, &command)).await?;
     check_followers(&state, &request, to)?;
     let (sender, stream) = mpsc::unbounded_channel();
@@ -56,7 +59,8 @@ pub(crate) async fn move_volume(
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }
 
-/// Fails if a move would part a directory from the volumes around or within it, so that their services find no node.
+/// Fails if a move would part a directory from the volumes around or within it, so that their services find
+/// no node.
 fn check_followers(state: &State, request: &MoveVolumeRequest, to: NodeId) -> Result<(), Status> {
     let name = &request.name;
     let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
@@ -82,7 +86,8 @@ pub(crate) async fn move_task(
     let core = &call.core;
     let sessions = require_sessions(core)?;
     let to = (!request.to.is_empty()).then(|| find_node(core, &request.to)).transpose()?;
-    let (request_id, state) = (parse_request_id(&request.request_id)?, core.published.state());
+    let request_id = parse_request_id(&request.request_id)?;
+    let state = core.published.state();
     let task = request.task.parse().ok().and_then(|id| state.task(id));
     let found = task.and_then(|task| Some((task, task.node?)));
     let (task, from) =
@@ -100,7 +105,8 @@ pub(crate) async fn move_task(
         .map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
     let volumes = state.volumes_of(task).into_iter().map(String::from).collect();
     let running = core.extension::<RunningJobs>().add(&state, "task move", volumes, Some(stack));
-    let (name, client) = (state.task_name(task), MoveClient { sender, running });
+    let name = state.task_name(task);
+    let client = MoveClient { sender, running };
     let mover = TaskMover { core: core.clone(), sessions, task: task.id, name, from, request_id, client };
     match (request.restart, to) {
         (false, to) => tokio::spawn(mover.run(to)),
@@ -228,9 +234,10 @@ async fn cancel_job(call: &Call, id: &str) -> Result<(), Status> {
     let job = call.core.extension::<RunningJobs>().list(call.rights()).into_iter().find(|job| job.id == id);
     let job = job
         .ok_or_else(|| Status::not_found(format!("there is no job {id}; to list them: wharf volume jobs")))?;
-    let decision = match job.is_allowed(call.rights(), Action::Deploy) {
-        true => Ok(()),
-        false => Err(refuse(Refusal(format!("to cancel job {id}, you need the role deploy in its stacks")))),
+    let decision = if job.is_allowed(call.rights(), Action::Deploy) {
+        Ok(())
+    } else {
+        Err(refuse(Refusal(format!("to cancel job {id}, you need the role deploy in its stacks"))))
     };
     let request = VolumeJobRequest {
         names: job.volumes.clone(),
@@ -246,7 +253,8 @@ async fn cancel_job(call: &Call, id: &str) -> Result<(), Status> {
 
 /// Checks that a client may start a job with its volumes, its source and its repository.
 fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
-    let (state, rights) = (call.published.state(), call.rights());
+    let state = call.published.state();
+    let rights = call.rights();
     if rights.is_admin() {
         return Ok(());
     }
@@ -296,7 +304,8 @@ fn find_volumes(
         }
     }
     let policy = request.backup.clone().map(BackupPolicy::try_from).transpose()?.map(Arc::new);
-    let (mode, state) = (parse_copy_mode(&request.programs)?, call.published.state());
+    let mode = parse_copy_mode(&request.programs)?;
+    let state = call.published.state();
     let is_list = matches!(request.what, Some(What::ListBackups(_)));
     let node = match &request.what {
         _ if request.node.is_empty() => None,
@@ -332,8 +341,8 @@ fn find_volumes(
     names.into_iter().map(find).collect()
 }
 
-/// Returns a trusted node that lists the backups of a volume whose own node cannot. It gets the password of the repository. Nodes
-/// that have made backups come first, because they have restic.
+/// Returns a trusted node that lists the backups of a volume whose own node cannot. It gets the password of
+/// the repository. Nodes that have made backups come first, because they have restic.
 fn choose_reader(state: &State, sessions: &Sessions, volume: &Volume) -> Option<NodeId> {
     if volume.nodes.keys().any(|node| sessions.is_responding(*node)) {
         return None;

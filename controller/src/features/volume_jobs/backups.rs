@@ -28,7 +28,8 @@ type ChooseAccess = fn(&Job, &JobVolume) -> Access;
 
 /// Makes the backups that a schedule demands.
 pub(super) async fn create_due(job: &Job, backup: &DueBackup) -> Result<()> {
-    let (state, mut volumes) = (job.core.published.state(), Vec::new());
+    let state = job.core.published.state();
+    let mut volumes = Vec::new();
     // The others stay due.
     for volume in backup.volumes.iter().take(MAX_VOLUMES).filter_map(|name| state.volume(name)) {
         match JobVolume::find(&state, volume) {
@@ -70,7 +71,8 @@ pub(super) async fn create_by_hand(
     create(job, volumes, None, choose_access).await
 }
 
-/// Makes a backup of each volume. A volume whose node or repository cannot be reached does not prevent the other backups.
+/// Makes a backup of each volume. A volume whose node or repository cannot be reached does not prevent the
+/// other backups.
 async fn create(
     job: &Job,
     volumes: &[JobVolume],
@@ -120,7 +122,8 @@ async fn copy_and_upload(
     choose_access: ChooseAccess,
     results: &mut Results<'_>,
 ) -> Result<()> {
-    let (job, mut opened) = (results.job, Vec::new());
+    let job = results.job;
+    let mut opened = Vec::new();
     for volume in volumes {
         match repositories::open(job, volume, choose_access(job, volume)).await {
             Ok(agent) => opened.push((volume, agent)),
@@ -184,11 +187,10 @@ async fn finish(
 }
 
 fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
-    match state.volume(&volume.name).is_some_and(|volume| volume.backups.paused) {
-        true => {
-            Err(anyhow!("the backups of volume {} are paused: {}", volume.name, describe_pause(&volume.name)))
-        }
-        false => Ok(()),
+    if state.volume(&volume.name).is_some_and(|volume| volume.backups.paused) {
+        Err(anyhow!("the backups of volume {} are paused: {}", volume.name, describe_pause(&volume.name)))
+    } else {
+        Ok(())
     }
 }
 

@@ -1,5 +1,5 @@
-//! Copies volumes on their nodes, so that all copies have the data of one moment. The programs run while most data is copied.
-//! Then all of them are stopped or paused, before any last round begins.
+//! Copies volumes on their nodes, so that all copies have the data of one moment. The programs run while most
+//! data is copied. Then all of them are stopped or paused, before any last round begins.
 
 use std::time::Instant;
 
@@ -13,7 +13,8 @@ use wharf_proto::v1::{CopyRound, NoArguments, volume_step::Step};
 /// Volume and the job of its agent.
 pub(super) type OpenVolume<'a> = (&'a JobVolume, AgentJob);
 
-/// Makes a complete copy in the job of each agent, has drivers make their snapshots, and lets the programs go on.
+/// Makes a complete copy in the job of each agent, has drivers make their snapshots, and lets the programs go
+/// on.
 pub(super) async fn capture(
     job: &Job,
     mut volumes: Vec<&mut OpenVolume<'_>>,
@@ -25,7 +26,8 @@ pub(super) async fn capture(
     for (volume, _) in &mut volumes {
         job.send_note(format!("copying {} on {}", volume.name, volume.node_name));
     }
-    // All volumes take part in each round. Otherwise, a small one would change for as long as a large one is copied.
+    // All volumes take part in each round. Otherwise, a small one would change for as long as a large one is
+    // copied.
     let mut rounds = Rounds::default();
     loop {
         let start = Instant::now();

@@ -1,5 +1,5 @@
-//! Snapshots and restores of the volumes of CSI drivers. A job only changes their records and waits: the leader's loop makes
-//! the calls ([`crate::features::csi`]), and deletes what an interrupted job has left.
+//! Snapshots and restores of the volumes of CSI drivers. A job only changes their records and waits: the
+//! leader's loop makes the calls ([`crate::features::csi`]), and deletes what an interrupted job has left.
 
 use std::time::Duration;
 
@@ -50,7 +50,8 @@ impl<'a> DriverSnapshots<'a> {
         DriverSnapshots { volumes: Vec::new(), name: "", agents: Vec::new() }
     }
 
-    /// Pauses the programs, writes their data to the storage, and waits until the drivers have fixed the moment.
+    /// Pauses the programs, writes their data to the storage, and waits until the drivers have fixed the
+    /// moment.
     pub(super) async fn cut(&mut self, job: &Job) -> Result<()> {
         let state = job.core.published.state();
         for volume in &self.volumes {
@@ -63,7 +64,8 @@ impl<'a> DriverSnapshots<'a> {
         self.run_step(Step::FlushMount(NoArguments {}), |_| true).await?;
         self.run_step(Step::Pause(NoArguments {}), |mode| mode == CopyMode::Pause).await?;
         self.run_step(Step::FlushMount(NoArguments {}), |mode| mode == CopyMode::Pause).await?;
-        let (name, now) = (self.name, job.core.proposer.now());
+        let name = self.name;
+        let now = job.core.proposer.now();
         for volume in &self.volumes {
             job.send_note(format!("asking the driver for a snapshot of {}", volume.name));
             change_csi_record(&job.core, &volume.name, |_, csi| add_snapshot(csi, name, now)).await?;
@@ -86,7 +88,8 @@ impl<'a> DriverSnapshots<'a> {
         // A task on another node was not paused.
         let current = job.core.published.state();
         for volume in self.volumes.iter().filter(|volume| volume.mode == CopyMode::Pause) {
-            let (before, after) = (find_record(&state, volume)?.1, find_record(&current, volume)?.1);
+            let before = find_record(&state, volume)?.1;
+            let after = find_record(&current, volume)?.1;
             let was_active = |node| before.attachments.get(node).is_some_and(CsiAttachment::is_active);
             if after.attachments.iter().any(|(node, own)| own.is_active() && !was_active(node)) {
                 bail!("a task has started with volume {} during the snapshot; try again", volume.name);
@@ -102,7 +105,8 @@ impl<'a> DriverSnapshots<'a> {
         Ok(())
     }
 
-    /// Keeps the snapshots, and waits until the drivers have completed them. They go on with that if the job ends.
+    /// Keeps the snapshots, and waits until the drivers have completed them. They go on with that if the job
+    /// ends.
     pub(super) async fn keep(self, job: &Job) -> Result<()> {
         drop(self.agents);
         for volume in &self.volumes {
@@ -201,7 +205,8 @@ async fn wait_for_copy(job: &Job, volume: &JobVolume, name: &str, wanted: Progre
     wait_for_record(job, volume, check).await
 }
 
-/// Waits until `check` has a result for the record of a volume, and tells the client what holds the volume up.
+/// Waits until `check` has a result for the record of a volume, and tells the client what holds the volume
+/// up.
 async fn wait_for_record(
     job: &Job,
     volume: &JobVolume,
@@ -214,7 +219,8 @@ async fn wait_for_record(
             Err(reason) => return Some(Err(reason)),
         };
         check(csi).or_else(|| {
-            let (users, has_job) = (Vec::from_iter(state.tasks_using_volume(&volume.name)), true);
+            let users = Vec::from_iter(state.tasks_using_volume(&volume.name));
+            let has_job = true;
             let plan = plan_volume(state, state.volume(&volume.name)?, &users, has_job, state.now());
             let note = plan.describe(csi);
             if plan.is_stuck(csi) && note != last_note {

@@ -12,8 +12,9 @@ use wharf_cluster::{
     state::{Rejection, State},
 };
 
-/// Changes the record of a volume, and repeats that if somebody else has changed it meanwhile. Returns the result of `change`.
-/// If that is an error, the record stays as it is. The error is the rest of a sentence that begins with the volume.
+/// Changes the record of a volume, and repeats that if somebody else has changed it meanwhile. Returns the
+/// result of `change`. If that is an error, the record stays as it is. The error is the rest of a sentence
+/// that begins with the volume.
 pub(crate) async fn change_csi_record<T>(
     core: &Core,
     name: &str,

@@ -1,4 +1,5 @@
-//! Follows the move of a volume to its standby. The leader's loop for standbys does the work, also without the client.
+//! Follows the move of a volume to its standby. The leader's loop for standbys does the work, also without
+//! the client.
 
 use anyhow::anyhow;
 use futures::FutureExt;

@@ -1,4 +1,5 @@
-//! State of a snapshot, backup or restore. However it ends, its volumes are released, and the commands after its copy run.
+//! State of a snapshot, backup or restore. However it ends, its volumes are released, and the commands after
+//! its copy run.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -161,7 +162,8 @@ impl Job {
         Ok(wharf_cluster::handlers::derive_events(&self.core.published.state(), &command).map(drop)?)
     }
 
-    /// Stops the tasks that use volumes, and waits until they have ended. None starts until [`Job::resume_programs`].
+    /// Stops the tasks that use volumes, and waits until they have ended. None starts until
+    /// [`Job::resume_programs`].
     pub(super) async fn hold(&self, volumes: &[&JobVolume]) -> Result<()> {
         if volumes.is_empty() {
             return Ok(());
@@ -180,12 +182,14 @@ impl Job {
 
     /// Fails if tasks may have used the volumes since [`Job::hold`].
     pub(super) fn check_still_held(&self, volumes: &[&JobVolume]) -> Result<()> {
-        let (state, hold) = (self.core.published.state(), *self.hold.lock());
+        let state = self.core.published.state();
+        let hold = *self.hold.lock();
         volumes.iter().try_for_each(|volume| {
             volume.check_is_on_node(&state)?;
-            match state.volume(&volume.name).is_some_and(|volume| volume.hold == hold) {
-                true => Ok(()),
-                false => Err(anyhow!("volume {} was released too early; try again", volume.name)),
+            if state.volume(&volume.name).is_some_and(|volume| volume.hold == hold) {
+                Ok(())
+            } else {
+                Err(anyhow!("volume {} was released too early; try again", volume.name))
             }
         })
     }
@@ -208,7 +212,8 @@ impl Job {
         }
     }
 
-    /// Waits for tasks that have a command to run but are not healthy yet. The first backup is due as soon as they start.
+    /// Waits for tasks that have a command to run but are not healthy yet. The first backup is due as soon as
+    /// they start.
     async fn wait_for_starting_tasks(&self, volumes: &[&JobVolume]) {
         let check = |state: &State| {
             let is_starting = volumes.iter().any(|volume| {
@@ -231,7 +236,8 @@ impl Job {
         self.wake_services(volumes).await;
         self.wait_for_starting_tasks(volumes).await;
         let state = self.core.published.state();
-        let (mut services, mut tasks) = (BTreeSet::new(), BTreeSet::new());
+        let mut services = BTreeSet::new();
+        let mut tasks = BTreeSet::new();
         for &volume in volumes {
             if let Some(service) = find_service_without_task(&state, &volume.name) {
                 bail!(
@@ -250,8 +256,8 @@ impl Job {
         Ok(())
     }
 
-    /// Releases the volumes, and runs the commands that their services want after a copy. Returns why a command has failed, or
-    /// an empty text.
+    /// Releases the volumes, and runs the commands that their services want after a copy. Returns why a
+    /// command has failed, or an empty text.
     pub(super) async fn resume_programs(&self) -> String {
         self.release().await;
         let mut warning = String::new();

@@ -99,9 +99,10 @@ impl JobVolume {
     pub(super) fn check_is_on_node(&self, state: &State) -> Result<()> {
         let is_in_place =
             |volume: &Volume| self.is_csi || self.is_elsewhere || volume.nodes.keys().eq([&self.node]);
-        match state.volume(&self.name).is_some_and(|volume| !volume.removing && is_in_place(volume)) {
-            true => Ok(()),
-            false => Err(anyhow!("volume {} is no longer on {}; try again", self.name, self.node_name)),
+        if state.volume(&self.name).is_some_and(|volume| !volume.removing && is_in_place(volume)) {
+            Ok(())
+        } else {
+            Err(anyhow!("volume {} is no longer on {}; try again", self.name, self.node_name))
         }
     }
 
@@ -112,9 +113,10 @@ impl JobVolume {
 
     /// Returns the nodes on which tasks may use the volume.
     pub(super) fn list_nodes(&self, state: &State) -> Vec<NodeId> {
-        match self.is_csi {
-            true => state.tasks_using_volume(&self.name).filter_map(|task| task.node).collect(),
-            false => vec![self.node],
+        if self.is_csi {
+            state.tasks_using_volume(&self.name).filter_map(|task| task.node).collect()
+        } else {
+            vec![self.node]
         }
     }
 
@@ -168,7 +170,8 @@ impl JobVolume {
             && (!is_directory || self.node == other.node)
     }
 
-    /// Fails unless the job may read the secrets of its repository now. `rights` are those of the user who has started it.
+    /// Fails unless the job may read the secrets of its repository now. `rights` are those of the user who
+    /// has started it.
     pub(crate) fn check_policy(&self, state: &State, rights: Option<&Rights>) -> Result<()> {
         let policy = self.find_policy()?;
         let check_permits = || {
@@ -179,7 +182,8 @@ impl JobVolume {
         if self.is_policy_requested {
             return check_permits();
         }
-        // Secrets cannot be removed while a stack declares them for backups. Afterwards, anybody's secret can have their name.
+        // Secrets cannot be removed while a stack declares them for backups. Afterwards, anybody's secret can
+        // have their name.
         let volumes = [&self.source, &self.name].into_iter().filter_map(|name| state.volume(name));
         let mut declared = volumes.filter_map(|volume| state.active_backup_policy(volume));
         if declared.any(|declared| {
@@ -207,7 +211,8 @@ impl JobVolume {
         rights: Option<&Rights>,
         access: Access,
     ) -> Result<Step> {
-        let (policy, state) = (self.find_policy()?, core.published.state());
+        let policy = self.find_policy()?;
+        let state = core.published.state();
         // The job may have waited for a long time.
         self.check_policy(&state, rights)?;
         let read = |(purpose, name): (&String, &String)| {

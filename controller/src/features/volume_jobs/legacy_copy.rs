@@ -15,13 +15,16 @@ use wharf_proto::v1::{StreamData, VolumeContent, VolumeIn, VolumeOut, open_strea
 impl VolumeMover {
     /// Copies the data from the old node to the new one.
     pub(super) async fn copy_whole_volume(&self, moving: VolumeMove) -> Result<()> {
-        let (from, to) = (self.find_node_name(moving.from), self.find_node_name(moving.to));
+        let from = self.find_node_name(moving.from);
+        let to = self.find_node_name(moving.to);
         let read_request = What::VolumeOut(VolumeOut { name: self.name.clone() });
         let mut source = open_stream(&self.sessions, moving.from, &from, read_request).await?;
         let write_request = What::VolumeIn(VolumeIn { name: self.name.clone(), number: moving.number });
         let mut target = open_stream(&self.sessions, moving.to, &to, write_request).await?;
         self.client.send_note(format!("copying it from {from} to {to}"));
-        let (mut copied, mut total, mut last_progress) = (0, 0, Instant::now());
+        let mut copied = 0;
+        let mut total = 0;
+        let mut last_progress = Instant::now();
         // Protocol: the source sends the size, then the data, and at last the size with the digest.
         loop {
             let data = tokio::select! {

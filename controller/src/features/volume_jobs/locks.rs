@@ -1,5 +1,5 @@
-//! Lets jobs with the same volume or repository wait for one another. restic cannot create a repository twice at the same time,
-//! and deletes old backups only while nobody else uses it.
+//! Lets jobs with the same volume or repository wait for one another. restic cannot create a repository twice
+//! at the same time, and deletes old backups only while nobody else uses it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,15 +47,16 @@ impl ResourceLocks {
         self.busy.borrow().contains_key(&Resource::Volume(name.to_owned()))
     }
 
-    /// Waits until all resources are free. They are taken together, so that two jobs cannot deadlock. `send_note` is
-    /// called once for each job that this one waits for.
+    /// Waits until all resources are free. They are taken together, so that two jobs cannot deadlock.
+    /// `send_note` is called once for each job that this one waits for.
     pub(super) async fn take(
         &self,
         job: &Arc<RunningJob>,
         resources: BTreeSet<Resource>,
         send_note: impl Fn(String),
     ) -> ResourceGuard {
-        let (mut changes, mut noted) = (self.busy.subscribe(), String::new());
+        let mut changes = self.busy.subscribe();
+        let mut noted = String::new();
         loop {
             let mut holder = None;
             self.busy.send_if_modified(|busy| {

@@ -1,8 +1,9 @@
-//! Moves a volume: copies its data in rounds while its tasks run, stops them, copies the last changes, and ends the move.
+//! Moves a volume: copies its data in rounds while its tasks run, stops them, copies the last changes, and
+//! ends the move.
 //!
-//! The state contains the move only from the stop on. Until its end is committed, the volume stays on its old node. If the client
-//! or an agent disconnects or the leader changes, the move ends as incomplete. This controller or the next leader, which finds
-//! the move in the state, records that.
+//! The state contains the move only from the stop on. Until its end is committed, the volume stays on its old
+//! node. If the client or an agent disconnects or the leader changes, the move ends as incomplete. This
+//! controller or the next leader, which finds the move in the state, records that.
 //!
 //! ```text
 //!  lock --> pre-copy --MoveVolume--> tasks stop --> last copy --EndVolumeMove--> on the new node
@@ -82,7 +83,8 @@ impl VolumeMover {
         Command::MoveVolume { name: self.name.clone(), to: self.to }
     }
 
-    /// Records the move, which stops the volume's tasks. Returns `None` if the volume had no data, and is on the new node already.
+    /// Records the move, which stops the volume's tasks. Returns `None` if the volume had no data, and is on
+    /// the new node already.
     async fn propose_move(&self) -> Result<Option<VolumeMove>, Status> {
         self.core.proposer.propose(Some(self.request_id), self.create_command()).await?;
         let state = self.core.published.state();
@@ -127,7 +129,8 @@ impl VolumeMover {
 
     /// Copies most of the data. Returns `None` if an agent can only copy a volume as a whole.
     async fn copy_while_running(&self, from: NodeId) -> Result<Option<Transfer>> {
-        let (from_name, to_name) = (self.find_node_name(from), self.find_node_name(self.to));
+        let from_name = self.find_node_name(from);
+        let to_name = self.find_node_name(self.to);
         let state = self.core.published.state();
         let source =
             AgentJob::open(&self.sessions, &state, from, &from_name, &self.name, &self.client.running).await;
@@ -155,7 +158,8 @@ impl VolumeMover {
         Ok(Some(transfer))
     }
 
-    /// Has the new node pull the images of the volume's tasks, so that their successors need not wait for them.
+    /// Has the new node pull the images of the volume's tasks, so that their successors need not wait for
+    /// them.
     async fn pull_images(&self) {
         let state = self.core.published.state();
         let templates = state.tasks_using_volume(&self.name).filter_map(|task| state.template_of(task));

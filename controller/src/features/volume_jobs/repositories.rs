@@ -13,7 +13,8 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{NoArguments, OpenRepository, RemoveBackups, SavedCopy, volume_step::Step};
 
-/// Largest number of backups that are deleted after a new one, so that the event can name them all. The others follow later.
+/// Largest number of backups that are deleted after a new one, so that the event can name them all. The
+/// others follow later.
 const MAX_DELETED: usize = 50;
 
 /// Use of a repository.
@@ -41,9 +42,10 @@ impl Access {
 pub(super) fn choose_access(job: &Job, volume: &JobVolume) -> Access {
     let state = job.core.published.state();
     let found = state.volume(&volume.name).zip(volume.locate_repository().ok());
-    match found.is_some_and(|(volume, location)| is_repository_known(&state, volume, &location)) {
-        true => Access::Write,
-        false => Access::Create,
+    if found.is_some_and(|(volume, location)| is_repository_known(&state, volume, &location)) {
+        Access::Write
+    } else {
+        Access::Create
     }
 }
 
@@ -55,7 +57,8 @@ pub(super) async fn open(job: &Job, volume: &JobVolume, access: Access) -> Resul
     Ok(agent)
 }
 
-/// Returns the backups of a volume in the open repository with which the job's user may do something, the oldest first.
+/// Returns the backups of a volume in the open repository with which the job's user may do something, the
+/// oldest first.
 pub(super) async fn read_list(
     job: &Job,
     agent: &mut AgentJob,
@@ -83,7 +86,8 @@ pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the backups that the rules of a volume do not keep. Returns a text that names them, or says why they stay.
+/// Deletes the backups that the rules of a volume do not keep. Returns a text that names them, or says why
+/// they stay.
 pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &JobVolume) -> String {
     let Some(policy) = volume.policy.as_deref().filter(|policy| !policy.keep.is_empty()) else {
         return String::new();
@@ -95,7 +99,8 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
     let delete = async {
         job.running.begin_step(&format!("deleting old backups of {}", volume.name));
         let copies = agent.run(Step::ListBackups(volume.name.clone())).await?.copies;
-        let (backups, state) = (Vec::from_iter(copies.iter().map(convert)), job.core.published.state());
+        let backups = Vec::from_iter(copies.iter().map(convert));
+        let state = job.core.published.state();
         // The data may have been replaced, or the rules changed, since the start of the job.
         let current = state
             .volume(&volume.name)
@@ -147,7 +152,8 @@ pub(super) async fn remove(job: &Job, volumes: &[JobVolume], id: &str) -> Result
 /// Checks the repositories of volumes, each one once, and records the results.
 pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     job.lock_resources(volumes.iter().filter_map(JobVolume::find_repository_resource).collect()).await;
-    let (mut rest, mut failures) = (Vec::from_iter(volumes), Vec::new());
+    let mut rest = Vec::from_iter(volumes);
+    let mut failures = Vec::new();
     while let Some(&first) = rest.first() {
         let same: Vec<_> = rest.extract_if(.., |other| other.shares_repository_with(first)).collect();
         let failure = check_repository(job, first).await.err();

@@ -1,5 +1,5 @@
-//! Replaces the data of volumes by a snapshot or backup. The services run until the complete data is on the disks of the nodes.
-//! The previous data becomes a snapshot.
+//! Replaces the data of volumes by a snapshot or backup. The services run until the complete data is on the
+//! disks of the nodes. The previous data becomes a snapshot.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -126,7 +126,8 @@ async fn undo(replaced: &mut [OpenVolume<'_>], snapshot: &str) -> String {
 
 /// Has the agents put the data beside the volumes.
 async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Result<Vec<OpenVolume<'a>>> {
-    let (mut agents, mut steps) = (Vec::new(), Vec::new());
+    let mut agents = Vec::new();
+    let mut steps = Vec::new();
     match origin {
         Origin::Snapshot(name) => {
             for volume in volumes.iter().filter(|volume| !volume.is_csi) {
@@ -179,15 +180,17 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
     Ok(agents)
 }
 
-/// Leaves out the backups that seem newer than the last good one only because the cluster's time was set back between them.
+/// Leaves out the backups that seem newer than the last good one only because the cluster's time was set back
+/// between them.
 fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: &str, now: u64) {
     let Some(last) = backups.iter().find(|backup| backup.id == last_good).cloned() else { return };
     backups.retain(|backup| backup.cluster != last.cluster || backup.created <= last.created.max(now));
 }
 
-/// Returns one backup of each list, all of the same moment. A list has the name of a volume and its backups, the oldest first.
-/// `wanted` is the id of one of them, or means the latest moment. Other clusters may use the same repository, so that is one of
-/// the first of `clusters` that has made any. Other backups count only if these have made none.
+/// Returns one backup of each list, all of the same moment. A list has the name of a volume and its backups,
+/// the oldest first. `wanted` is the id of one of them, or means the latest moment. Other clusters may use
+/// the same repository, so that is one of the first of `clusters` that has made any. Other backups count only
+/// if these have made none.
 fn choose_backups(
     lists: &[(&str, Vec<SavedCopy>)],
     wanted: &str,
@@ -212,9 +215,12 @@ fn choose_backups(
         _ => {}
     }
     let find_same_moment = |chosen: &SavedCopy| {
-        let is_match = |other: &&SavedCopy| match other.volume == chosen.volume {
-            true => other.id == chosen.id,
-            false => (other.created, &other.cluster) == (chosen.created, &chosen.cluster),
+        let is_match = |other: &&SavedCopy| {
+            if other.volume == chosen.volume {
+                other.id == chosen.id
+            } else {
+                (other.created, &other.cluster) == (chosen.created, &chosen.cluster)
+            }
         };
         lists.iter().map(|(_, backups)| backups.iter().find(is_match).cloned()).collect::<Option<Vec<_>>>()
     };
@@ -282,7 +288,8 @@ mod tests {
 
     #[test]
     fn the_backups_of_several_volumes_are_of_one_moment() {
-        let (first, second): (&[_], &[_]) = (&[("a1", 1, "own"), ("a2", 2, "own")], &[("b1", 1, "own")]);
+        let first: &[_] = &[("a1", 1, "own"), ("a2", 2, "own")];
+        let second: &[_] = &[("b1", 1, "own")];
         assert_eq!(choose(&[first, second], "latest").as_deref(), Some("a1 b1"));
         assert_eq!(choose(&[first, second], "b1").as_deref(), Some("a1 b1"));
         assert_eq!(choose(&[first, second], "a2"), None);

@@ -1,4 +1,5 @@
-//! List of the snapshots, backups, restores and moves that this leader runs. Users see their progress, and can cancel them.
+//! List of the snapshots, backups, restores and moves that this leader runs. Users see their progress, and
+//! can cancel them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -72,8 +73,8 @@ impl RunningJobs {
         stack: Option<&str>,
     ) -> Arc<RunningJob> {
         let owners = volumes.iter().map(|name| Subject::Volume(name).find_owner(state).unwrap_or(RUN_STACK));
-        let (stacks, started) =
-            (stack.into_iter().chain(owners).map(str::to_owned).collect(), crate::base::clock::now().0);
+        let stacks = stack.into_iter().chain(owners).map(str::to_owned).collect();
+        let started = crate::base::clock::now().0;
         let mut jobs = self.running.lock();
         jobs.retain(|job| job.strong_count() > 0);
         // With ids from the clock, that of an earlier leader's job does not cancel another one.
@@ -100,7 +101,8 @@ impl RunningJobs {
         jobs.iter().filter_map(Weak::upgrade).filter(|job| job.is_allowed(rights, Action::Read)).collect()
     }
 
-    /// Remembers how a user's job has ended. The console does not wait for it, and the state has only the results of backups.
+    /// Remembers how a user's job has ended. The console does not wait for it, and the state has only the
+    /// results of backups.
     pub(super) fn record_end(&self, job: &RunningJob, failure: Option<&Error>) {
         if job.kind == LIST {
             return;
@@ -119,8 +121,8 @@ impl RunningJobs {
         ended.push_back((job.stacks.clone(), result));
     }
 
-    /// Returns the results of the jobs that a user could have started, the oldest first. A failure can name a repository that
-    /// only the job's request had.
+    /// Returns the results of the jobs that a user could have started, the oldest first. A failure can name a
+    /// repository that only the job's request had.
     pub(crate) fn list_ended(&self, rights: &Rights) -> Vec<EndedVolumeJob> {
         let ended = self.ended.lock();
         let allowed = ended.iter().filter(|(stacks, _)| allows_job(rights, Action::Deploy, stacks));
@@ -128,7 +130,8 @@ impl RunningJobs {
     }
 }
 
-/// Returns whether a user may do something with a job of these stacks. A job without a stack concerns the whole cluster.
+/// Returns whether a user may do something with a job of these stacks. A job without a stack concerns the
+/// whole cluster.
 fn allows_job(rights: &Rights, action: Action, stacks: &[String]) -> bool {
     rights.is_admin() || !stacks.is_empty() && stacks.iter().all(|stack| rights.allows(action, stack))
 }
@@ -141,7 +144,8 @@ impl RunningJob {
     pub(super) fn begin_step(&self, step: &str) {
         let mut status = self.status.lock();
         step.clone_into(&mut status.step);
-        (status.progress, status.advanced) = (BTreeMap::new(), crate::base::clock::now().0);
+        status.progress = BTreeMap::new();
+        status.advanced = crate::base::clock::now().0;
     }
 
     pub(super) fn note_activity(&self) {
@@ -189,7 +193,8 @@ impl RunningJob {
         self.status.lock().is_committed
     }
 
-    /// Returns the note for a job that waits for this one. It names no volume, which may belong to another stack.
+    /// Returns the note for a job that waits for this one. It names no volume, which may belong to another
+    /// stack.
     pub(super) fn describe_wait(&self) -> String {
         let age = humantime::format_duration(Duration::from_secs(
             crate::base::clock::now().0.saturating_sub(self.started) / 1_000,

@@ -1,4 +1,5 @@
-//! Loop that starts the backups of the state and of volumes, and the checks of their repositories, when they are due. They end with this loop, and the next leader repeats them.
+//! Loop that starts the backups of the state and of volumes, and the checks of their repositories, when they
+//! are due. They end with this loop, and the next leader repeats them.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIME: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
-    let (started, mut jobs) = (Instant::now(), JoinSet::new());
+    let started = Instant::now();
+    let mut jobs = JoinSet::new();
     // Each stack has one backup or check at a time.
     let mut running: BTreeMap<Arc<str>, AbortHandle> = BTreeMap::new();
     let mut state_backup: Option<AbortHandle> = None;

@@ -7,7 +7,8 @@ use wharf_proto::v1::{NoArguments, volume_step::Step};
 
 pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
     job.lock_resources(volumes.iter().map(|volume| Resource::Volume(volume.name.clone())).collect()).await;
-    let (mut opened, mut drivers) = (Vec::new(), csi::DriverSnapshots::new(job, volumes, name)?);
+    let mut opened = Vec::new();
+    let mut drivers = csi::DriverSnapshots::new(job, volumes, name)?;
     for volume in volumes.iter().filter(|volume| !volume.is_csi) {
         let mut agent = job.open(volume).await?;
         if agent
@@ -36,9 +37,10 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     for volume in volumes {
         standbys::name_former_nodes(job, volume);
-        job.send_copies(match volume.is_csi {
-            true => csi::list_snapshots(job, volume)?,
-            false => job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies,
+        job.send_copies(if volume.is_csi {
+            csi::list_snapshots(job, volume)?
+        } else {
+            job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies
         });
     }
     Ok(())
@@ -46,9 +48,10 @@ pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
 
 pub(super) async fn remove(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
     for volume in volumes {
-        match volume.is_csi {
-            true => csi::remove_snapshot(job, volume, name).await?,
-            false => drop(job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?),
+        if volume.is_csi {
+            csi::remove_snapshot(job, volume, name).await?
+        } else {
+            drop(job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?)
         }
     }
     Ok(())

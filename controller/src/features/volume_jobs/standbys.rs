@@ -11,17 +11,20 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Number of attempts to begin an epoch. The leader's own steps can come between reading the order and the proposal.
+/// Number of attempts to begin an epoch. The leader's own steps can come between reading the order and the
+/// proposal.
 const ATTEMPTS: usize = 3;
 
 /// Returns the command that begins a new epoch with the same standby, if the volume has one.
 fn create_new_epoch(state: &State, name: &str) -> Option<Command> {
     let order = &state.volume(name)?.standby.as_ref()?.order;
-    let (unit, standby) = (state.find_standby_unit(&order.unit)?, state.node(order.standby?)?.id);
+    let unit = state.find_standby_unit(&order.unit)?;
+    let standby = state.node(order.standby?)?.id;
     Some(Command::Standby { change: unit.create_change(StandbyStep::Choose(standby)) })
 }
 
-/// Keeps the standby from taking over with the data from before a restore. Only a copy of the new epoch counts.
+/// Keeps the standby from taking over with the data from before a restore. Only a copy of the new epoch
+/// counts.
 pub(super) async fn invalidate_copy(job: &Job, name: &str) -> Result<()> {
     for _ in 0..ATTEMPTS {
         let Some(command) = create_new_epoch(&job.core.published.state(), name) else { return Ok(()) };
@@ -58,7 +61,8 @@ fn check_copy(state: &State, name: &str) -> Option<CopyOutcome> {
     (!is_advancing).then_some(CopyOutcome::Missing)
 }
 
-/// Waits until the standbys have the restored data, or warns that they do not have it. The tasks start meanwhile.
+/// Waits until the standbys have the restored data, or warns that they do not have it. The tasks start
+/// meanwhile.
 pub(super) async fn wait_for_copies(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     for volume in volumes {
         let name = volume.name.as_str();

@@ -24,7 +24,8 @@ pub(crate) async fn start_job(
 ) -> Result<ResponseStream<VolumeJobProgress>, Status> {
     let core = &call.core;
     let sessions = require_sessions(core)?;
-    let (request_id, state) = (parse_request_id(&request.request_id)?, core.published.state());
+    let request_id = parse_request_id(&request.request_id)?;
+    let state = core.published.state();
     if state.level() < Level::SEVENTH {
         return Err(Status::failed_precondition(format!(
             "a repository for the cluster needs feature level {}: upgrade all controllers",

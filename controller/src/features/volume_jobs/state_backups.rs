@@ -1,5 +1,5 @@
-//! Stores the state in the cluster's repository. Controllers run without privileges and often without restic, so a trusted node
-//! runs it. The leader encrypts the state first, with a key that no node has.
+//! Stores the state in the cluster's repository. Controllers run without privileges and often without restic,
+//! so a trusted node runs it. The leader encrypts the state first, with a key that no node has.
 
 use std::sync::Arc;
 
@@ -93,7 +93,8 @@ async fn set_repository(
     let stored = store(job, Arc::new(repository.clone()), Access::Create).await;
     let (result, node) =
         stored.context("the cluster's settings were not changed, because the first backup has failed")?;
-    (repository.history.last_good, repository.node) = (Some(result), Some(node));
+    repository.history.last_good = Some(result);
+    repository.node = Some(node);
     let command = Command::SetClusterRepository { repository: Some(Arc::new(repository)) };
     call.propose(request, command).await.map(drop).map_err(|status| convert_status(&status))
 }
@@ -104,7 +105,8 @@ async fn remove_repository(job: &Job, call: &Call, request: RequestId) -> Result
     call.propose(request, command).await.map(drop).map_err(|status| convert_status(&status))
 }
 
-/// Makes a backup, and records its result. `due` is its time in the schedule, or `None` if a user has started it.
+/// Makes a backup, and records its result. `due` is its time in the schedule, or `None` if a user has started
+/// it.
 async fn create(job: &Job, due: Option<Timestamp>) -> Result<()> {
     job.lock_resources([Resource::StateBackups].into()).await;
     // The repository has had its first backup. Creating it again would hide the loss of its content.
@@ -137,7 +139,8 @@ fn find_repository(job: &Job) -> Result<Arc<ClusterRepository>> {
         .with_context(|| format!("the cluster has no repository; to give it one: {SET_REPOSITORY_COMMAND}"))
 }
 
-/// Uploads the state, deletes old backups, and checks the repository. Returns the result, and the node that has done the work.
+/// Uploads the state, deletes old backups, and checks the repository. Returns the result, and the node that
+/// has done the work.
 async fn store(
     job: &Job,
     repository: Arc<ClusterRepository>,
@@ -181,7 +184,8 @@ async fn encrypt_state(core: &Core, repository: Arc<ClusterRepository>) -> Resul
     let key = core.vault.read_repository_key(&view.state, &repository)?;
     let header = create_header(core, &view.state, view.index).map_err(|status| convert_status(&status))?;
     let mut state = State::clone(&view.state);
-    // The first backup precedes the change of the settings. A cluster that is restored from it needs them for its volumes.
+    // The first backup precedes the change of the settings. A cluster that is restored from it needs them for
+    // its volumes.
     if state.cluster_repository() != Some(&repository) {
         apply(&mut state, &Event::ClusterRepositorySet { repository: Some(repository) });
     }
@@ -204,7 +208,8 @@ async fn delete_expired(
     let copies = agent.run(Step::ListBackups(STATE_TAG.to_owned())).await?.copies;
     let own: Vec<_> =
         copies.iter().filter(|copy| copy.cluster == cluster).map(repositories::convert).collect();
-    // No command deletes a backup of the state. Without a schedule, the rules also apply to backups by hand, after a day.
+    // No command deletes a backup of the state. Without a schedule, the rules also apply to backups by hand,
+    // after a day.
     let rules = BackupPolicy { schedule: None, ..policy.clone() };
     let expired = find_expired(&rules, &own, job.core.proposer.now());
     repositories::delete_backups(agent, &expired).await
@@ -242,8 +247,8 @@ async fn open_on(
     Ok(agent)
 }
 
-/// Returns the nodes to try: first the node of the last backup, because only it may have the directory, and then nodes that are
-/// known to have restic. An untrusted node could claim a backup that it has not stored.
+/// Returns the nodes to try: first the node of the last backup, because only it may have the directory, and
+/// then nodes that are known to have restic. An untrusted node could claim a backup that it has not stored.
 fn choose_nodes(state: &State, sessions: &Sessions, repository: &ClusterRepository) -> Vec<NodeId> {
     let with_restic = list_nodes_with_restic(state);
     let nodes = choose_trusted_nodes(state, |node| {

@@ -1,9 +1,9 @@
-//! Moves a running task: copies its volumes and a first checkpoint while it runs, pauses it, copies what has changed, and has the
-//! new node restore it.
+//! Moves a running task: copies its volumes and a first checkpoint while it runs, pauses it, copies what has
+//! changed, and has the new node restore it.
 //!
-//! The restored container stands still, and neither container has a network, until `EndTaskMove` is committed. The assignments
-//! then tell one node to continue and the other to kill. After a failure, this controller or the next leader ends the move as
-//! incomplete.
+//! The restored container stands still, and neither container has a network, until `EndTaskMove` is
+//! committed. The assignments then tell one node to continue and the other to kill. After a failure, this
+//! controller or the next leader ends the move as incomplete.
 //!
 //! ```text
 //!  lock --MoveTask--> pre-copy --> freeze --> last copy --> restore --EndTaskMove--> runs on the new node
@@ -88,7 +88,8 @@ impl TaskMover {
         let service = state.task(self.task).and_then(|task| state.service(task.service));
         let is_replicated =
             service.is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }));
-        // This command rejects the tasks of other services. The move of their volume would stop them, maybe for good.
+        // This command rejects the tasks of other services. The move of their volume would stop them, maybe
+        // for good.
         if volumes.is_empty() || !is_replicated {
             let command = Command::RestartTaskOn { task: self.task, node: to };
             return Ok(self.core.proposer.propose(Some(self.request_id), command).await.map(drop)?);
@@ -96,8 +97,11 @@ impl TaskMover {
         match &volumes[..] {
             // The successor follows the volume.
             [name] => {
-                let (core, sessions, client) = (self.core.clone(), self.sessions.clone(), self.client.clone());
-                let (name, request_id) = (name.clone(), self.request_id);
+                let core = self.core.clone();
+                let sessions = self.sessions.clone();
+                let client = self.client.clone();
+                let name = name.clone();
+                let request_id = self.request_id;
                 derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(WriteError::Rejected)?;
                 VolumeMover { core, sessions, name, to, request_id, client }.run(self.from).boxed().await
             }
@@ -110,7 +114,8 @@ impl TaskMover {
         }
     }
 
-    /// Errors with the code `FailedPrecondition` mean that nothing was changed, and that a restart may be possible.
+    /// Errors with the code `FailedPrecondition` mean that nothing was changed, and that a restart may be
+    /// possible.
     async fn move_with_memory(&self, to: Option<NodeId>) -> Result<(), Status> {
         let candidates = self.list_candidates(to)?;
         let volumes = self.list_volumes();
@@ -156,15 +161,16 @@ impl TaskMover {
         state.task(self.task).into_iter().flat_map(|task| state.volumes_of(task)).map(String::from).collect()
     }
 
-    /// Returns the nodes to which the state allows the move, those with the fewest tasks of the service first.
+    /// Returns the nodes to which the state allows the move, those with the fewest tasks of the service
+    /// first.
     fn list_candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, Status> {
         let state = self.core.published.state();
         let others = state.nodes().filter(|node| node.id != self.from);
         let mut nodes: Vec<NodeId> = to.map_or_else(|| others.map(|node| node.id).collect(), |to| vec![to]);
         let service = state.task(self.task).map(|task| task.service);
         nodes.sort_by_cached_key(|id| {
-            let (load, is_usable) =
-                (state.load(*id), state.node(*id).is_some_and(|node| node.is_schedulable()));
+            let load = state.load(*id);
+            let is_usable = state.node(*id).is_some_and(|node| node.is_schedulable());
             (
                 !is_usable,
                 service.map(|service| load.count_wanted_tasks(service)),
@@ -188,7 +194,8 @@ impl TaskMover {
                 What::TaskMove(OpenTaskMove { task: self.task.to_string(), arriving: node != self.from });
             AgentJob::open_job(&self.sessions, node, &self.find_node_name(node), what).await
         };
-        let (source, mut first_refusal) = (open(self.from).await?, None);
+        let source = open(self.from).await?;
+        let mut first_refusal = None;
         for to in candidates {
             match open(*to).await {
                 Ok(target) => return Ok((*to, Transfer { source, target })),
@@ -206,14 +213,16 @@ impl TaskMover {
         to: NodeId,
         number: u64,
     ) -> Result<Instant> {
-        let (from_name, to_name) = (self.find_node_name(self.from), self.find_node_name(to));
+        let from_name = self.find_node_name(self.from);
+        let to_name = self.find_node_name(to);
         task.source.run(to_step(MoveStep::SaveRequirements(NoArguments {}))).await?;
         start_part(task, TaskPart::Requirements).await?;
         // Volume jobs know nothing of the task's pause, so all rounds say that the programs run.
         task.finish(CopyMode::Run, number, None).await?;
         task.target.run(to_step(MoveStep::Prepare(NoArguments {}))).await?;
 
-        let (state, mut volumes) = (self.core.published.state(), Vec::new());
+        let state = self.core.published.state();
+        let mut volumes = Vec::new();
         for name in volume_names {
             let source =
                 AgentJob::open(&self.sessions, &state, self.from, &from_name, name, &self.client.running)
@@ -287,7 +296,8 @@ impl TaskMover {
             None => Some(Err(anyhow!("has ended"))),
         };
         let arrived = tokio::time::timeout(ARRIVAL_TIMEOUT, wait_for_state(&self.core, check)).await;
-        let (name, to) = (&self.name, self.find_node_name(to));
+        let name = &self.name;
+        let to = self.find_node_name(to);
         if let Err(problem) = arrived.unwrap_or_else(|_| Err(anyhow!("does not run yet"))) {
             return Err(Status::aborted(format!(
                 "task {name} was moved to {to}, but {problem:#}; to see why, run: wharf describe task {name}"

@@ -80,8 +80,8 @@ impl Transfer {
         }
     }
 
-    /// Copies the last changes, and has the target check and keep its copy for the move with this number. `programs` is the state
-    /// that the source checks.
+    /// Copies the last changes, and has the target check and keep its copy for the move with this number.
+    /// `programs` is the state that the source checks.
     pub(super) async fn finish(
         &mut self,
         programs: CopyMode,
@@ -95,7 +95,8 @@ impl Transfer {
     /// Relays one round, and returns the last reply of the source.
     async fn copy_round(&mut self, round: CopyRound, progress: Progress<'_>) -> Result<VolumeReply> {
         self.source.send(Step::SendUpdates(round)).await?;
-        let (mut copied, mut last_progress) = (0, Instant::now());
+        let mut copied = 0;
+        let mut last_progress = Instant::now();
         loop {
             let mut reply = self.source.receive().await?;
             self.source.note_activity();

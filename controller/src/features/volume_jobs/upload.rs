@@ -1,4 +1,5 @@
-//! Passes the existing data of a project's path from a client to a node. The volume has data there only once all of it has arrived.
+//! Passes the existing data of a project's path from a client to a node. The volume has data there only once
+//! all of it has arrived.
 
 use std::{sync::Arc, time::Duration};
 
@@ -77,7 +78,8 @@ impl Uploader {
     }
 }
 
-/// Fails unless a node sees the directory that a client would upload. `name` is that of any volume of the client's stack.
+/// Fails unless a node sees the directory that a client would upload. `name` is that of any volume of the
+/// client's stack.
 pub(crate) async fn check_directory(
     sessions: &Sessions,
     node: &Node,

@@ -1,23 +1,24 @@
-//! State of the dispatcher: the agents' sessions, the assignments and other messages that they are sent, the reports
-//! that they send, and the detection of nodes that are down.
+//! State of the dispatcher: the agents' sessions, the assignments and other messages that they are sent, the
+//! reports that they send, and the detection of nodes that are down.
 //!
 //! A [`DispatcherState`] exists for one term of this controller as leader. Its caller
 //!
 //! * passes in the agents' messages ([`DispatcherState::open_session`], [`DispatcherState::handle_message`],
 //!   [`DispatcherState::close_session`]) and every applied event ([`DispatcherState::observe`]);
 //! * reads the effects of each call ([`DispatcherState::take_effects`]): it sends the messages
-//!   ([`DispatcherState::take_messages`]) of the sessions that have some, closes the sessions that ended, and proposes
-//!   the commands ([`DispatcherState::take_proposals`]) if there are any;
-//! * reports which proposals were applied ([`DispatcherState::mark_applied`]), and asks for proposals again by
-//!   [`DispatcherState::next_deadline`].
+//!   ([`DispatcherState::take_messages`]) of the sessions that have some, closes the sessions that ended, and
+//!   proposes the commands ([`DispatcherState::take_proposals`]) if there are any;
+//! * reports which proposals were applied ([`DispatcherState::mark_applied`]), and asks for proposals again
+//!   by [`DispatcherState::next_deadline`].
 //!
-//! Times are durations since an arbitrary fixed moment, and never decrease. `state` always includes every observed
-//! event, and may include later events.
+//! Times are durations since an arbitrary fixed moment, and never decrease. `state` always includes every
+//! observed event, and may include later events.
 //!
 //! Sessions and their messages:
-//! * `messages`: opens sessions, and handles the agents' messages; `duplicate_agents`: refuses a second agent of a node
-//! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`: build the
-//!   parts
+//! * `messages`: opens sessions, and handles the agents' messages; `duplicate_agents`: refuses a second agent
+//!   of a node
+//! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`:
+//!   build the parts
 //! * `network_changes`: what all nodes of a network have to be sent
 //! * `reports`: task reports until they are committed
 //! * `proxies`: routes and certificates for the proxies of nodes
@@ -25,9 +26,11 @@
 //! * `pushes`: images that a node pushes for a request
 //!
 //! States of nodes:
-//! * `failure_detector`: finds silent nodes by their `deadlines`; `mass_loss`: what happens if many are silent
+//! * `failure_detector`: finds silent nodes by their `deadlines`; `mass_loss`: what happens if many are
+//!   silent
 //! * `late_nodes`: earlier deadlines for nodes whose machine is unreachable
-//! * `returning_nodes`: when a node that was down becomes ready; `expected_nodes`: the tasks of others that may return
+//! * `returning_nodes`: when a node that was down becomes ready; `expected_nodes`: the tasks of others that
+//!   may return
 //! * `nodes`, `node_updates`: commands that change the state
 //!
 //! Indexes of the state, which follow its `events`:
@@ -173,8 +176,8 @@ pub struct DispatcherState {
     /// Addresses of all controllers.
     controllers: Vec<String>,
     node_count: usize,
-    /// Time until which agents may still be connecting to this new leader: twice the timeout of a node. Until then, each
-    /// new session postpones the detection of silent nodes.
+    /// Time until which agents may still be connecting to this new leader: twice the timeout of a node. Until
+    /// then, each new session postpones the detection of silent nodes.
     connecting_until: Duration,
     /// Nodes whose sessions have messages to send.
     nodes_with_messages: BTreeSet<NodeId>,
@@ -184,9 +187,9 @@ pub struct DispatcherState {
 }
 
 impl DispatcherState {
-    /// Creates a dispatcher without sessions for the Raft term `term`. Every node that is not known to be down gets the
-    /// full timeout to connect. `last_session` is the number of the latest session: 0, or the result of
-    /// [`DispatcherState::end_all_sessions`] of an earlier dispatcher of the same term.
+    /// Creates a dispatcher without sessions for the Raft term `term`. Every node that is not known to be
+    /// down gets the full timeout to connect. `last_session` is the number of the latest session: 0, or the
+    /// result of [`DispatcherState::end_all_sessions`] of an earlier dispatcher of the same term.
     #[must_use]
     pub fn new(term: u64, last_session: u64, timings: Timings, state: &State, now: Duration) -> Self {
         let node_count = state.nodes().count();
@@ -202,8 +205,8 @@ impl DispatcherState {
             if node.awaits_first_session() {
                 failure_detector.expect_first_session(node.id, JOIN_TIMEOUT.max(timeout));
             } else if node.status.state == NodeState::Unknown {
-                // The agent of this node could not reach the previous leader, and pauses between its attempts to find a
-                // leader.
+                // The agent of this node could not reach the previous leader, and pauses between its attempts
+                // to find a leader.
                 failure_detector.mark_alive(node.id, now, timeout * UNREACHABLE_NODE_FACTOR);
             } else {
                 failure_detector.mark_alive(node.id, now, timeout);
@@ -245,7 +248,8 @@ impl DispatcherState {
         self.term
     }
 
-    /// Ends every session because the term has ended, and accepts no more. Returns the number of the latest session.
+    /// Ends every session because the term has ended, and accepts no more. Returns the number of the latest
+    /// session.
     pub fn end_all_sessions(&mut self) -> u64 {
         self.has_ended = true;
         let nodes: Vec<NodeId> = self.sessions.keys().copied().collect();
@@ -285,7 +289,8 @@ impl DispatcherState {
         Ok(session.key)
     }
 
-    /// Returns the messages to send in a session now, in this order. Returns none for a session that has ended.
+    /// Returns the messages to send in a session now, in this order. Returns none for a session that has
+    /// ended.
     #[must_use]
     pub fn take_messages(&mut self, session: SessionKey, state: &State) -> Vec<Message> {
         self.distribute_network_changes();
@@ -299,8 +304,8 @@ impl DispatcherState {
         messages
     }
 
-    /// Returns the first part of [`DispatcherState::take_messages`]: the welcome and the acknowledgements. They cost little,
-    /// and the agent ends its session if they are late.
+    /// Returns the first part of [`DispatcherState::take_messages`]: the welcome and the acknowledgements.
+    /// They cost little, and the agent ends its session if they are late.
     #[must_use]
     pub fn take_answers(&mut self, session: SessionKey, state: &State) -> Vec<Message> {
         self.take_from_session(session, state, Session::take_answers)
@@ -322,7 +327,8 @@ impl DispatcherState {
         state: &State,
         take: fn(&mut Session, &SessionContext<'_>) -> Vec<Message>,
     ) -> Vec<Message> {
-        let (heartbeat, node_timeout) = (self.heartbeat_interval(), self.node_timeout());
+        let heartbeat = self.heartbeat_interval();
+        let node_timeout = self.node_timeout();
         let Some(current) = self.sessions.get_mut(&session.node).filter(|current| current.key == session)
         else {
             return Vec::new();
@@ -344,8 +350,9 @@ impl DispatcherState {
         )
     }
 
-    /// Returns the commands to propose now. There is no further proposal of a kind until the previous one was applied.
-    /// If a proposal fails, this controller has lost leadership, and this dispatcher is not used again.
+    /// Returns the commands to propose now. There is no further proposal of a kind until the previous one was
+    /// applied. If a proposal fails, this controller has lost leadership, and this dispatcher is not used
+    /// again.
     #[must_use]
     pub fn take_proposals(&mut self, state: &State, now: Duration) -> Vec<Proposal> {
         let mut proposals = Vec::new();
@@ -391,13 +398,15 @@ impl DispatcherState {
         }
     }
 
-    /// Returns the latest time at which [`DispatcherState::take_proposals`] has to be called again, even if there are
-    /// no effects before.
+    /// Returns the latest time at which [`DispatcherState::take_proposals`] has to be called again, even if
+    /// there are no effects before.
     #[must_use]
     pub fn next_deadline(&self) -> Duration {
-        // Checks are due regularly, even if no node can be silent: a late check shows that this controller was not running.
+        // Checks are due regularly, even if no node can be silent: a late check shows that this controller
+        // was not running.
         let next_check = self.failure_detector.next_check(self.heartbeat_interval());
-        // While a proposal about nodes is pending, no other one can be made, so the other deadlines do not matter.
+        // While a proposal about nodes is pending, no other one can be made, so the other deadlines do not
+        // matter.
         if self.node_updates.is_pending() {
             return next_check;
         }
@@ -429,7 +438,8 @@ impl DispatcherState {
         self.timings.node_timeout(self.node_count)
     }
 
-    /// Changes the outbox of a node's session, if the node has one, and marks the session as having messages to send.
+    /// Changes the outbox of a node's session, if the node has one, and marks the session as having messages
+    /// to send.
     fn update_outbox(&mut self, node: NodeId, change: impl FnOnce(&mut Outbox)) {
         if let Some(session) = self.sessions.get_mut(&node) {
             change(&mut session.outbox);
@@ -452,8 +462,8 @@ impl DispatcherState {
         }
     }
 
-    /// Removes a node's session. Tasks that have to stop still wait for the node until it is down, because it forwards
-    /// connections without an agent, too.
+    /// Removes a node's session. Tasks that have to stop still wait for the node until it is down, because it
+    /// forwards connections without an agent, too.
     fn remove_session(&mut self, node: NodeId) -> Option<Session> {
         self.nodes_with_messages.remove(&node);
         self.sessions.remove(&node)

@@ -37,8 +37,9 @@ pub enum GroupChange {
 }
 
 /// Returns the next change that brings the Raft group closer to the table of controllers, if one is possible
-/// now. Members that have to leave come first, then changed votes, then new members. If this leader has to leave or to stop
-/// voting, [`RaftCore`](crate::raft::RaftCore) transfers leadership instead, and the next leader makes the change.
+/// now. Members that have to leave come first, then changed votes, then new members. If this leader has to
+/// leave or to stop voting, [`RaftCore`](crate::raft::RaftCore) transfers leadership instead, and the next
+/// leader makes the change.
 #[must_use]
 pub fn next_change(state: &State, status: &RaftStatus) -> Option<GroupChange> {
     // Raft allows one change at a time. While there are outgoing voters, it is still finishing a joint
@@ -107,8 +108,8 @@ pub fn is_reachable(status: &RaftStatus, id: u64) -> bool {
     id == status.id || status.peers.get(&id).is_some_and(|peer| peer.active)
 }
 
-/// Returns whether the reachable voters would still be a majority without `leaving`. Counts only voters for which
-/// `remains` returns true, because others may be about to leave too.
+/// Returns whether the reachable voters would still be a majority without `leaving`. Counts only voters for
+/// which `remains` returns true, because others may be about to leave too.
 fn keeps_majority(status: &RaftStatus, leaving: u64, remains: impl Fn(u64) -> bool) -> bool {
     // Removing a learner changes no majority.
     if !status.voters.contains(&leaving) {
@@ -302,7 +303,8 @@ mod tests {
         // Each peer is a tuple of id, level, and whether it is connected.
         let peers = |levels: &[(u64, u8, bool)]| -> BTreeMap<u64, PeerInfo> {
             let peer = |(id, level, connected): &(u64, u8, bool)| {
-                let (address, version) = (String::new(), String::new());
+                let address = String::new();
+                let version = String::new();
                 (*id, PeerInfo { address, version, level: Level(*level), connected: *connected })
             };
             levels.iter().map(peer).collect()

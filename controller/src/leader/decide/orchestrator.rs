@@ -1,5 +1,5 @@
-//! Decisions of the orchestrators, which create, replace and stop tasks. Only services that an event concerned, and
-//! those whose next deadline has passed, are checked.
+//! Decisions of the orchestrators, which create, replace and stop tasks. Only services that an event
+//! concerned, and those whose next deadline has passed, are checked.
 
 use wharf_cluster::{
     command::Command,
@@ -39,14 +39,15 @@ impl Orchestrator {
         self.queue.is_due(now)
     }
 
-    /// Returns when the next decision is due if no event comes before. `None` if only an event can make one due.
+    /// Returns when the next decision is due if no event comes before. `None` if only an event can make one
+    /// due.
     #[must_use]
     pub fn next_wake(&self) -> Option<Timestamp> {
         self.queue.next_wake()
     }
 
-    /// Returns the commands to propose, in this order. Call this again only after all of them were applied or rejected:
-    /// the next decision does not take pending commands into account.
+    /// Returns the commands to propose, in this order. Call this again only after all of them were applied or
+    /// rejected: the next decision does not take pending commands into account.
     #[must_use]
     pub fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
         let scope = self.queue.take_scope(state, now);

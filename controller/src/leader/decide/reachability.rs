@@ -1,18 +1,18 @@
 //! Compares how many agents can reach each controller, and moves leadership to one that more agents reach.
 //!
 //! Controllers never connect to agents. Agents that cannot reach the leader connect to the other controllers
-//! again and again. The other controllers redirect these agents to the leader, and report them to it. An agent
-//! that has a session with the leader connects to no other controller. So the leader compares the number of its
-//! sessions with the number of agents that try each other controller. Every transfer gains more agents than it
-//! can lose, so leadership does not move back and forth. Times are durations since a fixed moment, which the
-//! caller chooses.
+//! again and again. The other controllers redirect these agents to the leader, and report them to it. An
+//! agent that has a session with the leader connects to no other controller. So the leader compares the
+//! number of its sessions with the number of agents that try each other controller. Every transfer gains more
+//! agents than it can lose, so leadership does not move back and forth. Times are durations since a fixed
+//! moment, which the caller chooses.
 
 use std::time::Duration;
 
 use crate::peers::status::AGENT_RETRY_INTERVAL;
 
-/// Time for which more agents must have reached another controller. Longer than connection attempts are remembered, so
-/// that agents that reach no controller any more do not count.
+/// Time for which more agents must have reached another controller. Longer than connection attempts are
+/// remembered, so that agents that reach no controller any more do not count.
 const MIN_DURATION: Duration = AGENT_RETRY_INTERVAL.saturating_add(Duration::from_secs(1));
 /// Shortest time between two transfers of leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,16 +27,16 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    /// Creates the comparison of a controller that becomes the leader at `now`. `node_timeout` is the time after which
-    /// a silent node is down.
+    /// Creates the comparison of a controller that becomes the leader at `now`. `node_timeout` is the time
+    /// after which a silent node is down.
     #[must_use]
     pub fn new(now: Duration, node_timeout: Duration) -> Self {
         Reachability { not_before: now + 2 * node_timeout, better_since: None }
     }
 
-    /// Returns the controller that should lead instead of this one, if there is one. `agents_here` is the number of
-    /// agents that respond to this controller, and `agents_elsewhere` the number of other agents that try each other
-    /// controller, with the id of that controller. Call this about once a second.
+    /// Returns the controller that should lead instead of this one, if there is one. `agents_here` is the
+    /// number of agents that respond to this controller, and `agents_elsewhere` the number of other agents
+    /// that try each other controller, with the id of that controller. Call this about once a second.
     pub fn find_better_leader(
         &mut self,
         now: Duration,
@@ -53,7 +53,8 @@ impl Reachability {
         if now < *self.better_since.get_or_insert(now) + MIN_DURATION {
             return None;
         }
-        (self.not_before, self.better_since) = (now + TRANSFER_INTERVAL, None);
+        self.not_before = now + TRANSFER_INTERVAL;
+        self.better_since = None;
         Some(*better)
     }
 }
@@ -76,8 +77,8 @@ mod tests {
 
     #[test]
     fn leadership_moves_to_the_controller_that_more_agents_reach() {
-        // A new leader compares nothing for 10 s (twice the node timeout). Then more agents must reach the other
-        // controller for 21 s (`MIN_DURATION`).
+        // A new leader compares nothing for 10 s (twice the node timeout). Then more agents must reach the
+        // other controller for 21 s (`MIN_DURATION`).
         assert_eq!(first_transfer(0, &[(2, 1)]), Some((second(31), 2)));
         assert_eq!(first_transfer(3, &[(2, 4), (3, 7)]), Some((second(31), 3)));
         assert_eq!(first_transfer(0, &[(2, 5), (3, 5)]), Some((second(31), 2)));

@@ -1,5 +1,5 @@
-//! Decisions of the scheduler, which selects nodes for tasks. They are due whenever a task needs a node or the
-//! available resources have changed.
+//! Decisions of the scheduler, which selects nodes for tasks. They are due whenever a task needs a node or
+//! the available resources have changed.
 
 use wharf_cluster::{
     command::Command, event::Event, orchestrator::ReconcileQueue, scheduler::schedule, state::State,
@@ -35,12 +35,14 @@ impl Scheduler {
         self.queue.needs_scheduling()
     }
 
-    /// Returns the commands to propose, in this order. Call this again only after all of them were applied or rejected.
+    /// Returns the commands to propose, in this order. Call this again only after all of them were applied or
+    /// rejected.
     #[must_use]
     pub fn decide(&mut self, state: &State) -> Vec<Command> {
         let decisions = schedule(state);
-        // Decide again, because a placement may be rejected when it is applied, and because more tasks may be pending
-        // than fit into one batch. Otherwise empty the queue: the scheduler only uses it to know whether it is due.
+        // Decide again, because a placement may be rejected when it is applied, and because more tasks may be
+        // pending than fit into one batch. Otherwise empty the queue: the scheduler only uses it to know
+        // whether it is due.
         let must_repeat = decisions.is_incomplete || !decisions.placed.is_empty();
         self.queue =
             if must_repeat { ReconcileQueue::with_all_services() } else { ReconcileQueue::default() };

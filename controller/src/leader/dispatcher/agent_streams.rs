@@ -1,5 +1,5 @@
-//! Streams that agents open when the controller requests them. The request is sent in the agent's session, because
-//! controllers never connect to agents.
+//! Streams that agents open when the controller requests them. The request is sent in the agent's session,
+//! because controllers never connect to agents.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Proposes the commands of the dispatcher, which is the part of the leader that exchanges messages with the agents, and
-//! reports to it when they are applied.
+//! Proposes the commands of the dispatcher, which is the part of the leader that exchanges messages with the
+//! agents, and reports to it when they are applied.
 
 use std::sync::Arc;
 

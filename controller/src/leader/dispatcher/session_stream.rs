@@ -1,5 +1,5 @@
-//! Serves the stream of a session, in both directions: a node's agent reports to the leader, and receives the tasks, secrets
-//! and settings for its node.
+//! Serves the stream of a session, in both directions: a node's agent reports to the leader, and receives the
+//! tasks, secrets and settings for its node.
 
 use std::{pin::pin, time::Duration};
 
@@ -29,7 +29,8 @@ pub(super) type Outgoing = mpsc::Sender<Result<ControllerMessage, Status>>;
 
 /// Interval at which an agent whose reports have to wait is marked as alive.
 const ALIVE_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between attempts to open a session while it is unclear whether another agent of the same node responds.
+/// Interval between attempts to open a session while it is unclear whether another agent of the same node
+/// responds.
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Largest number of messages that `DispatcherState::take_answers` returns.
 const MAX_ANSWERS: usize = 4;
@@ -38,8 +39,8 @@ impl Sessions {
     /// Serves a session until the agent or this controller ends it.
     ///
     /// # Errors
-    /// Returns the status that ends the agent's stream. It is `Ok` when the agent has disconnected, or has to connect
-    /// to another controller.
+    /// Returns the status that ends the agent's stream. It is `Ok` when the agent has disconnected, or has to
+    /// connect to another controller.
     pub async fn serve_session(
         &self,
         node: NodeId,
@@ -63,8 +64,9 @@ impl Sessions {
         };
         let (key, session) = match opened {
             Ok(opened) => opened,
-            // "This node was removed" is only sent if the latest state confirms it. This controller may have been replaced
-            // as the leader without noticing. Without the latest state, the agent has to try another controller.
+            // "This node was removed" is only sent if the latest state confirms it. This controller may have
+            // been replaced as the leader without noticing. Without the latest state, the agent has to try
+            // another controller.
             Err(refusal) if refusal.needs_confirmation() => {
                 let confirmed = self.core.read_latest().await.ok();
                 let refusal = refusal.confirm(confirmed.as_ref().map(|view| &*view.state));
@@ -126,8 +128,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Backpressure: waits until the queue takes more reports. The agent counts as alive meanwhile, because it is this controller
-    /// that is slow.
+    /// Backpressure: waits until the queue takes more reports. The agent counts as alive meanwhile, because
+    /// it is this controller that is slow.
     async fn wait_for_capacity(&self, key: SessionKey) {
         loop {
             // Enabled before the check, so that no notification in between is missed.
@@ -181,8 +183,9 @@ impl Sessions {
         self.send(answers, outgoing).await.map(|()| has_others)
     }
 
-    /// Waits until the session may build its messages, and answers the agent meanwhile. One change can concern thousands of
-    /// sessions. If all of them were ready to run, Raft's messages would wait for longer than an election takes.
+    /// Waits until the session may build its messages, and answers the agent meanwhile. One change can
+    /// concern thousands of sessions. If all of them were ready to run, Raft's messages would wait for longer
+    /// than an election takes.
     async fn wait_for_permit(
         &self,
         key: SessionKey,
@@ -219,9 +222,9 @@ impl Sessions {
 }
 
 impl Sessions {
-    /// Decrypts the secrets in a message to an agent. Registry logins that cannot be decrypted are left out of the message.
-    /// Returns `None` if a secret file cannot be decrypted. The agent gets both once this controller has the key, because
-    /// everything is sent again then.
+    /// Decrypts the secrets in a message to an agent. Registry logins that cannot be decrypted are left out
+    /// of the message. Returns `None` if a secret file cannot be decrypted. The agent gets both once this
+    /// controller has the key, because everything is sent again then.
     fn decrypt(&self, mut message: OutgoingMessage) -> Option<OutgoingMessage> {
         if let OutgoingMessage::Registries(Registries { logins, .. })
         | OutgoingMessage::OpenStream(OpenStream { logins, .. }) = &mut message

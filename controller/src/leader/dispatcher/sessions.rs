@@ -1,4 +1,5 @@
-//! Agents' sessions during one term: the dispatcher's state behind a lock, and the tasks to notify when it changes.
+//! Agents' sessions during one term: the dispatcher's state behind a lock, and the tasks to notify when it
+//! changes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -82,8 +83,8 @@ impl SessionSignals {
 }
 
 impl Sessions {
-    /// Creates the sessions of a term, without any session yet. `last_session` is the number of the latest earlier
-    /// session.
+    /// Creates the sessions of a term, without any session yet. `last_session` is the number of the latest
+    /// earlier session.
     pub(super) fn new(core: Arc<Core>, features: Features, term: u64, last_session: u64) -> Arc<Self> {
         let state = core.published.state();
         let dispatcher = offload::run_in_place(&state, || {
@@ -133,9 +134,10 @@ impl Sessions {
         self.with_dispatcher(|dispatcher, _, now| dispatcher.is_responding(node, now))
     }
 
-    /// Returns the number of agents that respond here. `redirected_agents` are those that tried other controllers. Also
-    /// returns for each of these controllers the number of its agents that do not respond here. The leader compares these
-    /// numbers, to transfer its leadership to a controller that more agents can reach.
+    /// Returns the number of agents that respond here. `redirected_agents` are those that tried other
+    /// controllers. Also returns for each of these controllers the number of its agents that do not respond
+    /// here. The leader compares these numbers, to transfer its leadership to a controller that more agents
+    /// can reach.
     pub(in crate::leader) fn compare_reachability(
         &self,
         redirected_agents: &BTreeMap<u64, Vec<NodeId>>,
@@ -197,8 +199,8 @@ impl Sessions {
         self.session(key)?.connection.read_state()
     }
 
-    /// Adds the signals of a session that was just opened. Must be called before the dispatcher's state changes again,
-    /// because the session would miss the notification of that change.
+    /// Adds the signals of a session that was just opened. Must be called before the dispatcher's state
+    /// changes again, because the session would miss the notification of that change.
     pub(super) fn add_session(&self, key: SessionKey, connection: TcpMonitor) -> Arc<SessionSignals> {
         let session = Arc::new(SessionSignals { connection, ..SessionSignals::default() });
         self.signals.lock().insert(key, session.clone());

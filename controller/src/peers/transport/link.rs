@@ -105,14 +105,15 @@ async fn send_queued_messages(peers: Arc<Peers>, to: u64, mut queue: mpsc::Recei
         }
         peers.report_unreachable_to_raft(to).await;
         tokio::time::sleep(delays.next().unwrap_or(MAX_RETRY_DELAY)).await;
-        // Drop the messages that were queued during the delay, because they are outdated. Raft repeats what is
-        // needed when it is notified of the loss.
+        // Drop the messages that were queued during the delay, because they are outdated. Raft repeats what
+        // is needed when it is notified of the loss.
         while queue.try_recv().is_ok() {}
         peers.report_unreachable_to_raft(to).await;
     }
 }
 
-/// Waits until a peer has another address. A stream to the previous one may never fail: another controller can have it now.
+/// Waits until a peer has another address. A stream to the previous one may never fail: another controller
+/// can have it now.
 async fn wait_for_other_address(peers: &Peers, to: u64, address: &str) {
     while peers.address(to).is_none_or(|current| current == address) {
         tokio::time::sleep(MAX_RETRY_DELAY).await;

@@ -1,5 +1,5 @@
-//! Tracks the other controllers: the address, version and feature level that each of them sends when it opens a stream,
-//! and the gRPC channels to them.
+//! Tracks the other controllers: the address, version and feature level that each of them sends when it opens
+//! a stream, and the gRPC channels to them.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -123,8 +123,9 @@ impl Peers {
         }
     }
 
-    /// Informs the replica if a peer whose stream has ended is its leader, and accepts no connections. The streams of a running
-    /// leader can end too, and at all followers together: when its certificate expires, or the authority changes.
+    /// Informs the replica if a peer whose stream has ended is its leader, and accepts no connections. The
+    /// streams of a running leader can end too, and at all followers together: when its certificate expires,
+    /// or the authority changes.
     async fn report_lost_leader(&self, peer: u64) {
         let raft = self.raft.get().filter(|raft| raft.status().borrow().leader == Some(peer));
         if let (Some(raft), Some(address)) = (raft, self.address(peer))
@@ -183,8 +184,8 @@ impl Peers {
         self.info_changed.notify_one();
     }
 
-    /// Marks the address that a peer has sent as stale, if it is the one that has failed. The address in the replicated table is used instead. If
-    /// the table has none, the peer's own address stays in use.
+    /// Marks the address that a peer has sent as stale, if it is the one that has failed. The address in the
+    /// replicated table is used instead. If the table has none, the peer's own address stays in use.
     pub(super) fn mark_address_stale(&self, id: u64, failed: &str) {
         if self.published.state().controller(ControllerId(id)).is_some()
             && let Some(record) = self.records.lock().get_mut(&id)
@@ -211,7 +212,8 @@ impl Peers {
     /// is dropped. Returns `None` if the address or the version is missing or too long.
     pub(crate) fn register_stream(self: &Arc<Self>, id: u64, metadata: &MetadataMap) -> Option<StreamGuard> {
         let value = |key| metadata.get(key)?.to_str().ok().filter(|value| value.len() <= MAX_METADATA_BYTES);
-        let (address, version) = (value(ADDRESS)?.to_owned(), value(VERSION)?.to_owned());
+        let address = value(ADDRESS)?.to_owned();
+        let version = value(VERSION)?.to_owned();
         // Versions that have no feature levels yet do not send this value.
         let level = value(LEVEL).and_then(|level| level.parse().ok()).map_or(Level::FIRST, Level);
         let reported_info = PeerInfo { address, version, level, connected: true };
@@ -249,8 +251,8 @@ impl Peers {
     /// When the controller was removed.
     pub(crate) fn reject_removed(&self, id: ControllerId) -> Result<(), Status> {
         let state = self.published.state();
-        // If this controller has just joined, it has no state yet, and cannot know who was removed. An id that the state has
-        // not assigned belongs to a controller that is joining now.
+        // If this controller has just joined, it has no state yet, and cannot know who was removed. An id
+        // that the state has not assigned belongs to a controller that is joining now.
         let has_controllers = state.controllers().next().is_some();
         if !has_controllers || state.controller(id).is_some() || !state.has_assigned_id(id.0) {
             return Ok(());
@@ -322,7 +324,8 @@ impl Drop for StreamGuard {
             return;
         };
         record.info.connected = false;
-        let (peers, peer) = (self.peers.clone(), self.id);
+        let peers = self.peers.clone();
+        let peer = self.id;
         self.peers.runtime.spawn(async move { peers.report_lost_leader(peer).await });
     }
 }

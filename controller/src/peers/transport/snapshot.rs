@@ -18,7 +18,8 @@ const CHUNK_QUEUE: usize = 2;
 /// Sends a snapshot in the background. On failure it is dropped, which reports the failure to Raft.
 pub(super) fn spawn_transfer(peers: Arc<Peers>, snapshot: OutgoingSnapshot) {
     peers.runtime().clone().spawn(async move {
-        let (controller, bytes) = (ControllerId(snapshot.to()), snapshot.total_bytes());
+        let controller = ControllerId(snapshot.to());
+        let bytes = snapshot.total_bytes();
         match transfer(&peers, snapshot).await {
             Ok(()) => tracing::info!(%controller, bytes, "sent a snapshot"),
             Err(error) => tracing::warn!(%controller, %error, "cannot send a snapshot"),

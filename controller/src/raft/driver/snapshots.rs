@@ -61,7 +61,8 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
     }
 }
 
-/// Source of a snapshot that is being sent. Reports corrupt chunks to the replica, which then creates a new snapshot.
+/// Source of a snapshot that is being sent. Reports corrupt chunks to the replica, which then creates a new
+/// snapshot.
 struct CheckedSource<S: StateMachine> {
     source: Box<dyn SnapshotSource>,
     snapshot_id: u64,

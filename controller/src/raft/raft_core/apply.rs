@@ -63,7 +63,8 @@ impl<T> ApplyQueue<T> {
         for entry in committed {
             // After an entry that was not kept in memory, none is kept until the log was read up to there.
             // Otherwise they would be applied out of order.
-            let (index, has_no_gap) = (entry.index, self.last_loaded == self.last_committed);
+            let index = entry.index;
+            let has_no_gap = self.last_loaded == self.last_committed;
             if has_no_gap && self.bytes < self.limit {
                 self.push(entry);
             }
@@ -142,8 +143,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             let index = entry.index;
             let changes_members = entry.entry_type != EntryType::EntryNormal as i32;
             if changes_members && index > self.pending_writes.durable_commit() {
-                // Continue when the commit index is durable. Otherwise a restart could bring back an older set of
-                // members, which could elect a second leader.
+                // Continue when the commit index is durable. Otherwise a restart could bring back an older
+                // set of members, which could elect a second leader.
                 if index > self.pending_writes.requested_commit() {
                     // No pending write contains this commit index, so write it alone.
                     let batch = self.raw.store().batch();
@@ -179,12 +180,13 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), CoreError> {
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
+        let term = entry.term;
         let waiter = self.proposals.take(index, term);
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
-                // raft-rs replaces a membership change with an empty entry if another change is in progress. The state stays
-                // the same, so this reply need not wait until it is published.
+                // raft-rs replaces a membership change with an empty entry if another change is in progress.
+                // The state stays the same, so this reply need not wait until it is published.
                 if let Some(Waiter::Change(reply)) = waiter {
                     reply(Err(ChangeError::InProgress));
                 }

@@ -34,8 +34,8 @@ impl DiskSpaceState {
 }
 
 impl<S: StateMachine, D: Store> RaftCore<S, D> {
-    /// Sets the current disk space, or `None` if it is unknown. While it is low, new commands are rejected, and a
-    /// leader transfers leadership to a voter that may have more space. Raft's own writes continue.
+    /// Sets the current disk space, or `None` if it is unknown. While it is low, new commands are rejected,
+    /// and a leader transfers leadership to a voter that may have more space. Raft's own writes continue.
     pub fn set_disk_space(&mut self, space: Option<DiskSpace>) {
         let low = space.filter(DiskSpace::is_low);
         match (low, self.disk_space.low) {

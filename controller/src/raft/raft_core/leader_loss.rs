@@ -1,7 +1,8 @@
 //! Shortens the time without a leader.
 //!
-//! An election starts early when the connection from the leader has ended. The kernel closes the connections of a process
-//! that has ended, but not those of a slow one. So this causes no elections on a busy machine, as a shorter timeout would.
+//! An election starts early when the connection from the leader has ended. The kernel closes the connections
+//! of a process that has ended, but not those of a slow one. So this causes no elections on a busy machine,
+//! as a shorter timeout would.
 
 use ::raft::{INVALID_ID, StateRole, eraftpb::Message};
 
@@ -15,8 +16,8 @@ const TICKS_PER_CANDIDATE: usize = 2;
 impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// Reports that the connection on which a peer sent its messages has ended.
     ///
-    /// A leader that still runs is not disturbed: its next message undoes this, and the voters that still hear it ignore the
-    /// candidate.
+    /// A leader that still runs is not disturbed: its next message undoes this, and the voters that still
+    /// hear it ignore the candidate.
     pub fn report_disconnected(&mut self, peer: u64) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Follower || raft.leader_id != peer {
@@ -31,8 +32,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         raft.election_elapsed = raft.election_elapsed.max(elapsed);
     }
 
-    /// Leaves an election to a replica with a lower id that asks for pre-votes at the same time. With long round trips, most
-    /// elections would otherwise have two candidates that vote for themselves.
+    /// Leaves an election to a replica with a lower id that asks for pre-votes at the same time. With long
+    /// round trips, most elections would otherwise have two candidates that vote for themselves.
     pub(super) fn withdraw_for_rival(&mut self, request: &Message) {
         let raft = &mut self.raw.raft;
         let is_rival = raft.state == StateRole::PreCandidate && request.term == raft.term + 1;

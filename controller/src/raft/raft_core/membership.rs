@@ -90,7 +90,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             return Err(ChangeError::InProgress);
         }
         let id = request.id();
-        let (voter, learner) = (self.members.voters.contains(&id), self.members.learners.contains(&id));
+        let voter = self.members.voters.contains(&id);
+        let learner = self.members.learners.contains(&id);
         let reject = |reason: String| Err(ChangeError::Refused(reason));
         match request {
             _ if id == 0 => reject("controller ids start at 1".to_owned()),

@@ -57,8 +57,8 @@ impl PendingWrites {
         self.queue.back_mut()
     }
 
-    /// Removes the oldest write, if its number is at most `id`. The caller repeats this until it returns `None`, because the
-    /// disk confirms all writes up to `id` at once.
+    /// Removes the oldest write, if its number is at most `id`. The caller repeats this until it returns
+    /// `None`, because the disk confirms all writes up to `id` at once.
     pub(super) fn finish(&mut self, id: u64) -> Option<PendingWrite> {
         if self.queue.front()?.id > id {
             return None;

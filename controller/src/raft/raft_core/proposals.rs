@@ -36,8 +36,8 @@ struct PendingProposal<T> {
     waiter: Waiter<T>,
 }
 
-/// Pending proposals, ordered by index. A proposal fails with `Superseded` if its entry will certainly never be applied,
-/// and with `Unknown` if it may still be applied.
+/// Pending proposals, ordered by index. A proposal fails with `Superseded` if its entry will certainly never
+/// be applied, and with `Unknown` if it may still be applied.
 pub(super) struct Proposals<T> {
     waiting: VecDeque<PendingProposal<T>>,
     has_deadlines: bool,
@@ -131,7 +131,8 @@ mod tests {
     /// their owner may become leader. Only for entry 5 is the outcome certain, once it is applied.
     #[test]
     fn a_proposal_removed_from_this_log_has_an_unknown_outcome() {
-        let (errors, mut proposals) = (RecordedErrors::default(), Proposals::default());
+        let errors = RecordedErrors::default();
+        let mut proposals = Proposals::default();
         for index in 5..=7 {
             proposals.register(index, 2, waiter(&errors, index));
         }

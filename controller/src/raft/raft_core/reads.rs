@@ -1,7 +1,7 @@
 //! Executes linearizable reads. Reads that arrive during a round of ReadIndex messages share the next round.
 //!
-//! A round is never given up, because its response may only be far away. A later round starts beside it, and the response to
-//! any round also confirms the reads of all earlier ones.
+//! A round is never given up, because its response may only be far away. A later round starts beside it, and
+//! the response to any round also confirms the reads of all earlier ones.
 
 use std::collections::VecDeque;
 
@@ -55,8 +55,8 @@ impl Reads {
         Self { id, incarnation, timeout_ticks: 4 * election_ticks, ..Self::default() }
     }
 
-    /// Adds a read. It succeeds with a log index when the state machine has applied all writes that were committed before
-    /// the read.
+    /// Adds a read. It succeeds with a log index when the state machine has applied all writes that were
+    /// committed before the read.
     pub(super) fn request(&mut self, now: u64, reply: Reply<Result<u64, ReadError>>) {
         let in_rounds: usize = self.rounds.iter().map(|round| round.readers.len()).sum();
         if self.waiting.len() + in_rounds >= MAX_WAITING {
@@ -96,7 +96,8 @@ impl Reads {
     /// Returns whether a round should start now.
     fn needs_round(&self, leader: u64) -> bool {
         let Some(latest) = self.rounds.back() else { return !self.waiting.is_empty() };
-        // Messages can be lost, so a round is repeated after a quarter of the election timeout, and at least two ticks.
+        // Messages can be lost, so a round is repeated after a quarter of the election timeout, and at least
+        // two ticks.
         let retry_ticks = (self.timeout_ticks / 16).max(2);
         // New reads wait for the end of a short round, so that many of them share the next one.
         let ticks = if self.waiting.is_empty() { retry_ticks } else { 1 };

@@ -51,8 +51,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     fn process_ready(&mut self, mut ready: Ready) {
         if let Some(state) = ready.ss() {
             if state.raft_state != StateRole::Leader {
-                // Pending proposals wait for their result until this deadline. Within four election timeouts, a new
-                // leader has usually committed the entries.
+                // Pending proposals wait for their result until this deadline. Within four election timeouts,
+                // a new leader has usually committed the entries.
                 self.proposals.set_deadlines(self.now + 4 * self.config.election_ticks as u64);
             }
             self.transfer.handle_leader_change(state.leader_id);
@@ -62,7 +62,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         let ready_number = ready.number();
         let committed = ready.take_committed_entries();
-        let (mut immediate, deferred) = (ready.take_messages(), ready.take_persisted_messages());
+        let mut immediate = ready.take_messages();
+        let deferred = ready.take_persisted_messages();
         immediate.extend(self.create_sign_of_life(&deferred));
         let write = self.stage_changes(&mut ready);
         self.raw.advance_append_async(ready);
@@ -89,8 +90,9 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         self.apply_queue.extend(committed);
     }
 
-    /// Returns a sign of life if the response to a heartbeat waits for a slow disk. Without one, a healthy leader would step
-    /// down. It is a copy of the response with `reject` set, and confirms neither an entry nor a read.
+    /// Returns a sign of life if the response to a heartbeat waits for a slow disk. Without one, a healthy
+    /// leader would step down. It is a copy of the response with `reject` set, and confirms neither an entry
+    /// nor a read.
     fn create_sign_of_life(&self, deferred: &[Message]) -> Option<Message> {
         let waited = self.now - self.pending_writes.find_oldest_tick()?;
         let is_slow =
@@ -106,7 +108,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// Updates the log in memory and returns the changes to write, if there are any.
     fn stage_changes(&mut self, ready: &mut Ready) -> Option<(PendingWrite, Batch)> {
         let must_write = ready.must_sync();
-        let (entries, snapshot) = (ready.take_entries(), ready.snapshot().clone());
+        let entries = ready.take_entries();
+        let snapshot = ready.snapshot().clone();
         let mut write = PendingWrite::default();
         if let Some(state) = ready.hs() {
             let view = self.raw.mut_store();

@@ -98,11 +98,12 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         if self.raw.store().take_snapshot_wanted() {
             self.snapshots.is_requested = true;
         }
-        let (snapshots, policy) = (&self.snapshots, &self.config.snapshot);
+        let snapshots = &self.snapshots;
+        let policy = &self.config.snapshot;
         let has_many_changes =
             snapshots.entries_since >= policy.entries || snapshots.bytes_since >= policy.bytes;
-        // A large snapshot is replaced only after changes of at least half its size. That size says too little about a
-        // state of many similar objects, because they compress well.
+        // A large snapshot is replaced only after changes of at least half its size. That size says too
+        // little about a state of many similar objects, because they compress well.
         let is_worth_it = snapshots.bytes_since.saturating_mul(2) >= snapshots.bytes
             && snapshots.bytes_since >= self.machine.estimate_snapshot_cost();
         let is_due = snapshots.is_requested || (has_many_changes && is_worth_it);
@@ -151,8 +152,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         self.snapshots.bytes = record.bytes;
         let policy = &self.config.snapshot;
-        // Some entries before the snapshot are kept, so that a slightly slow follower needs no snapshot. This is the
-        // number of entries that fit into `tail_bytes`.
+        // Some entries before the snapshot are kept, so that a slightly slow follower needs no snapshot. This
+        // is the number of entries that fit into `tail_bytes`.
         let fitting_entries = policy.tail_bytes.checked_div(self.snapshots.entry_bytes).unwrap_or(u64::MAX);
         let keep_from = (record.index + 1).saturating_sub(fitting_entries.min(policy.tail_entries));
         let compact = self.raw.mut_store().compact(record.clone(), keep_from);

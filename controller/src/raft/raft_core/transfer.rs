@@ -39,8 +39,8 @@ impl Transfer {
 }
 
 impl<S: StateMachine, D: Store> RaftCore<S, D> {
-    /// Repeats the request to start an election (`MsgTimeoutNow`). The successor ignores it until it knows that it is a
-    /// voter.
+    /// Repeats the request to start an election (`MsgTimeoutNow`). The successor ignores it until it knows
+    /// that it is a voter.
     pub(super) fn repeat_election_request(&mut self) {
         let raft = &mut self.raw.raft;
         let Some(to) = raft.lead_transferee.filter(|to| self.transfer.successor() == Some(*to)) else {

@@ -130,8 +130,11 @@ pub(super) fn encode_snapshot(record: &SnapshotRecord) -> Vec<u8> {
 pub(super) fn decode_snapshot(payload: &[u8]) -> Result<SnapshotRecord, StoreError> {
     let mut reader = Reader(payload);
     let mut read = || {
-        let (snapshot_id, index, term) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        let (chunks, bytes) = (u32::try_from(reader.u64()?).ok()?, reader.u64()?);
+        let snapshot_id = reader.u64()?;
+        let index = reader.u64()?;
+        let term = reader.u64()?;
+        let chunks = u32::try_from(reader.u64()?).ok()?;
+        let bytes = reader.u64()?;
         let conf_state = ConfState::decode(reader.0).ok()?;
         Some(SnapshotRecord { snapshot_id, index, term, conf_state, chunks, bytes })
     };

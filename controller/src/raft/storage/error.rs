@@ -81,7 +81,8 @@ impl StoreError {
         }
     }
 
-    /// Adds the file name to an error. Replaces errors of the database with the variant that names their cause.
+    /// Adds the file name to an error. Replaces errors of the database with the variant that names their
+    /// cause.
     pub(super) fn in_file(self, path: &Path) -> Self {
         match self {
             Self::Corrupted(what) => Self::Corrupted(format!("{}: {what}", path.display())),
@@ -119,7 +120,8 @@ mod tests {
         let path = Path::new("/data/raft.redb");
         let error = |number| StoreError::disk(path, io::Error::from_raw_os_error(number));
         // ENOSPC and EIO.
-        let (full, failing) = (error(28), error(5));
+        let full = error(28);
+        let failing = error(5);
         assert!(matches!(full, StoreError::Full { .. }) && full.is_disk_error());
         assert!(full.to_string().contains("/data/raft.redb; free some"), "{full}");
         assert!(matches!(failing, StoreError::Disk { .. }) && failing.is_disk_error());

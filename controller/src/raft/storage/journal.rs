@@ -1,9 +1,9 @@
 //! Journal at the start of the log file, which makes small changes durable before the database has them.
 //!
-//! To commit one small entry, the `redb` database writes nine separate pages, which takes longer than one write.
-//! The journal appends a single record. When a record no longer fits, one transaction stores all of them and the
-//! number of the next epoch in the database. Records of older epochs are ignored, so they need not be erased.
-//! When the log is opened, the database also stores the records of the current epoch.
+//! To commit one small entry, the `redb` database writes nine separate pages, which takes longer than one
+//! write. The journal appends a single record. When a record no longer fits, one transaction stores all of
+//! them and the number of the next epoch in the database. Records of older epochs are ignored, so they need
+//! not be erased. When the log is opened, the database also stores the records of the current epoch.
 //!
 //! An incomplete record was torn by a crash and never acknowledged. But if a complete record of the same
 //! epoch follows, the incomplete one was complete earlier, and the disk has corrupted it.
@@ -54,7 +54,9 @@ pub(super) fn read(file: &SharedFile, epoch: u64) -> Result<Vec<Batch>, StoreErr
     let mut area = vec![0; usize::try_from(JOURNAL_BYTES - FIRST_RECORD_OFFSET).unwrap_or_default()];
     file.read(FIRST_RECORD_OFFSET, &mut area)
         .map_err(|error| StoreError::Database(Box::new(error.into())))?;
-    let (mut batches, mut at, mut sequence) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut at = 0;
+    let mut sequence = 0;
     while let Some(record) = Record::read_at(&area, at, epoch).filter(|record| record.sequence == sequence) {
         let damaged = || StoreError::Corrupted(format!("record {sequence} of the journal cannot be decoded"));
         batches.extend(decode(record.payload).ok_or_else(damaged)?);
@@ -69,8 +71,9 @@ pub(super) fn read(file: &SharedFile, epoch: u64) -> Result<Vec<Batch>, StoreErr
     Ok(batches)
 }
 
-/// Returns the ranges of the area after `start` in which records can begin. The parts that were never written contain only
-/// zeros, and are usually most of the journal. A record does not begin with zeros, because its length is not 0.
+/// Returns the ranges of the area after `start` in which records can begin. The parts that were never written
+/// contain only zeros, and are usually most of the journal. A record does not begin with zeros, because its
+/// length is not 0.
 fn list_used_blocks(area: &[u8], start: usize) -> impl Iterator<Item = Range<usize>> {
     static ZEROS: [u8; 4096] = [0; 4096];
     let blocks = (start..area.len()).step_by(ZEROS.len());
@@ -112,7 +115,9 @@ impl Journal {
 
     /// Starts a new epoch after the database has stored all batches.
     pub(super) fn start_epoch(&mut self, epoch: u64) {
-        (self.epoch, self.sequence, self.next_offset) = (epoch, 0, FIRST_RECORD_OFFSET);
+        self.epoch = epoch;
+        self.sequence = 0;
+        self.next_offset = FIRST_RECORD_OFFSET;
         self.batches.clear();
     }
 
@@ -194,7 +199,8 @@ impl<'a> Record<'a> {
             return None;
         }
         let (mut header, payload) = area.get(at..)?.split_at_checked(HEADER_BYTES)?;
-        let (sum, length) = (take_u32(&mut header)?, take_u32(&mut header)? as usize);
+        let sum = take_u32(&mut header)?;
+        let length = take_u32(&mut header)? as usize;
         let (_, sequence) = (take_u64(&mut header)?, take_u64(&mut header)?);
         // Every record has a payload. Unused space, which contains only zeros, has none.
         let payload = payload.get(..length).filter(|payload| !payload.is_empty())?;
@@ -211,7 +217,8 @@ fn decode(mut payload: &[u8]) -> Option<Vec<Batch>> {
     while !rest.is_empty() {
         let mut entries = Vec::new();
         for _ in 0..take_u32(rest)? {
-            let (index, term) = (take_u64(rest)?, take_u64(rest)?);
+            let index = take_u64(rest)?;
+            let term = take_u64(rest)?;
             entries.push(EncodedEntry { index, term, bytes: take_bytes(rest)?.to_vec() });
         }
         batches.push(Batch { hard_state: hard_state.clone(), entries, ..Batch::default() });
@@ -346,9 +353,11 @@ mod tests {
         let file = create_file(&batches);
         let mut whole = vec![0; JOURNAL_BYTES as usize];
         file.read(0, &mut whole).unwrap();
-        let (mut torn, mut detected) = (0, 0);
-        // Invert one byte at a time, in a range that contains all records. In the last record this looks like a torn
-        // write, in an earlier one it is corruption, and in the padding between records it has no effect.
+        let mut torn = 0;
+        let mut detected = 0;
+        // Invert one byte at a time, in a range that contains all records. In the last record this looks like
+        // a torn write, in an earlier one it is corruption, and in the padding between records it has no
+        // effect.
         for at in (FIRST_RECORD_OFFSET as usize..FIRST_RECORD_OFFSET as usize + 2600).step_by(13) {
             let damaged: SharedFile = Arc::new(InMemoryBackend::new());
             damaged.set_len(JOURNAL_BYTES).unwrap();

@@ -80,7 +80,8 @@ pub(super) fn load(
     })
 }
 
-/// Check of the entries in their order. It keeps the newest ones, up to `cache_bytes`, for the cache of the replica.
+/// Check of the entries in their order. It keeps the newest ones, up to `cache_bytes`, for the cache of the
+/// replica.
 struct Scan {
     /// Position of the last entry that was checked.
     last: LogPosition,

@@ -1,5 +1,5 @@
-//! Opens a log without changing its file, for `wharf-controller inspect`. The database writes even when it is only
-//! opened and read, so all writes stay in memory.
+//! Opens a log without changing its file, for `wharf-controller inspect`. The database writes even when it is
+//! only opened and read, so all writes stay in memory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,8 +11,8 @@ use redb::{BackendError, StorageBackend};
 /// Size of the blocks in which changes are kept, in bytes.
 const BLOCK_BYTES: u64 = 4 << 10;
 
-/// File whose changes are kept in memory. Locks still apply to the file itself, so the log of a running controller cannot
-/// be opened.
+/// File whose changes are kept in memory. Locks still apply to the file itself, so the log of a running
+/// controller cannot be opened.
 #[derive(Debug)]
 pub(super) struct MemoryOverlay<F> {
     file: F,
@@ -58,7 +58,8 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
         }
         self.read_unchanged(&changes, offset, out)?;
         for (start, block) in changes.blocks.range(offset - offset % BLOCK_BYTES..end) {
-            let (from, to) = (offset.max(*start), end.min(start + BLOCK_BYTES));
+            let from = offset.max(*start);
+            let to = end.min(start + BLOCK_BYTES);
             let target = (from - offset) as usize..(to - offset) as usize;
             out[target].copy_from_slice(&block[(from - start) as usize..(to - start) as usize]);
         }
@@ -88,7 +89,8 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut changes = self.changes.lock();
-        let (mut offset, mut data) = (offset, data);
+        let mut offset = offset;
+        let mut data = data;
         while !data.is_empty() {
             let start = offset - offset % BLOCK_BYTES;
             if !changes.blocks.contains_key(&start) {
@@ -101,7 +103,8 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
             if let Some(block) = changes.blocks.get_mut(&start) {
                 block[position..position + block_data.len()].copy_from_slice(block_data);
             }
-            (offset, data) = (offset + block_data.len() as u64, rest);
+            offset = offset + block_data.len() as u64;
+            data = rest;
             changes.length = changes.length.max(offset);
         }
         Ok(())

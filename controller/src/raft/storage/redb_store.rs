@@ -65,8 +65,8 @@ pub struct LogStore {
     path: PathBuf,
     /// Identifier for the next snapshot.
     next_snapshot_id: AtomicU64,
-    /// First disk error, as number (if the operating system reported one) and text. It is repeated in later errors,
-    /// because the database itself then only says that an earlier operation has failed.
+    /// First disk error, as number (if the operating system reported one) and text. It is repeated in later
+    /// errors, because the database itself then only says that an earlier operation has failed.
     failure: OnceLock<(Option<i32>, String)>,
 }
 
@@ -138,8 +138,8 @@ impl LogStore {
         })
     }
 
-    /// Replaces the contents of the store atomically and durably with `batch`, and makes `id` its owner. The batch has to
-    /// contain a snapshot and reset the log, because other contents would remain.
+    /// Replaces the contents of the store atomically and durably with `batch`, and makes `id` its owner. The
+    /// batch has to contain a snapshot and reset the log, because other contents would remain.
     ///
     /// # Errors
     /// When the store cannot be written.
@@ -261,7 +261,8 @@ impl LogStore {
     fn read_entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
         let txn = self.db.begin_read().map_err(database_error)?;
         let table = txn.open_table(ENTRIES).map_err(database_error)?;
-        let (mut entries, mut bytes) = (Vec::new(), 0u64);
+        let mut entries = Vec::new();
+        let mut bytes = 0u64;
         for row in ReadableTable::range(&table, low..high).map_err(database_error)? {
             let (index, value) = row.map_err(database_error)?;
             bytes += value.value().len() as u64;

@@ -1,5 +1,5 @@
-//! Writes and reads snapshots in a store, with one chunk in memory at a time. Each snapshot has an id, a number
-//! under which its chunks are stored.
+//! Writes and reads snapshots in a store, with one chunk in memory at a time. Each snapshot has an id, a
+//! number under which its chunks are stored.
 
 use std::io::{self, Read, Write};
 

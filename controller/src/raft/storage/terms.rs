@@ -36,8 +36,8 @@ impl TermRuns {
         }
     }
 
-    /// Removes the entries up to and including `index`. If no entry remains, the last run stays, and the next entry continues
-    /// or replaces it.
+    /// Removes the entries up to and including `index`. If no entry remains, the last run stays, and the next
+    /// entry continues or replaces it.
     pub(crate) fn compact(&mut self, index: u64) {
         while self.runs.get(1).is_some_and(|(first, _)| *first <= index + 1) {
             self.runs.pop_front();

@@ -246,8 +246,8 @@ impl<D: Store> ::raft::Storage for LogView<D> {
         Ok(self.last_index)
     }
 
-    /// Returns the description of the snapshot. Its `data` is only the id, the number under which the store keeps the
-    /// snapshot, because the bytes stay on disk.
+    /// Returns the description of the snapshot. Its `data` is only the id, the number under which the store
+    /// keeps the snapshot, because the bytes stay on disk.
     fn snapshot(&self, request_index: u64, to: u64) -> ::raft::Result<Snapshot> {
         let is_usable = |record: &&SnapshotRecord| {
             let members = &record.conf_state;

@@ -1,6 +1,6 @@
-//! Elections, leadership transfers, and what a new leader may lose. `Sim::with_voters` returns with replica 1 as
-//! the leader. `run_round` advances the time by one tick, and then delivers all messages and completes all writes.
-//! A replica starts an election after 10 to 20 ticks without a leader (`config` in `simulation.rs`).
+//! Elections, leadership transfers, and what a new leader may lose. `Sim::with_voters` returns with replica 1
+//! as the leader. `run_round` advances the time by one tick, and then delivers all messages and completes all
+//! writes. A replica starts an election after 10 to 20 ticks without a leader (`config` in `simulation.rs`).
 
 use super::{assert_same_commands, is_acknowledged, propose_commands};
 use crate::simulation::{Sim, context};

@@ -1,5 +1,5 @@
-//! Learners, and changes of the members. In a simulation from `Sim::new`, replica 1 is the only member at first. A
-//! round advances the time by one tick, and delivers all messages.
+//! Learners, and changes of the members. In a simulation from `Sim::new`, replica 1 is the only member at
+//! first. A round advances the time by one tick, and delivers all messages.
 
 use super::{assert_same_commands, is_acknowledged, propose_commands};
 use crate::simulation::{Sim, context};
@@ -113,8 +113,8 @@ fn a_leader_transfers_leadership_before_its_removal() {
 #[test]
 fn a_leader_steps_down_when_its_removal_by_an_earlier_leader_is_committed() {
     let mut sim = Sim::with_voters(3);
-    // Replica 1 proposes to remove replica 2, and crashes. The entry reaches the disk of replica 2, but its response is
-    // lost. Replica 3 never gets the entry, so only replica 2 can become the next leader.
+    // Replica 1 proposes to remove replica 2, and crashes. The entry reaches the disk of replica 2, but its
+    // response is lost. Replica 3 never gets the entry, so only replica 2 can become the next leader.
     let _ = sim.change(1, MembershipRequest::Remove { id: 2 });
     sim.cut(2, 1);
     sim.cut(3, 1);

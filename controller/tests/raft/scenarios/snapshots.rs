@@ -1,5 +1,6 @@
 //! Snapshots for replicas that are far behind, and their installation. Simulated replicas create a snapshot
-//! after 15 entries and keep only a few entries before it (`config` in `simulation.rs`). Replica 1 is the first leader.
+//! after 15 entries and keep only a few entries before it (`config` in `simulation.rs`). Replica 1 is the
+//! first leader.
 
 use super::{assert_same_commands, propose_commands};
 use crate::simulation::{Payload, Sim, context};
@@ -114,8 +115,8 @@ fn a_lost_snapshot_is_resent() {
     assert_eq!((lost, sim.applied_commands(3).len()), (3, 60));
 }
 
-/// Creates a cluster where replica 1 leads and replica 3 has just received a snapshot from it. Replica 3 finishes the
-/// installation only when the test calls `finish_jobs` or `run_until`.
+/// Creates a cluster where replica 1 leads and replica 3 has just received a snapshot from it. Replica 3
+/// finishes the installation only when the test calls `finish_jobs` or `run_until`.
 fn create_cluster_installing_snapshot() -> Sim {
     let mut sim = Sim::with_voters(3);
     sim.isolate(3);
@@ -171,8 +172,8 @@ fn waiting_entries_are_dropped_when_a_snapshot_covers_them() {
     sim.propose(1);
     // Log index of the membership change, which two commands follow.
     let change = sim.status(1).last_index - 2;
-    // Replica 3 knows that all three entries are committed. It has not applied them, because its next write, which
-    // makes the commit index of the change durable, is pending.
+    // Replica 3 knows that all three entries are committed. It has not applied them, because its next write,
+    // which makes the commit index of the change durable, is pending.
     let waits = |sim: &Sim| {
         let status = sim.status(3);
         let front = sim.nodes[&3].writes.front();

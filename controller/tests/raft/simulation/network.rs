@@ -53,7 +53,8 @@ impl Sim {
         let reports = std::mem::take(&mut *self.reports.lock().unwrap());
         for (id, incarnation, peer, arrived) in reports {
             let node = self.nodes.get_mut(&id).unwrap();
-            // Each start of a replica has a new incarnation. A replica that has restarted did not send the snapshot.
+            // Each start of a replica has a new incarnation. A replica that has restarted did not send the
+            // snapshot.
             if let Some(core) = node.core.as_mut().filter(|_| node.incarnation == incarnation) {
                 core.report_snapshot(peer, arrived);
                 self.poll(id);
@@ -89,9 +90,12 @@ impl Sim {
     }
 
     pub(super) fn send_snapshot(&mut self, id: u64, snapshot: SendSnapshot) {
-        let (store, incarnation) = (self.nodes[&id].store.clone(), self.nodes[&id].incarnation);
+        let store = self.nodes[&id].store.clone();
+        let incarnation = self.nodes[&id].incarnation;
         self.last_number += 1;
-        let (transfer, to, reports) = (self.last_number, snapshot.announcement.to, self.reports.clone());
+        let transfer = self.last_number;
+        let to = snapshot.announcement.to;
+        let reports = self.reports.clone();
         let source = store.open_snapshot(snapshot.record.snapshot_id).unwrap();
         let report = Box::new(move |arrived| reports.lock().unwrap().push((id, incarnation, to, arrived)));
         let snapshot_id = snapshot.record.snapshot_id;

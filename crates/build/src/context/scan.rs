@@ -1,4 +1,5 @@
-//! Client side of a build context: finds the files that `.dockerignore` does not exclude, and computes their digests.
+//! Client side of a build context: finds the files that `.dockerignore` does not exclude, and computes their
+//! digests.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -27,8 +28,8 @@ fn name_error(path: &Path) -> anyhow::Error {
     )
 }
 
-/// Digest of a file with the attributes that it had. If these attributes are unchanged, the digest is still valid.
-/// Times are in seconds and nanoseconds.
+/// Digest of a file with the attributes that it had. If these attributes are unchanged, the digest is still
+/// valid. Times are in seconds and nanoseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct KnownFile {
     size: u64,
@@ -49,7 +50,8 @@ pub struct DigestCache {
 }
 
 impl DigestCache {
-    /// Reads the stored digests. If the stored digests cannot be read, all files of the context are read again.
+    /// Reads the stored digests. If the stored digests cannot be read, all files of the context are read
+    /// again.
     pub fn load(path: &Path) -> Self {
         fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
@@ -76,7 +78,8 @@ pub struct Scan {
     pub read_files: usize,
 }
 
-/// Reads the ignore patterns for a Dockerfile: `NAME.dockerignore` next to it, or else the context's `.dockerignore`.
+/// Reads the ignore patterns for a Dockerfile: `NAME.dockerignore` next to it, or else the context's
+/// `.dockerignore`.
 ///
 /// # Errors
 /// If the file cannot be read or contains an invalid pattern.
@@ -91,8 +94,8 @@ pub fn read_ignore_patterns(context: &Path, dockerfile: &Path) -> Result<IgnoreP
     Ok(IgnorePatterns::default())
 }
 
-/// Lists the files below `root`. Symbolic links are not followed. `digests` contains the digests of earlier scans, and
-/// is updated.
+/// Lists the files below `root`. Symbolic links are not followed. `digests` contains the digests of earlier
+/// scans, and is updated.
 ///
 /// # Errors
 /// If a file cannot be read.
@@ -131,8 +134,9 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Scans a directory. `name` is its path in the context, and empty for the root. `excluded` is set if a pattern
-    /// excludes the directory itself. An excluded directory is listed only if it contains files that are not excluded.
+    /// Scans a directory. `name` is its path in the context, and empty for the root. `excluded` is set if a
+    /// pattern excludes the directory itself. An excluded directory is listed only if it contains files that
+    /// are not excluded.
     fn scan_directory(&mut self, path: &Path, name: &str, excluded: bool) -> Result<()> {
         let mut children = Vec::new();
         for child in fs::read_dir(path).map_err(read_error(path))? {
@@ -211,8 +215,8 @@ impl Walk<'_> {
         self.read_files += 1;
         let (digest, size) =
             hash_content(File::open(path).map_err(read_error(path))?).map_err(read_error(path))?;
-        // The digest is not stored if the file changed within the last second or while it was read, because the file
-        // could change again without a new modification time.
+        // The digest is not stored if the file changed within the last second or while it was read, because
+        // the file could change again without a new modification time.
         if metadata.mtime() < self.started_at - 1 && size == metadata.size() {
             self.current.insert(name.to_owned(), new_known_file(digest));
         }

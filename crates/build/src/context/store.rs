@@ -1,4 +1,5 @@
-//! Stores the contents of files in build contexts on the node, by digest. Later builds do not have to send them again.
+//! Stores the contents of files in build contexts on the node, by digest. Later builds do not have to send
+//! them again.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -50,8 +51,8 @@ impl FileStore {
         true
     }
 
-    /// Returns whether the complete content is stored, and marks it as used. The size is unknown, so the file is read
-    /// and its digest computed. This function blocks.
+    /// Returns whether the complete content is stored, and marks it as used. The size is unknown, so the file
+    /// is read and its digest computed. This function blocks.
     pub fn contains_intact(&self, digest: &Digest) -> bool {
         // An unreadable file counts as missing, so that the content is stored again.
         let found = File::open(self.path(digest)).and_then(hash_content);
@@ -67,8 +68,8 @@ impl FileStore {
         Ok(IncomingFile { store: self.clone(), file, hasher: Hasher::sha256(), size: 0 })
     }
 
-    /// Removes the least recently used contents until at most `limit` bytes remain. Returns the number of removed
-    /// bytes.
+    /// Removes the least recently used contents until at most `limit` bytes remain. Returns the number of
+    /// removed bytes.
     ///
     /// # Errors
     /// If the directory cannot be read.
@@ -172,7 +173,8 @@ mod tests {
             incoming.write_all(text.as_bytes()).unwrap();
             incoming.commit(None).unwrap().0
         };
-        let (a, b) = (insert_text("aaaa"), insert_text("bbbb"));
+        let a = insert_text("aaaa");
+        let b = insert_text("bbbb");
         assert!(
             store.contains(&a, 4)
                 && store.contains(&b, 4)

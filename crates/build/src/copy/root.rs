@@ -1,4 +1,5 @@
-//! Writes files to an untrusted root file system. Symbolic links in it cannot redirect a write to a path outside.
+//! Writes files to an untrusted root file system. Symbolic links in it cannot redirect a write to a path
+//! outside.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -33,8 +34,8 @@ pub(crate) struct WriteOptions<'a> {
 }
 
 impl WriteOptions<'_> {
-    /// Returns the permission bits of new directories above the written files. As in BuildKit, `--chmod` sets them too if
-    /// it is a number.
+    /// Returns the permission bits of new directories above the written files. As in BuildKit, `--chmod` sets
+    /// them too if it is a number.
     fn directory_mode(&self) -> u32 {
         match self.chmod {
             Some(Chmod::Bits(bits)) => bits & 0o777,
@@ -69,8 +70,8 @@ impl TargetRoot {
         Ok(format!("/{}", FileTree::Directory(self.path.clone()).resolve_new(path)?))
     }
 
-    /// Creates a directory and its missing parents, which belong to `owner` or else to root. If the path contains a
-    /// symbolic link without a target, creates the target.
+    /// Creates a directory and its missing parents, which belong to `owner` or else to root. If the path
+    /// contains a symbolic link without a target, creates the target.
     pub(crate) fn create_directories(&self, path: &str, owner: Option<(u32, u32)>) -> io::Result<()> {
         self.create_directories_with_mode(path, owner, DIRECTORY_MODE)
     }
@@ -110,8 +111,8 @@ impl TargetRoot {
 
     /// Writes all files in order.
     ///
-    /// As in BuildKit, a symbolic link at the destination is followed, also if its target does not exist yet. A file below
-    /// the destination replaces a link with its name.
+    /// As in BuildKit, a symbolic link at the destination is followed, also if its target does not exist yet.
+    /// A file below the destination replaces a link with its name.
     pub(crate) fn write(&self, target_files: &TargetFiles, options: &WriteOptions<'_>) -> io::Result<()> {
         let destination = self.resolve_new(options.destination)?;
         let options = &WriteOptions { destination: &destination, owner: options.owner, chmod: options.chmod };
@@ -141,7 +142,8 @@ impl TargetRoot {
         for archive in &target_files.archives {
             self.unpack_archive(archive, options)?;
         }
-        // Creating files in a directory changes its modification time, so the times of directories are set last.
+        // Creating files in a directory changes its modification time, so the times of directories are set
+        // last.
         for (path, mtime) in directories.iter().rev() {
             if let Some(times) = to_timestamps(*mtime) {
                 let directory = self.open_at(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
@@ -163,8 +165,8 @@ impl TargetRoot {
         Ok(fchmod(&directory, Mode::from_raw_mode(node.mode_after(options.chmod)))?)
     }
 
-    /// Creates the parent directory of a file, and removes an existing file with its name. Returns the directory and
-    /// the name.
+    /// Creates the parent directory of a file, and removes an existing file with its name. Returns the
+    /// directory and the name.
     fn prepare_parent<'a>(
         &self,
         path: &'a str,
@@ -176,8 +178,8 @@ impl TargetRoot {
         }
         self.create_directories_with_mode(parent_path, options.owner, options.directory_mode())?;
         let parent = self.open_at(parent_path, OFlags::PATH | OFlags::DIRECTORY)?;
-        // An existing file is replaced instead of overwritten. If it is a symbolic or hard link, writing to it would
-        // also change the file under its other path.
+        // An existing file is replaced instead of overwritten. If it is a symbolic or hard link, writing to
+        // it would also change the file under its other path.
         match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => {
                 return Err(io::Error::other("a directory with this name exists"));
@@ -189,8 +191,8 @@ impl TargetRoot {
         Ok((parent, name))
     }
 
-    /// Creates a hard link to the file `first`. Returns false if this is impossible, because that file has too many
-    /// links or was replaced through a symbolic link.
+    /// Creates a hard link to the file `first`. Returns false if this is impossible, because that file has
+    /// too many links or was replaced through a symbolic link.
     fn create_hard_link(&self, first: &str, path: &str, options: &WriteOptions<'_>) -> io::Result<bool> {
         let (parent, name) = self.prepare_parent(path, options)?;
         let (first_parent_path, first_name) = first.rsplit_once('/').unwrap_or(("", first));
@@ -205,7 +207,8 @@ impl TargetRoot {
     fn write_file(&self, path: &str, node: &FileNode, options: &WriteOptions<'_>) -> io::Result<()> {
         let (parent, name) = self.prepare_parent(path, options)?;
         let (uid, gid) = options.owner.unwrap_or((node.uid, node.gid));
-        let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+        let uid = Some(Uid::from_raw(uid));
+        let gid = Some(Gid::from_raw(gid));
         let mode = Mode::from_raw_mode(node.mode_after(options.chmod));
         match &node.kind {
             NodeKind::File(content) => {
@@ -242,8 +245,8 @@ impl TargetRoot {
         Ok(())
     }
 
-    /// Unpacks an archive into a temporary directory, which its entries cannot leave, and copies the files from
-    /// there.
+    /// Unpacks an archive into a temporary directory, which its entries cannot leave, and copies the files
+    /// from there.
     fn unpack_archive(&self, archive: &Content, options: &WriteOptions<'_>) -> io::Result<()> {
         let Content::File(path, _) = archive else {
             return Err(io::Error::other("a text is not an archive"));

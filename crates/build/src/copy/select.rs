@@ -25,7 +25,8 @@ pub(crate) struct Selection<'a> {
     pub unpack_archives: bool,
 }
 
-/// Adds the files that `source` refers to. A pattern need not match any file, but a path without wildcards must exist.
+/// Adds the files that `source` refers to. A pattern need not match any file, but a path without wildcards
+/// must exist.
 pub(crate) fn add_source(
     selection: &Selection<'_>,
     source: &str,
@@ -52,7 +53,8 @@ pub(crate) fn add_source(
     let has_several_paths = paths.len() > 1;
     let mut links = HardLinks::default();
     for path in paths {
-        // As in BuildKit, hard links between several matches of a pattern are preserved only with `--parents`.
+        // As in BuildKit, hard links between several matches of a pattern are preserved only with
+        // `--parents`.
         if !selection.keep_parents {
             links = HardLinks::default();
         }
@@ -123,8 +125,8 @@ fn strip_pivot(path: &str, pivot: &str) -> String {
     path.strip_prefix(pivot).unwrap_or(path).trim_start_matches('/').to_owned()
 }
 
-/// Adds the directories between `pivot` (the part of the source before `/./`) and `path`, and `path` itself if it is a
-/// directory.
+/// Adds the directories between `pivot` (the part of the source before `/./`) and `path`, and `path` itself
+/// if it is a directory.
 fn add_parents(
     selection: &Selection<'_>,
     path: &str,
@@ -157,8 +159,8 @@ struct SourceDirectory<'a> {
 }
 
 impl SourceDirectory<'_> {
-    /// Adds the content of a directory. `directory` is its path relative to the source, and empty for the source
-    /// itself.
+    /// Adds the content of a directory. `directory` is its path relative to the source, and empty for the
+    /// source itself.
     fn add_content(
         &self,
         directory: &str,

@@ -222,7 +222,8 @@ impl RemainingOptions {
         self.take(key)?.value
     }
 
-    /// Removes an option that has several names, also if several of them are given. Returns the value of the first one.
+    /// Removes an option that has several names, also if several of them are given. Returns the value of the
+    /// first one.
     fn take_first_text(&mut self, keys: &[&str]) -> Option<String> {
         keys.iter().fold(None, |found, key| found.or(self.take_text(key)))
     }
@@ -231,8 +232,9 @@ impl RemainingOptions {
         self.take(key).map_or(Ok(false), |option| parse_flag(key, option.value.as_deref()))
     }
 
-    /// Removes the options that allow or forbid writes, and returns whether the mount is read-only. As with BuildKit, every
-    /// type of mount accepts them, and the last one counts. They have no effect on secrets and SSH agents.
+    /// Removes the options that allow or forbid writes, and returns whether the mount is read-only. As with
+    /// BuildKit, every type of mount accepts them, and the last one counts. They have no effect on secrets
+    /// and SSH agents.
     fn take_read_only(&mut self, default: bool) -> Result<bool> {
         let mut read_only = default;
         let is_access = |key: &str| matches!(key, "ro" | "readonly" | "rw" | "readwrite");

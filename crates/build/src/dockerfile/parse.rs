@@ -64,7 +64,8 @@ pub(crate) fn parse_trigger(text: &str) -> Result<LocatedInstruction> {
     }
 }
 
-/// Parses the arguments `rest` of the instruction `keyword`. `heredocs` are the heredocs in these arguments, in order.
+/// Parses the arguments `rest` of the instruction `keyword`. `heredocs` are the heredocs in these arguments,
+/// in order.
 fn parse_arguments(keyword: &str, rest: &str, heredocs: &[Heredoc], escape: char) -> Result<Instruction> {
     if !KEYWORDS.contains(&keyword) {
         // Similar words differ by one inserted, deleted, changed or swapped character.
@@ -252,8 +253,8 @@ fn parse_copy(
     let mut words = match words::parse_json_list(rest) {
         Some(words) => words,
         None => {
-            // Words can be quoted only if the instruction has heredocs. Without heredocs, quotes are part of the file
-            // names.
+            // Words can be quoted only if the instruction has heredocs. Without heredocs, quotes are part of
+            // the file names.
             if heredocs.is_empty() {
                 words::split_list(rest)
             } else {

@@ -1,5 +1,5 @@
-//! Splits a Dockerfile into instructions: reads directives, joins continued lines, skips comments and extracts
-//! heredocs.
+//! Splits a Dockerfile into instructions: reads directives, joins continued lines, skips comments and
+//! extracts heredocs.
 
 use super::error::{DockerfileError, DockerfileResult};
 use super::words;
@@ -109,7 +109,8 @@ fn read_directives(lines: &[&str], source: &mut DockerfileText) -> DockerfileRes
         else {
             return Ok(i);
         };
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim();
         if !matches!(name.as_str(), "syntax" | "escape" | "check") {
             return Ok(i);
         }
@@ -136,8 +137,8 @@ fn read_directives(lines: &[&str], source: &mut DockerfileText) -> DockerfileRes
 }
 
 /// Extracts the heredocs of an instruction, whose text is `text`. `next` is the index of the line after the
-/// instruction, and is moved to the line after its heredocs. `line` is the number of the instruction's first line, for
-/// errors.
+/// instruction, and is moved to the line after its heredocs. `line` is the number of the instruction's first
+/// line, for errors.
 fn read_heredocs(
     text: &str,
     lines: &[&str],
@@ -188,8 +189,8 @@ fn find_heredoc_starts(text: &str, escape: char) -> Vec<HeredocStart> {
     let is_quoted = |word: &str| word.contains(['"', '\'']);
     let last_end = words.iter().rposition(|word| !is_quoted(word) && word.contains("))"));
     let mut found = Vec::new();
-    // Number of open arithmetic expressions. In `$((a <<b))`, `<<b` shifts bits and does not start a heredoc. BuildKit
-    // rejects such commands, because it finds no line `b))`.
+    // Number of open arithmetic expressions. In `$((a <<b))`, `<<b` shifts bits and does not start a heredoc.
+    // BuildKit rejects such commands, because it finds no line `b))`.
     let mut expressions = 0;
     for (index, word) in words.iter().enumerate() {
         // If no `))` follows, `((` opens two subshells, which can contain a heredoc.
@@ -225,8 +226,8 @@ pub(crate) struct HeredocStart {
 }
 
 impl HeredocStart {
-    /// Parses `<<NAME`, `<<-NAME`, `<<"NAME"`, `3<<NAME` and `<< NAME`. Returns `None` for other words, such as the here
-    /// string `<<<text`.
+    /// Parses `<<NAME`, `<<-NAME`, `<<"NAME"`, `3<<NAME` and `<< NAME`. Returns `None` for other words, such
+    /// as the here string `<<<text`.
     pub(crate) fn parse(word: &str) -> Option<Self> {
         let (descriptor, rest) = word.split_once("<<")?;
         if !descriptor.bytes().all(|b| b.is_ascii_digit()) || rest.contains('<') {

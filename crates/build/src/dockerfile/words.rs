@@ -59,8 +59,8 @@ pub(crate) fn split_list(text: &str) -> Vec<String> {
     parse_json_list(text).unwrap_or_else(|| text.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Splits a string at white space that is neither quoted nor escaped. Words keep their quotes and escapes, because these
-/// also control the replacement of variables. `Expander::expand_word` removes them with it.
+/// Splits a string at white space that is neither quoted nor escaped. Words keep their quotes and escapes,
+/// because these also control the replacement of variables. `Expander::expand_word` removes them with it.
 pub(crate) fn split_quoted_words(text: &str, escape: char) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
@@ -93,8 +93,8 @@ pub(crate) fn split_quoted_words(text: &str, escape: char) -> Vec<String> {
     words
 }
 
-/// Splits a string like [`split_quoted_words`], but `<<` and the word after it stay together, because `<< EOF` also
-/// starts a heredoc.
+/// Splits a string like [`split_quoted_words`], but `<<` and the word after it stay together, because
+/// `<< EOF` also starts a heredoc.
 pub(crate) fn split_heredoc_words(text: &str, escape: char) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in split_quoted_words(text, escape) {

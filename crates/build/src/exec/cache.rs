@@ -13,7 +13,8 @@ use wharf_files::{Durability, write_atomically};
 use wharf_image::formats::manifest::Descriptor;
 use wharf_image::{CreatedLayer, Digest};
 
-/// Largest number of records that are kept when the cache is opened. The least recently used ones are removed.
+/// Largest number of records that are kept when the cache is opened. The least recently used ones are
+/// removed.
 const MAX_RECORDS: usize = 20_000;
 
 /// Stored result of a step.
@@ -66,7 +67,8 @@ impl Cache {
                     let used = fs::metadata(&path)?.modified()?;
                     found.push((used, key, Arc::new(record)));
                 }
-                // A file that cannot be parsed is incomplete after a crash. It is removed, and its step runs again.
+                // A file that cannot be parsed is incomplete after a crash. It is removed, and its step runs
+                // again.
                 _ => fs::remove_file(&path)?,
             }
         }

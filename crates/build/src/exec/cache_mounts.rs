@@ -25,7 +25,8 @@ impl CacheLeases {
         lease
     }
 
-    /// Deletes the caches in a directory that have no lease, and returns their size in bytes. This function blocks.
+    /// Deletes the caches in a directory that have no lease, and returns their size in bytes. This function
+    /// blocks.
     pub(super) fn delete_unused(&self, directory: &Path) -> io::Result<u64> {
         let mut freed = 0;
         for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {

@@ -20,8 +20,9 @@ use crate::ignore::IgnorePatterns;
 use crate::keys::CacheKey;
 use crate::tree::{Content, FileNode, FileTree, NodeKind};
 
-/// Version of the rules for selecting and writing files. This version must change when the same sources in the same
-/// layers result in other files than before, so that cached results of the previous rules are not used.
+/// Version of the rules for selecting and writing files. This version must change when the same sources in
+/// the same layers result in other files than before, so that cached results of the previous rules are not
+/// used.
 const RULES_VERSION: u64 = 5;
 
 /// Downloaded sources of `ADD`.
@@ -34,8 +35,8 @@ struct FetchedSources {
 
 /// Copies files, unless the result is cached.
 pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<StepResult> {
-    // With `--link`, a step does not depend on the earlier layers of its stage. These layers define the IDs of user
-    // names, so `--link` is ignored if `--chown` contains a name.
+    // With `--link`, a step does not depend on the earlier layers of its stage. These layers define the IDs
+    // of user names, so `--link` is ignored if `--chown` contains a name.
     let is_numeric = |owner: &String| owner.bytes().all(|b| b.is_ascii_digit() || b == b':');
     let earlier_layers = if copy.link && copy.chown.as_ref().is_none_or(is_numeric) {
         EarlierLayers::Ignored
@@ -46,8 +47,8 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
     key.add_number(RULES_VERSION);
     key.add_text(&copy.destination).add_number(copy.into_directory.into()).add_number(copy.parents.into());
     key.add_text(copy.chown.as_deref().unwrap_or_default()).add_text(&format!("{:?}", copy.chmod));
-    // The result is stored under up to two keys: one of the source's layers or commits, which is quick to compute, and
-    // one of the selected files.
+    // The result is stored under up to two keys: one of the source's layers or commits, which is quick to
+    // compute, and one of the selected files.
     let mut keys = Vec::new();
     let source_layers = stage.find_source_layers(&copy.origin).await?;
     if let Some(source_layers) = &source_layers {
@@ -124,8 +125,8 @@ async fn open_repositories(state: &BuildState, copy: &CopyStep) -> Result<Vec<(G
     Ok(repositories)
 }
 
-/// Returns a cache key with the commits of the repositories. Returns `None` if there are other sources, too. `key`
-/// contains the rest of the step.
+/// Returns a cache key with the commits of the repositories. Returns `None` if there are other sources, too.
+/// `key` contains the rest of the step.
 fn new_commits_key(
     key: &CacheKey,
     copy: &CopyStep,
@@ -236,7 +237,8 @@ impl CopyTask {
         let earlier_files = target_files.files.len();
         add_source(&selection, "/", target_files)?;
         for TargetFile { node, .. } in target_files.files.iter_mut().skip(earlier_files) {
-            (node.uid, node.gid) = (0, 0);
+            node.uid = 0;
+            node.gid = 0;
             node.mode = match node.kind {
                 NodeKind::File(_) if node.mode & 0o100 == 0 => 0o644,
                 _ => 0o755,

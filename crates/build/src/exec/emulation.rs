@@ -1,5 +1,5 @@
-//! Determines whether this node can run programs for a platform: its own, or one with an emulator that the kernel
-//! starts (binfmt_misc).
+//! Determines whether this node can run programs for a platform: its own, or one with an emulator that the
+//! kernel starts (binfmt_misc).
 
 use std::fs;
 use std::path::Path;
@@ -11,8 +11,8 @@ use wharf_image::Platform;
 pub(super) const EMULATORS_DIRECTORY: &str = "/proc/sys/fs/binfmt_misc";
 /// First bytes of ELF files.
 const ELF: [u8; 4] = *b"\x7fELF";
-/// Architectures by the class, the byte order and the machine number in ELF files. The class is 1 for 32 bits, and 2
-/// for 64 bits. The byte order is 1 if the lowest byte comes first, and 2 otherwise.
+/// Architectures by the class, the byte order and the machine number in ELF files. The class is 1 for 32
+/// bits, and 2 for 64 bits. The byte order is 1 if the lowest byte comes first, and 2 otherwise.
 const MACHINES: [(u8, u8, u16, &str); 10] = [
     (1, 1, 3, "386"),
     (2, 1, 62, "amd64"),
@@ -37,8 +37,8 @@ struct Emulator {
 /// Checks that this node can run programs for a platform. `directory` is usually [`EMULATORS_DIRECTORY`].
 pub(super) fn check_platform(platform: &Platform, directory: &Path) -> Result<()> {
     let host = Platform::host();
-    // `match_score` accepts what every such node can run, such as 386 on amd64. A newer variant of the node's own
-    // architecture may run, too, so it is not rejected.
+    // `match_score` accepts what every such node can run, such as 386 on amd64. A newer variant of the node's
+    // own architecture may run, too, so it is not rejected.
     let is_native = platform.os == host.os && platform.architecture == host.architecture;
     if is_native || host.match_score(platform).is_some() {
         return Ok(());
@@ -49,12 +49,13 @@ pub(super) fn check_platform(platform: &Platform, directory: &Path) -> Result<()
         .filter(|emulator| platform.os == "linux" && emulator.architecture == platform.architecture)
         .peekable();
     if suitable.peek().is_some() {
-        return match suitable.any(|emulator| emulator.is_open) {
-            true => Ok(()),
-            false => Err(anyhow!(
+        return if suitable.any(|emulator| emulator.is_open) {
+            Ok(())
+        } else {
+            Err(anyhow!(
                 "containers on this node cannot use its emulator for {platform}: register it with the flag F, as the \
                  package qemu-user-static does"
-            )),
+            ))
         };
     }
     Err(anyhow!(
@@ -74,12 +75,14 @@ fn read_emulators(directory: &Path) -> Vec<Emulator> {
     entries.filter_map(|entry| parse_emulator(&read(&entry.path()))).collect()
 }
 
-/// Parses the description of an emulator. Returns `None` if it is disabled, or not for programs of an architecture.
+/// Parses the description of an emulator. Returns `None` if it is disabled, or not for programs of an
+/// architecture.
 fn parse_emulator(text: &str) -> Option<Emulator> {
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let magic = hex::decode(field("magic ")?).ok()?;
     // Class and byte order are at positions 4 and 5 of an ELF file, and the machine at 18 and 19.
-    let (class, order) = (*magic.get(4)?, *magic.get(5)?);
+    let class = *magic.get(4)?;
+    let order = *magic.get(5)?;
     let machine = [*magic.get(18)?, *magic.get(19)?];
     let machine = if order == 2 { u16::from_be_bytes(machine) } else { u16::from_le_bytes(machine) };
     let is_usable =
@@ -106,7 +109,8 @@ mod tests {
         let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
         let check = |platform: &str| check_platform(&platform.parse().unwrap(), directory.path());
         // Neither of these is the platform of the machine that runs the tests.
-        let (first, second) = ("linux/riscv64", "linux/loong64");
+        let first = "linux/riscv64";
+        let second = "linux/loong64";
         check(&Platform::host().to_string()).unwrap();
         assert!(check(first).unwrap_err().to_string().contains("linux/riscv64: install an emulator"));
         write("status", "enabled\n");

@@ -20,8 +20,8 @@ const MAX_DOWNLOAD_SIZE: u64 = 16 << 30;
 /// Downloaded file.
 pub(super) struct FetchedFile {
     pub digest: Digest,
-    /// Modification time that the server has reported, in seconds since 1970. As in BuildKit, it is 0 if the server reports
-    /// none.
+    /// Modification time that the server has reported, in seconds since 1970. As in BuildKit, it is 0 if the
+    /// server reports none.
     pub mtime: i64,
 }
 
@@ -50,8 +50,8 @@ impl Fetcher {
         let builder = prepare_client(tls);
         let builder = if self.is_remote_only { remote_only::restrict(builder) } else { builder };
         let new_client = builder
-            // The read timeout applies to each read, and not to the whole download, so that large files can take
-            // longer.
+            // The read timeout applies to each read, and not to the whole download, so that large files can
+            // take longer.
             .connect_timeout(std::time::Duration::from_secs(30))
             .read_timeout(std::time::Duration::from_secs(60))
             .build()
@@ -74,7 +74,8 @@ impl Fetcher {
             .map(|text| text.parse::<Digest>().with_context(|| format!("--checksum={text:.80}")))
             .transpose()?;
         if let Some(digest) = expected {
-            let (stored, times) = (store.clone(), time_path(store, &digest, url));
+            let stored = store.clone();
+            let times = time_path(store, &digest, url);
             let find = move || {
                 let is_stored = stored.contains_intact(&digest);
                 Ok(std::fs::read_to_string(times)
@@ -109,8 +110,8 @@ impl Fetcher {
     }
 }
 
-/// Returns the path of the file with the modification time of a stored download. Another URL can have the same content
-/// with another time. The name contains a hash of the URL, because URLs can contain passwords.
+/// Returns the path of the file with the modification time of a stored download. Another URL can have the
+/// same content with another time. The name contains a hash of the URL, because URLs can contain passwords.
 fn time_path(store: &FileStore, digest: &Digest, url: &str) -> PathBuf {
     store.path(digest).with_extension(&Digest::of(url.as_bytes()).hex()[..16])
 }

@@ -1,5 +1,5 @@
-//! Downloads Git repositories for `ADD`, with the program `git`. It reads no configuration of the node, asks no
-//! questions, and uses only network protocols.
+//! Downloads Git repositories for `ADD`, with the program `git`. It reads no configuration of the node, asks
+//! no questions, and uses only network protocols.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -25,8 +25,8 @@ use crate::tree::{FileTree, NodeKind};
 const HEAD: &str = "HEAD";
 /// Commit that was downloaded last.
 const FETCH_HEAD: &str = "FETCH_HEAD";
-/// Settings for all repositories. Reference logs would contain the name of the node. A connection fails if it transfers
-/// less than 1000 bytes per second for a minute.
+/// Settings for all repositories. Reference logs would contain the name of the node. A connection fails if it
+/// transfers less than 1000 bytes per second for a minute.
 const SETTINGS: &str = "[init]
 defaultBranch = main
 [core]
@@ -99,14 +99,15 @@ impl Repository {
         }
     }
 
-    /// Downloads the files of the commit. If the reference has changed since [`Repository::open`], the new commit is
-    /// used.
+    /// Downloads the files of the commit. If the reference has changed since [`Repository::open`], the new
+    /// commit is used.
     pub(super) async fn check_out(&mut self, parent: &Path) -> Result<Checkout> {
         let directory = new_directory(parent)?;
         let downloaded = self.download(directory.path()).await;
         let object = downloaded.map_err(|e| self.git.describe_error(&self.source, &e))?;
         self.check_commit(&object)?;
-        let (repository, path) = (directory.path().to_owned(), self.source.directory.clone());
+        let repository = directory.path().to_owned();
+        let path = self.source.directory.clone();
         let remote = self.source.public_remote();
         let root = run_blocking(move || {
             // A symbolic link cannot lead out of the repository.
@@ -150,8 +151,8 @@ impl Repository {
         Ok(object)
     }
 
-    /// Downloads a commit by its ID. Some servers only allow this for the commits of branches and tags, so all of them
-    /// are downloaded if it fails.
+    /// Downloads a commit by its ID. Some servers only allow this for the commits of branches and tags, so
+    /// all of them are downloaded if it fails.
     async fn fetch_commit(&self, directory: &Path) -> Result<(), GitError> {
         if self.fetch(directory, &[&self.reference]).await.is_ok() {
             return Ok(());
@@ -164,7 +165,8 @@ impl Repository {
 
     /// Downloads references without their history, if the server supports that.
     async fn fetch(&self, directory: &Path, refspecs: &[&str]) -> Result<(), GitError> {
-        // Without `--update-head-ok`, git refuses to fetch a branch that is the current one of the new repository.
+        // Without `--update-head-ok`, git refuses to fetch a branch that is the current one of the new
+        // repository.
         let options = ["fetch", "--quiet", "--no-tags", "--update-head-ok"];
         let shallow = [&options[..], &["--depth=1", "--", &self.source.remote], refspecs].concat();
         match self.git.run(Some(directory), &shallow).await {
@@ -177,8 +179,8 @@ impl Repository {
     }
 }
 
-/// Finds a reference in the output of `git ls-remote --symref`. Returns its full name, its object, and the commit,
-/// which differs from the object for an annotated tag. Branches have precedence over tags.
+/// Finds a reference in the output of `git ls-remote --symref`. Returns its full name, its object, and the
+/// commit, which differs from the object for an annotated tag. Branches have precedence over tags.
 fn find_reference(listed: &str, wanted: Option<&str>) -> Option<(String, String, String)> {
     let find = |name: &str| {
         let mut lines = listed.lines().filter_map(|line| line.split_once('\t'));
@@ -295,8 +297,9 @@ fn new_directory(parent: &Path) -> Result<TempDirectory> {
     TempDirectory::new_in(parent).context("cannot create a temporary directory")
 }
 
-/// Returns the setting with the `Authorization` header for the server of a repository. As in BuildKit, a secret with
-/// the ID `GIT_AUTH_HEADER` is the header, and `GIT_AUTH_TOKEN` a token. IDs that end in `.HOST` have precedence.
+/// Returns the setting with the `Authorization` header for the server of a repository. As in BuildKit, a
+/// secret with the ID `GIT_AUTH_HEADER` is the header, and `GIT_AUTH_TOKEN` a token. IDs that end in `.HOST`
+/// have precedence.
 fn format_authorization<'a>(source: &GitSource, secret: impl Fn(&str) -> Option<&'a [u8]>) -> Option<String> {
     let (scheme, host) = source.http_host()?;
     let find_header = |suffix: &str| {
@@ -314,9 +317,9 @@ fn format_authorization<'a>(source: &GitSource, secret: impl Fn(&str) -> Option<
     Some(format!("[http \"{url}\"]\nextraHeader = \"Authorization: {}\"\n", quote(&header)))
 }
 
-/// Returns the command for connections to SSH servers. The key of a server is stored when it is used for the first
-/// time, and must be the same from then on. `/etc/ssh/ssh_known_hosts` of the node is read, too, but not the private
-/// keys of its users.
+/// Returns the command for connections to SSH servers. The key of a server is stored when it is used for the
+/// first time, and must be the same from then on. `/etc/ssh/ssh_known_hosts` of the node is read, too, but
+/// not the private keys of its users.
 fn format_ssh_command(known_hosts: &Path) -> String {
     let file = known_hosts.display().to_string().replace('\'', "'\\''");
     format!(

@@ -1,4 +1,5 @@
-//! Runs the stages of a build in parallel. Stages wait for the stages that they need, and each runs at most once.
+//! Runs the stages of a build in parallel. Stages wait for the stages that they need, and each runs at most
+//! once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,7 +96,8 @@ impl BuildState {
 
     /// Returns a function that receives a step's output.
     pub(super) fn step_output(&self, running: &RunningStep) -> super::Output {
-        let (events, step) = (self.events.clone(), running.number);
+        let events = self.events.clone();
+        let step = running.number;
         Arc::new(move |bytes| events.handle_event(Event::Log { step, bytes: bytes.to_vec() }))
     }
 
@@ -127,7 +129,8 @@ impl BuildState {
         let image_name = self.choose_stored_name(image_name, platform, &options).await?;
         let image = images.pull(&image_name, platform, &options).await?;
         self.pins.add(image.blobs().chain(image.chain_ids.iter().copied()));
-        let (content, digest) = (images.content().clone(), image.config_digest);
+        let content = images.content().clone();
+        let digest = image.config_digest;
         let read = tokio::task::spawn_blocking(move || content.read(&digest, MAX_DOCUMENT_SIZE));
         let bytes = read.await??;
         let file = ConfigFile::parse(&bytes).with_context(|| name.to_owned())?;
@@ -146,8 +149,9 @@ impl BuildState {
         })
     }
 
-    /// Returns the name under which a base image is stored on this node. An image for another platform is stored under
-    /// its digest, so that the tag keeps referring to the image that containers of this node use.
+    /// Returns the name under which a base image is stored on this node. An image for another platform is
+    /// stored under its digest, so that the tag keeps referring to the image that containers of this node
+    /// use.
     async fn choose_stored_name(
         &self,
         name: ImageName,

@@ -16,8 +16,8 @@ pub struct UserLimits {
 }
 
 impl BuildSpec {
-    /// Checks that a command may use a network. The node's network leads to its local services, so a foreign Dockerfile must
-    /// not be able to choose it.
+    /// Checks that a command may use a network. The node's network leads to its local services, so a foreign
+    /// Dockerfile must not be able to choose it.
     pub(super) fn check_network(&self, network: RunNetwork) -> Result<()> {
         if network != RunNetwork::Host {
             return Ok(());
@@ -54,8 +54,8 @@ impl BuildSpec {
         }
     }
 
-    /// Returns the name under which this node stores the result of a step, or a cache mount. Whoever builds can store any
-    /// result under any key, by importing a cache.
+    /// Returns the name under which this node stores the result of a step, or a cache mount. Whoever builds
+    /// can store any result under any key, by importing a cache.
     pub(super) fn apply_cache_scope(&self, key: &Digest) -> Digest {
         match &self.limits {
             Some(limits) => Digest::of(format!("scope\0{key}\0{}", limits.cache_scope).as_bytes()),

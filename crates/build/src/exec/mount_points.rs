@@ -1,5 +1,5 @@
-//! Creates missing mount points before a command runs. The runtime would also create missing mount points, but these
-//! would become part of the image. Mount points that are still empty after the command are removed.
+//! Creates missing mount points before a command runs. The runtime would also create missing mount points,
+//! but these would become part of the image. Mount points that are still empty after the command are removed.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,7 +31,8 @@ pub(super) struct MountPoints {
     rootfs: PathBuf,
     /// Created files and directories.
     created: Vec<(PathBuf, TargetKind)>,
-    /// Parent directories of created mount points, with their modification times before and after the creation.
+    /// Parent directories of created mount points, with their modification times before and after the
+    /// creation.
     parents: Vec<(PathBuf, SystemTime, SystemTime)>,
 }
 
@@ -60,7 +61,8 @@ impl MountPoints {
             let parent = current.clone();
             current.push(part);
             match fs::symlink_metadata(&current) {
-                // The runtime creates what is missing behind a link, because it resolves links within the root file system.
+                // The runtime creates what is missing behind a link, because it resolves links within the
+                // root file system.
                 Ok(metadata) if metadata.is_symlink() => return Ok(()),
                 Ok(_) => continue,
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}

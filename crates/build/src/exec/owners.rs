@@ -1,10 +1,12 @@
-//! Finds the user and group IDs for the names in `--chown` and `USER`, with the files of the root file system.
+//! Finds the user and group IDs for the names in `--chown` and `USER`, with the files of the root file
+//! system.
 
 use anyhow::{Context, Result, bail};
 
 use crate::tree::{Content, FileTree, NodeKind};
 
-/// Largest size in bytes of `/etc/passwd` and `/etc/group`. These files come from any image, and are read into memory.
+/// Largest size in bytes of `/etc/passwd` and `/etc/group`. These files come from any image, and are read
+/// into memory.
 const MAX_ACCOUNT_FILE_SIZE: u64 = 4 << 20;
 
 /// Returns the user and group ID of `user` or `user:group`, given as names or numbers.
@@ -41,8 +43,9 @@ pub(super) fn resolve_owner(text: &str, tree: &FileTree<'_>) -> Result<(u32, u32
     Ok((uid, gid))
 }
 
-/// Returns the user and group ID for the directory that `WORKDIR` creates after `USER`. An unknown user counts as root,
-/// and an unknown group as the user's default group: Docker accepts a `USER` that does not exist until a command runs.
+/// Returns the user and group ID for the directory that `WORKDIR` creates after `USER`. An unknown user
+/// counts as root, and an unknown group as the user's default group: Docker accepts a `USER` that does not
+/// exist until a command runs.
 pub(super) fn resolve_user_or_root(text: &str, tree: &FileTree<'_>) -> (u32, u32) {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let (uid, gid) = resolve_owner(user, tree).unwrap_or((0, 0));

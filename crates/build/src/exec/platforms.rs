@@ -33,8 +33,8 @@ struct SharedValues {
 }
 
 impl Builder {
-    /// Builds an image and stores it under its name. `others` are graphs for further platforms: with them, the result is
-    /// an index of images. Dropping the future cancels the build.
+    /// Builds an image and stores it under its name. `others` are graphs for further platforms: with them,
+    /// the result is an index of images. Dropping the future cancels the build.
     ///
     /// # Errors
     /// Returns the first error. The builds for other platforms are stopped.
@@ -51,8 +51,9 @@ impl Builder {
         let pins = images.new_pins();
         let remote = self.read_remote_caches(&spec, &*events, &pins).await;
         let shared = SharedValues { pins: pins.clone(), remote, in_index: !others.is_empty() };
-        let (name, cache_to, credentials) =
-            (spec.name.clone(), spec.cache_to.clone(), spec.credentials.clone());
+        let name = spec.name.clone();
+        let cache_to = spec.cache_to.clone();
+        let credentials = spec.credentials.clone();
         let count = others.len() as u32 + 1;
         let other_specs: Vec<BuildSpec> =
             others.into_iter().map(|graph| BuildSpec { graph, ..spec.clone() }).collect();
@@ -71,7 +72,8 @@ impl Builder {
             [image] => (image.clone(), image.manifest.clone()),
             several => images.create_index(several, &name, &pins).await?,
         };
-        let (layers, remote_blobs) = (Vec::new(), Vec::new());
+        let layers = Vec::new();
+        let remote_blobs = Vec::new();
         let mut built_image = BuiltImage { image, target, layers, remote_blobs, credentials, pins };
         let mut step_records = BTreeMap::new();
         for platform_image in platform_images {
@@ -81,7 +83,8 @@ impl Builder {
         }
         if let Some(export) = &cache_to {
             let records = export.mode.select(step_records, &built_image.layers);
-            let (credentials, pins) = (&built_image.credentials, &built_image.pins);
+            let credentials = &built_image.credentials;
+            let pins = &built_image.pins;
             let exported = remote::write_cache(images, &export.name, &records, credentials, pins).await;
             exported.map_err(|cause| BuildError::Cache {
                 name: export.name.familiar(),
@@ -104,13 +107,15 @@ impl Builder {
         events: Arc<dyn EventHandler>,
         shared: &SharedValues,
     ) -> Result<PlatformImage, BuildError> {
-        let (images, pins) = (&self.inner.images, &shared.pins);
+        let images = &self.inner.images;
+        let pins = &shared.pins;
         let job = job::Job::new(self, spec, events, pins.clone(), shared.remote.clone());
         let stage_result = job.run().await?;
         let spec = job.spec();
         let created = match (spec.epoch, &stage_result.created) {
             (Some(epoch), _) => rfc3339(epoch),
-            // The image has the creation time of its last layer, so it does not change if all steps were cached.
+            // The image has the creation time of its last layer, so it does not change if all steps were
+            // cached.
             (None, Some(created)) => created.clone(),
             (None, None) => spec.created.clone(),
         };
@@ -175,7 +180,8 @@ struct PlatformEvents {
 
 impl EventHandler for PlatformEvents {
     fn handle_event(&self, event: Event) {
-        // Steps are counted from 1. With two platforms, one gets the odd numbers, and the other one the even numbers.
+        // Steps are counted from 1. With two platforms, one gets the odd numbers, and the other one the even
+        // numbers.
         let number = |step: u32| (step - 1) * self.count + self.position + 1;
         self.events.handle_event(match event {
             Event::Started { step, name, work } => {

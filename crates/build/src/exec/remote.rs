@@ -1,6 +1,6 @@
-//! Build caches in registries (`--cache-from` and `--cache-to`). A record is the stored result of one build step. A
-//! cache has the form of an image: the config of its manifest is a list of records, and its layers are the layers of
-//! the records.
+//! Build caches in registries (`--cache-from` and `--cache-to`). A record is the stored result of one build
+//! step. A cache has the form of an image: the config of its manifest is a list of records, and its layers
+//! are the layers of the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use crate::settings::CacheMode;
 
 /// Media type of the list of records.
 const RECORDS_MEDIA_TYPE: &str = "application/vnd.wharf.buildcache.v1+json";
-/// Media type of the list of records in caches of BuildKit. It is the config of a manifest, or in caches of older
-/// versions an entry of an index, next to the layers.
+/// Media type of the list of records in caches of BuildKit. It is the config of a manifest, or in caches of
+/// older versions an entry of an index, next to the layers.
 const BUILDKIT_MEDIA_TYPE: &str = "application/vnd.buildkit.cacheconfig.v0";
 /// Reason why a cache of BuildKit is not imported.
 const BUILDKIT_CACHE_MESSAGE: &str = "it is a cache of BuildKit, which computes the keys of steps in another way; \
@@ -81,7 +81,8 @@ pub(super) async fn read_cache(
     }
     pins.add([manifest.config.digest]);
     images.fetch_blob(name, &manifest.config, credentials).await?;
-    let (content, digest) = (images.content().clone(), manifest.config.digest);
+    let content = images.content().clone();
+    let digest = manifest.config.digest;
     let bytes = tokio::task::spawn_blocking(move || content.read(&digest, MAX_DOCUMENT_SIZE)).await??;
     serde_json::from_slice(&bytes).context("cannot parse the list of records")
 }
@@ -104,7 +105,8 @@ pub(super) async fn write_cache(
     let digest = Digest::of(&list);
     // The list is pinned before it is stored, because garbage collection may run at any time.
     pins.add([digest]);
-    let (content, bytes) = (images.content().clone(), list.clone());
+    let content = images.content().clone();
+    let bytes = list.clone();
     tokio::task::spawn_blocking(move || content.insert_as(&digest, &bytes)).await??;
     let config = Descriptor::new(RECORDS_MEDIA_TYPE, digest, list.len() as u64);
     let mut layers: BTreeMap<Digest, Descriptor> = BTreeMap::new();

@@ -11,7 +11,8 @@ const MAX_REDIRECTS: usize = 10;
 const REFUSAL: &str = "you may not download from a local address of the node; an admin can allow it: wharf permit add STACK \
                        host-network";
 
-/// Makes a client refuse redirects to local addresses, and names of such addresses. [`check_url`] is needed for the first URL.
+/// Makes a client refuse redirects to local addresses, and names of such addresses. [`check_url`] is needed
+/// for the first URL.
 pub(super) fn restrict(builder: ClientBuilder) -> ClientBuilder {
     let policy = redirect::Policy::custom(|attempt| match check_url(attempt.url()) {
         Err(refusal) => attempt.error(refusal),

@@ -46,7 +46,9 @@ pub(super) async fn add_to_key(stage: &StageBuild, mounts: &Mounts, key: &mut Ca
                         key.add_digests(&source_layers).add_text(source);
                     }
                     None => {
-                        let (state, origin, source) = (stage.state.clone(), origin.clone(), source.clone());
+                        let state = stage.state.clone();
+                        let origin = origin.clone();
+                        let source = source.clone();
                         let files_key = run_blocking(move || {
                             let tree = state.context_files(&origin);
                             let mut files_key = CacheKey::new("bind");
@@ -144,7 +146,8 @@ impl PreparedMounts {
         Ok(prepared)
     }
 
-    /// Returns a path on this node with the content of `source`. Changes to this content are discarded after the build.
+    /// Returns a path on this node with the content of `source`. Changes to this content are discarded after
+    /// the build.
     async fn prepare_files(&mut self, stage: &StageBuild, origin: &Origin, source: &str) -> Result<PathBuf> {
         if let Some(source_layers) = stage.find_source_layers(origin).await? {
             let source_rootfs = self.mount_layers(stage, source_layers).await?;
@@ -155,7 +158,9 @@ impl PreparedMounts {
         let directory = TempDirectory::new_in(&stage.state.inner.cache_mounts)?;
         let path = directory.path().to_owned();
         self.directories.push(directory);
-        let (state, origin, source) = (stage.state.clone(), origin.clone(), source.to_owned());
+        let state = stage.state.clone();
+        let origin = origin.clone();
+        let source = source.to_owned();
         run_blocking(move || {
             let tree = state.context_files(&origin);
             let target_files = select_files(&tree, &source)?;
@@ -211,7 +216,8 @@ impl PreparedMounts {
         if path.exists() {
             return Ok(path);
         }
-        // The directory is renamed when it is complete, so that other builds never use an incomplete directory.
+        // The directory is renamed when it is complete, so that other builds never use an incomplete
+        // directory.
         let new_cache = TempDirectory::new_in(&inner.cache_mounts)?;
         let source_rootfs = match (from, stage.find_source_layers(origin).await?) {
             (Some(_), Some(source_layers)) => Some(self.mount_layers(stage, source_layers).await?),
@@ -224,9 +230,12 @@ impl PreparedMounts {
         let is_root = resolve_path("/", &source) == "/";
         let has_options = uid.is_some() || gid.is_some() || mode.is_some();
         let keeps_attributes = has_initial_content && !(is_root && has_options);
-        let (uid, gid, mode) = (uid.unwrap_or(0), gid.unwrap_or(0), mode.unwrap_or(0o755));
+        let uid = uid.unwrap_or(0);
+        let gid = gid.unwrap_or(0);
+        let mode = mode.unwrap_or(0o755);
         let cache_path = path.clone();
-        let (state, origin) = (stage.state.clone(), origin.clone());
+        let state = stage.state.clone();
+        let origin = origin.clone();
         run_blocking(move || {
             if has_initial_content {
                 let tree = match source_rootfs {
@@ -257,9 +266,10 @@ impl PreparedMounts {
             bail!("this mount is not a secret");
         };
         let Some(value) = stage.state.spec.secrets.get(id) else {
-            return match required {
-                true => Err(anyhow!("the secret {id} is required: pass it with --secret id={id},src=FILE")),
-                false => Ok(()),
+            return if required {
+                Err(anyhow!("the secret {id} is required: pass it with --secret id={id},src=FILE"))
+            } else {
+                Ok(())
             };
         };
         if let Some(name) = env {
@@ -289,13 +299,15 @@ impl PreparedMounts {
         let MountKind::Ssh { id, required, uid, gid, mode } = &mount.kind else {
             bail!("this mount is not an SSH agent");
         };
-        let (agents, scratch) = (&stage.state.spec.ssh, &stage.state.inner.scratch);
+        let agents = &stage.state.spec.ssh;
+        let scratch = &stage.state.inner.scratch;
         let socket = agents.listen(id, scratch, (*uid, *gid), *mode);
         let socket = socket.with_context(|| format!("cannot create the socket of the SSH agent {id}"))?;
         let Some(socket) = socket else {
-            return match required {
-                true => Err(anyhow!("the SSH agent {id} is required: pass it with --ssh {id}")),
-                false => Ok(()),
+            return if required {
+                Err(anyhow!("the SSH agent {id} is required: pass it with --ssh {id}"))
+            } else {
+                Ok(())
             };
         };
         let target = mount.target.clone().unwrap_or_else(|| format!("{AGENTS_DIRECTORY}/ssh_agent.{number}"));

@@ -14,7 +14,8 @@ use super::{Container, ContainerMount, MountSource, NAME_PREFIX};
 use crate::dockerfile::RunNetwork;
 use crate::graph::evaluate::RunStep;
 
-/// Path at which the script of a `RUN` instruction is mounted. `/dev` is a mount itself, so the image keeps no trace of it.
+/// Path at which the script of a `RUN` instruction is mounted. `/dev` is a mount itself, so the image keeps
+/// no trace of it.
 const SCRIPT_PATH: &str = "/dev/wharf-script";
 
 /// Error for a command whose exit code is not 0.
@@ -77,7 +78,8 @@ async fn run_container(
     if let Some(script) = &step.script {
         // The script is stored next to the root file system, because programs can be executed there.
         let path = rootfs.parent().unwrap_or(rootfs).join("script");
-        let (file, text) = (path.clone(), script.clone());
+        let file = path.clone();
+        let text = script.clone();
         run_blocking(move || write_script(&file, &text).context("cannot write the script")).await?;
         args = vec![SCRIPT_PATH.to_owned()];
         let source = MountSource::Path(path);

@@ -207,15 +207,16 @@ impl StageBuild {
         self.restore_record(key, record, Some(name)).await
     }
 
-    /// Returns the result in a record, if its layer is available. `from` is the image in a registry that contains the
-    /// layer, if the record is from there.
+    /// Returns the result in a record, if its layer is available. `from` is the image in a registry that
+    /// contains the layer, if the record is from there.
     async fn restore_record(
         &self,
         key: &Digest,
         record: &Record,
         from: Option<&ImageName>,
     ) -> Option<StepResult> {
-        let (images, pins) = (&self.state.images, &self.state.pins);
+        let images = &self.state.images;
+        let pins = &self.state.pins;
         let layer = record.layer();
         if let Some(layer) = &layer {
             // Garbage collection keeps pinned content while the build or its result is in use.
@@ -232,9 +233,9 @@ impl StageBuild {
         Some(StepResult { layer, cached: true, created: record.created.clone() })
     }
 
-    /// Returns the cached result of the first known key. If there is none, calls `execute` with a new root file
-    /// system, and stores the result under all keys. The root file system contains the earlier layers if the step uses
-    /// them, and is empty otherwise.
+    /// Returns the cached result of the first known key. If there is none, calls `execute` with a new root
+    /// file system, and stores the result under all keys. The root file system contains the earlier layers if
+    /// the step uses them, and is empty otherwise.
     pub(super) async fn run_cached<F>(
         &self,
         keys: &[Digest],
@@ -246,8 +247,8 @@ impl StageBuild {
     {
         let inner = &self.state.inner;
         let last = keys.last().context("the step has no cache key")?;
-        // Equal steps of parallel builds run only once. They always have the last key in common. The others can differ,
-        // for example if equal files come from different layers.
+        // Equal steps of parallel builds run only once. They always have the last key in common. The others
+        // can differ, for example if equal files come from different layers.
         let _lock = inner.step_locks.lock(self.state.spec.apply_cache_scope(last).to_string()).await;
         for key in keys {
             if let Some(step_result) = self.find_cached(key).await {
@@ -258,11 +259,13 @@ impl StageBuild {
         let below = self.layers_below(earlier_layers).to_vec();
         let mounted = TemporaryRootFs::mount(&inner.images, below).await?;
         execute(mounted.rootfs.clone()).await?;
-        let (epoch, pins) = (self.state.spec.epoch, &self.state.pins);
+        let epoch = self.state.spec.epoch;
+        let pins = &self.state.pins;
         // The snapshot becomes the unpacked layer, so it is not removed below.
         let layer = inner.images.convert_to_layer(&mounted.key, epoch, pins).await?;
         mounted.keep();
-        // The layer was created without the earlier layers. It is also unpacked on top of them, for the next step.
+        // The layer was created without the earlier layers. It is also unpacked on top of them, for the next
+        // step.
         if earlier_layers == EarlierLayers::Ignored
             && let Some(layer) = &layer
         {
@@ -293,7 +296,8 @@ impl StageBuild {
         if !user.is_empty() {
             key.add_text("owner").add_text(user);
         }
-        let (path, user) = (path.to_owned(), user.to_owned());
+        let path = path.to_owned();
+        let user = user.to_owned();
         self.run_cached(&[key.finish()], EarlierLayers::Used, |rootfs| async move {
             run_blocking(move || {
                 let owner = resolve_user_or_root(&user, &FileTree::Directory(rootfs.clone()));

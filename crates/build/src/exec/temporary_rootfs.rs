@@ -21,7 +21,8 @@ impl TemporaryRootFs {
         let key: SnapshotKey = format!("{NAME_PREFIX}{:016x}", fastrand::u64(..))
             .parse()
             .expect("letters, digits and a hyphen name a snapshot");
-        // The value exists before the snapshot, because the call can be dropped while the snapshot is created.
+        // The value exists before the snapshot, because the call can be dropped while the snapshot is
+        // created.
         let mut mounted = TemporaryRootFs {
             images: images.clone(),
             key: key.clone(),
@@ -32,7 +33,8 @@ impl TemporaryRootFs {
         Ok(mounted)
     }
 
-    /// Keeps the root file system when this value is dropped, because it has become a layer or was already removed.
+    /// Keeps the root file system when this value is dropped, because it has become a layer or was already
+    /// removed.
     pub(super) fn keep(mut self) {
         self.remove_on_drop = false;
     }
@@ -49,8 +51,10 @@ impl Drop for TemporaryRootFs {
         if !self.remove_on_drop {
             return;
         }
-        let (images, key) = (self.images.clone(), self.key.clone());
-        // Without a runtime, the process is exiting. The next process removes all snapshots with `NAME_PREFIX`.
+        let images = self.images.clone();
+        let key = self.key.clone();
+        // Without a runtime, the process is exiting. The next process removes all snapshots with
+        // `NAME_PREFIX`.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 if let Err(error) = images.remove_snapshot(&key).await {

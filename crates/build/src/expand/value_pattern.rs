@@ -1,10 +1,11 @@
-//! Patterns in `${x#pattern}`, `${x%pattern}` and `${x/pattern/text}`. As in BuildKit, `?` matches any character, `*`
-//! matches any text, and a backslash makes the next character a normal one. `[` has no special meaning.
+//! Patterns in `${x#pattern}`, `${x%pattern}` and `${x/pattern/text}`. As in BuildKit, `?` matches any
+//! character, `*` matches any text, and a backslash makes the next character a normal one. `[` has no special
+//! meaning.
 
 use anyhow::{Result, bail, ensure};
 
-/// Largest product of the lengths of a value and a pattern. The time for a match grows with this product, which stays far
-/// below this limit unless both are very long.
+/// Largest product of the lengths of a value and a pattern. The time for a match grows with this product,
+/// which stays far below this limit unless both are very long.
 const MAX_COMPARISONS: usize = 1 << 28;
 
 /// Pattern for a part of a variable's value.
@@ -33,7 +34,8 @@ pub(super) enum Preference {
 
 impl ValuePattern {
     pub(super) fn parse(text: &str) -> Self {
-        let (mut parts, mut part) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut part = Vec::new();
         let mut chars = text.chars();
         while let Some(c) = chars.next() {
             match c {
@@ -70,7 +72,8 @@ impl ValuePattern {
         Ok(text.into_iter().collect())
     }
 
-    /// Replaces the first match, or every match if `all` is set. The longest match is replaced, as in a shell.
+    /// Replaces the first match, or every match if `all` is set. The longest match is replaced, as in a
+    /// shell.
     ///
     /// # Errors
     /// If value and pattern are too long, or the result has more than `max_size` bytes.
@@ -86,9 +89,11 @@ impl ValuePattern {
             // An empty pattern would match between all characters.
             return Ok(value.to_owned());
         }
-        let (mut out, mut rest) = (String::new(), 0);
+        let mut out = String::new();
+        let mut rest = 0;
         while let Some(start) = find(&self.parts[0], &text, rest) {
-            // If the other parts do not follow the first match of the first part, they do not follow later ones either.
+            // If the other parts do not follow the first match of the first part, they do not follow later
+            // ones either.
             let Some(end) = self.find_end(&text, start, Preference::Longest) else { break };
             out.extend(&text[rest..start]);
             out.push_str(replacement);
@@ -106,13 +111,15 @@ impl ValuePattern {
     /// Splits a value into characters.
     fn split_value(&self, value: &str) -> Result<Vec<char>> {
         if value.len().saturating_mul(self.length) > MAX_COMPARISONS {
-            let (value, pattern) = (value.len(), self.length);
+            let value = value.len();
+            let pattern = self.length;
             bail!("a pattern of {pattern} bytes is too long for a value of {value} bytes");
         }
         Ok(value.chars().collect())
     }
 
-    /// Returns the end of the match whose first part matches at `start`, or `None` if the other parts do not follow it.
+    /// Returns the end of the match whose first part matches at `start`, or `None` if the other parts do not
+    /// follow it.
     fn find_end(&self, text: &[char], start: usize, preference: Preference) -> Option<usize> {
         let mut end = start + self.parts[0].len();
         // A pattern without `*` has a single part.
@@ -149,7 +156,8 @@ mod tests {
 
     /// Returns whether a pattern without escapes matches the whole text. Tries all possibilities.
     fn matches(pattern: &str, text: &str) -> bool {
-        let (mut pattern_rest, mut text_rest) = (pattern.chars(), text.chars());
+        let mut pattern_rest = pattern.chars();
+        let mut text_rest = text.chars();
         match (pattern_rest.next(), text_rest.next()) {
             (None, c) => c.is_none(),
             (Some('*'), c) => {
@@ -211,7 +219,8 @@ mod tests {
         }
         // An algorithm that tries every part of the value takes minutes.
         assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
-        let (pattern, value) = (ValuePattern::parse(&"a".repeat(1000)), "a".repeat(1 << 20));
+        let pattern = ValuePattern::parse(&"a".repeat(1000));
+        let value = "a".repeat(1 << 20);
         let error = pattern.replace(&value, "", true, usize::MAX).unwrap_err().to_string();
         assert_eq!(error, "a pattern of 1000 bytes is too long for a value of 1048576 bytes");
     }

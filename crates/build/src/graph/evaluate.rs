@@ -1,5 +1,5 @@
-//! Evaluates the instructions of a stage in order: replaces variables, updates the image config, and returns the
-//! steps to run.
+//! Evaluates the instructions of a stage in order: replaces variables, updates the image config, and returns
+//! the steps to run.
 
 mod steps;
 
@@ -29,8 +29,8 @@ pub struct Evaluation<'a> {
     pub config: ImageConfig,
     /// Author of the image, if the stage sets one.
     pub author: Option<String>,
-    /// Values of the build arguments that were declared so far. They take precedence over environment variables with the
-    /// same name, because `ENV` removes its variable from this list.
+    /// Values of the build arguments that were declared so far. They take precedence over environment
+    /// variables with the same name, because `ENV` removes its variable from this list.
     args: BTreeMap<String, String>,
     /// Set after a `CMD` instruction of this stage. `ENTRYPOINT` resets only a command from the base image.
     has_own_cmd: bool,
@@ -121,7 +121,8 @@ impl<'a> Evaluation<'a> {
             Instruction::Arg(declared) => self.declare_args(declared, located.line)?,
             Instruction::Env(pairs) => {
                 for (name, value) in pairs {
-                    let (name, value) = (expand(name)?, expand(value)?);
+                    let name = expand(name)?;
+                    let value = expand(value)?;
                     set_env(&mut self.config.env, &name, &value);
                     self.args.remove(&name);
                 }
@@ -207,8 +208,8 @@ impl<'a> Evaluation<'a> {
         Ok(())
     }
 
-    /// Returns the environment of a command: the variables of the image, and the build arguments. The second list contains
-    /// the proxy variables, which do not affect the cache key.
+    /// Returns the environment of a command: the variables of the image, and the build arguments. The second
+    /// list contains the proxy variables, which do not affect the cache key.
     fn build_command_env(&self) -> (Vec<String>, Vec<String>) {
         let mut env = self.config.env.clone();
         self.args.iter().for_each(|(name, value)| set_env(&mut env, name, value));
@@ -263,8 +264,8 @@ fn parse_ports(text: &str) -> Result<Vec<String>> {
             return Err(port_error());
         }
         let (low, high) = ports.split_once('-').unwrap_or((ports, ports));
-        let (low, high): (u16, u16) =
-            (low.parse().map_err(|_| port_error())?, high.parse().map_err(|_| port_error())?);
+        let low: u16 = low.parse().map_err(|_| port_error())?;
+        let high: u16 = high.parse().map_err(|_| port_error())?;
         if low > high {
             return Err(port_error());
         }

@@ -35,8 +35,8 @@ struct KeySshAgent {
 }
 
 impl LocalSshAgents {
-    /// Opens the agents of `--ssh` options. Each option has the form `ID[=SOCKET|KEY[,KEY...]]`. `default_socket` is
-    /// used for options that name neither a socket nor a key.
+    /// Opens the agents of `--ssh` options. Each option has the form `ID[=SOCKET|KEY[,KEY...]]`.
+    /// `default_socket` is used for options that name neither a socket nor a key.
     ///
     /// # Errors
     /// If an option is invalid, or an agent cannot be started for its keys.
@@ -69,8 +69,8 @@ impl LocalSshAgents {
         self.0.keys().cloned().collect()
     }
 
-    /// Starts to serve a build. The caller sends the messages of the receiver to the node, and passes the messages of
-    /// the node to [`SshAgentConnections::receive`].
+    /// Starts to serve a build. The caller sends the messages of the receiver to the node, and passes the
+    /// messages of the node to [`SshAgentConnections::receive`].
     pub fn serve(self) -> (SshAgentConnections, mpsc::Receiver<Message>) {
         let (outgoing, messages) = mpsc::channel(MAX_WAITING);
         (SshAgentConnections { agents: self, outgoing, open: BTreeMap::new() }, messages)
@@ -171,7 +171,8 @@ impl SshAgentConnections {
     /// Closes a connection that does not follow the protocol, or that cannot be served.
     fn close(&mut self, number: u32) {
         self.open.remove(&number);
-        // If the queue is full, the node does not receive messages, and the command waits until the build ends.
+        // If the queue is full, the node does not receive messages, and the command waits until the build
+        // ends.
         let _ = self.outgoing.try_send(Message::SshClose(number));
     }
 }
@@ -239,7 +240,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("socket");
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-        let (first, second) = (format!("a={}", socket.display()), format!("b={}", socket.display()));
+        let first = format!("a={}", socket.display());
+        let second = format!("b={}", socket.display());
         assert_eq!(open(&[&first, &second]).await.unwrap(), ["a", "b"]);
         assert!(open(&[&first, &first]).await.unwrap_err().to_string().contains("used twice"));
     }

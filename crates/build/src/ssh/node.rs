@@ -1,5 +1,5 @@
-//! Node side of the connections to SSH agents: creates sockets for the commands of a build, and forwards each connection
-//! to the client.
+//! Node side of the connections to SSH agents: creates sockets for the commands of a build, and forwards each
+//! connection to the client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -47,8 +47,8 @@ struct Connections {
 }
 
 impl SshAgents {
-    /// Creates the agents with these IDs. The caller sends the messages of the receiver to the client, and passes the
-    /// messages of the client to [`SshAgents::receive`].
+    /// Creates the agents with these IDs. The caller sends the messages of the receiver to the client, and
+    /// passes the messages of the client to [`SshAgents::receive`].
     pub fn new(ids: impl IntoIterator<Item = String>) -> (Self, mpsc::Receiver<Message>) {
         let (outgoing, messages) = mpsc::channel(MAX_WAITING);
         let shared = Shared { ids: ids.into_iter().collect(), outgoing, connections: Mutex::default() };
@@ -61,7 +61,8 @@ impl SshAgents {
         let mut connections = shared.connections.lock();
         match message {
             Message::SshData(number, bytes) => {
-                // A connection that does not read its data is closed, because this function must not wait for it.
+                // A connection that does not read its data is closed, because this function must not wait for
+                // it.
                 let sent = connections.open.get(&number).map(|replies| replies.try_send(bytes));
                 if matches!(sent, Some(Err(_))) {
                     connections.open.remove(&number);
@@ -72,8 +73,8 @@ impl SshAgents {
         }
     }
 
-    /// Creates a socket for the agent with this ID, which belongs to a user and a group. Returns `None` if the client
-    /// does not forward this agent. The socket is in a new directory in `parent`.
+    /// Creates a socket for the agent with this ID, which belongs to a user and a group. Returns `None` if
+    /// the client does not forward this agent. The socket is in a new directory in `parent`.
     pub(crate) fn listen(
         &self,
         id: &str,
@@ -136,7 +137,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// Registers a new connection. Returns `None` if there are too many; the caller then closes the connection.
+    /// Registers a new connection. Returns `None` if there are too many; the caller then closes the
+    /// connection.
     fn open(shared: &Arc<Shared>) -> Option<(Self, mpsc::Receiver<Vec<u8>>)> {
         let mut connections = shared.connections.lock();
         if connections.open.len() >= MAX_CONNECTIONS {
@@ -176,7 +178,8 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.shared.connections.lock().open.remove(&self.number);
-        let (outgoing, number) = (self.shared.outgoing.clone(), self.number);
+        let outgoing = self.shared.outgoing.clone();
+        let number = self.number;
         // Without a runtime, the process is exiting, and the client notices the end of the build.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {

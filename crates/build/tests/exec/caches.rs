@@ -67,7 +67,8 @@ async fn caches_of_buildkit_are_named_as_such() {
     let config = json!({"mediaType": "application/vnd.buildkit.cacheconfig.v0", "digest": Digest::of(b"{}"), "size": 2});
     let layer = json!({"mediaType": media_type::OCI_LAYER_GZIP, "digest": Digest::of(b"x"), "size": 1});
     // Older versions write an index, newer ones a manifest.
-    let (old, new) = (registry.name("cache:old"), registry.name("cache:new"));
+    let old = registry.name("cache:old");
+    let new = registry.name("cache:new");
     let index = json!({"schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": [layer, config]});
     registry.insert_manifest(&old, media_type::OCI_INDEX, &index);
     let manifest = json!({"schemaVersion": 2, "mediaType": media_type::OCI_MANIFEST, "config": config, "layers": [layer]});

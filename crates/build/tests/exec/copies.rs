@@ -9,8 +9,8 @@ use wharf_image::formats::config::ConfigFile;
 
 use super::support::{BuildTest, new_spec, text};
 
-/// Stands for the commands of the Dockerfiles: `source` creates a directory to copy, and `target` what exists before the
-/// copies.
+/// Stands for the commands of the Dockerfiles: `source` creates a directory to copy, and `target` what exists
+/// before the copies.
 fn prepare(container: &Container) -> i32 {
     let create = |name: &str, mode: u32| {
         let path = container.rootfs.join(name);

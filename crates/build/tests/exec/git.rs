@@ -27,7 +27,8 @@ async fn files_of_repositories_are_added() {
         repository.git(&["tag", "-a", "-m", "First", "v1"]);
         let first = repository.git(&["rev-parse", "HEAD"]);
         repository.commit(&[("README", "2")]);
-        let (test, url) = (new_test(), server.url("app"));
+        let test = new_test();
+        let url = server.url("app");
         let dockerfile = format!(
             "FROM scratch\nADD {url} /main/\nADD --keep-git-dir {url}#v1 /tag\nADD {url}#{first}:docs /docs\n\
              ADD --checksum={first} --exclude=bin {url}?tag=v1 /old\n"
@@ -56,9 +57,10 @@ async fn commits_are_cached() {
     let server = GitServer::start(false).await;
     let repository = server.create("app", &[("file", "1")]);
     let commit = repository.git(&["rev-parse", "HEAD"]);
-    let (test, url) = (new_test(), server.url("app"));
-    let (branch, fixed) =
-        (format!("FROM scratch\nADD {url}#main /\n"), format!("FROM scratch\nADD {url}#{commit} /\n"));
+    let test = new_test();
+    let url = server.url("app");
+    let branch = format!("FROM scratch\nADD {url}#main /\n");
+    let fixed = format!("FROM scratch\nADD {url}#{commit} /\n");
     test.build(new_spec(&branch)).await.unwrap();
     assert!(!test.is_cached());
     // The commit is known, so the server is not needed.
@@ -78,7 +80,8 @@ async fn submodules_are_added() {
     let outer = server.create("outer", &[("file", "outer")]);
     outer.git(&["submodule", "--quiet", "add", &server.url("inner"), "sub"]);
     outer.commit(&[]);
-    let (test, url) = (new_test(), server.url("outer"));
+    let test = new_test();
+    let url = server.url("outer");
     let dockerfile = format!("FROM scratch\nADD {url} /with/\nADD {url}?submodules=false /without/\n");
     let built = test.build(new_spec(&dockerfile)).await.unwrap();
     test.inspect(&built, |root| {
@@ -92,7 +95,8 @@ async fn submodules_are_added() {
 async fn errors_name_the_repository_without_its_password() {
     let server = GitServer::start(false).await;
     server.create("app", &[("file", "1")]);
-    let (test, url) = (new_test(), server.url("app"));
+    let test = new_test();
+    let url = server.url("app");
     let secret_url = url.replace("http://", "http://me:secret@");
     for (source, wanted) in [
         (format!("{secret_url}#none"), "has no branch or tag none"),
@@ -123,8 +127,8 @@ async fn tokens_are_sent_to_the_server() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_submodule_gets_neither_the_ssh_settings_nor_the_keys_of_the_node() {
-    let (server, ssh_server) =
-        (GitServer::start(false).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let server = GitServer::start(false).await;
+    let ssh_server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("ssh://git@{}/inner.git", ssh_server.local_addr().unwrap());
     let outer = server
         .create("outer", &[(".gitmodules", &format!("[submodule \"sub\"]\npath = sub\nurl = {url}\n"))]);
@@ -141,7 +145,8 @@ async fn a_submodule_gets_neither_the_ssh_settings_nor_the_keys_of_the_node() {
             processes.filter_map(|process| fs::read_to_string(process.path().join("cmdline")).ok());
         lines.find(|line| line.starts_with("ssh\0") && line.contains(&format!("\0{port}\0"))).unwrap()
     };
-    let (test, spec) = (new_test(), new_spec(&format!("FROM scratch\nADD {} /x\n", server.url("outer"))));
+    let test = new_test();
+    let spec = new_spec(&format!("FROM scratch\nADD {} /x\n", server.url("outer")));
     let (built, arguments) = tokio::join!(test.build(spec), read_arguments);
     assert!(built.is_err());
     assert!(arguments.replace('\0', " ").contains("-F /dev/null -o IdentityFile=/dev/null"), "{arguments}");

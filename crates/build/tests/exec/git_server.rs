@@ -34,16 +34,18 @@ impl GitServer {
             directory: Arc::new(tempfile::tempdir().unwrap()),
             requests: Arc::default(),
         };
-        let (directory, requests) = (server.directory.clone(), server.requests.clone());
+        let directory = server.directory.clone();
+        let requests = server.requests.clone();
         let app = axum::Router::new().fallback(move |request: Request| {
             let directory = directory.clone();
             let authorization = request.headers().get(header::AUTHORIZATION);
             let authorization = authorization.map(|value| value.to_str().unwrap().to_owned());
             requests.lock().push((request.uri().path().to_owned(), authorization));
             async move {
-                match is_static {
-                    true => send_file(directory.path(), request.uri().path()),
-                    false => run_backend(directory.path(), request).await,
+                if is_static {
+                    send_file(directory.path(), request.uri().path())
+                } else {
+                    run_backend(directory.path(), request).await
                 }
             }
         });
@@ -80,7 +82,8 @@ impl Repository {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// Writes files and commits them. Returns the ID of the commit. A name that starts with `bin/` is executable.
+    /// Writes files and commits them. Returns the ID of the commit. A name that starts with `bin/` is
+    /// executable.
     pub fn commit(&self, files: &[(&str, &str)]) -> String {
         use std::os::unix::fs::PermissionsExt;
         for (name, text) in files {

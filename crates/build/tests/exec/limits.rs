@@ -93,7 +93,9 @@ async fn cache_mounts_are_deleted_unless_a_command_has_mounted_them() {
     let has_entered = std::sync::Arc::new(std::sync::Mutex::new(has_entered));
     let build = async |command: &str| {
         let spec = new_spec(&format!("FROM scratch\nRUN --mount=type=cache,target=/c {command}\n"));
-        let (builder, gate, has_entered) = (test.builder.clone(), gate.clone(), has_entered.clone());
+        let builder = test.builder.clone();
+        let gate = gate.clone();
+        let has_entered = has_entered.clone();
         let runtime = tokio::runtime::Handle::current();
         let deletion = std::thread::spawn(move || {
             has_entered.lock().unwrap().recv().unwrap();

@@ -1,5 +1,5 @@
-//! Tests of the executor: sources and mounts of steps, platforms and caches. Functions of the tests take the place of
-//! commands.
+//! Tests of the executor: sources and mounts of steps, platforms and caches. Functions of the tests take the
+//! place of commands.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 

@@ -10,7 +10,8 @@ use wharf_build::graph::{GraphOptions, NamedContext};
 
 use super::support::{BuildTest, create_graph, new_spec, text};
 
-/// Stands for the command of a `RUN` instruction. Copies the file `file` of the first mount into the root file system.
+/// Stands for the command of a `RUN` instruction. Copies the file `file` of the first mount into the root
+/// file system.
 fn copy_file(container: &Container) -> i32 {
     let MountSource::Path(source) = &container.mounts[0].source else { return 1 };
     match fs::copy(source.join("file"), container.rootfs.join("copy")) {

@@ -10,11 +10,12 @@ use wharf_image::{ImageName, Platform};
 use super::registry::Registry;
 use super::support::{BuildTest, create_graph, new_spec, text};
 
-/// Platform for which no emulator exists. Images for it can be built if all `RUN` instructions run on the platform of
-/// this machine (`FROM --platform=$BUILDPLATFORM`).
+/// Platform for which no emulator exists. Images for it can be built if all `RUN` instructions run on the
+/// platform of this machine (`FROM --platform=$BUILDPLATFORM`).
 const OTHER: &str = "linux/vax";
 
-/// Stands for the command of each `RUN` instruction. Writes the command's text and platforms to the file `output`.
+/// Stands for the command of each `RUN` instruction. Writes the command's text and platforms to the file
+/// `output`.
 fn write_output(container: &Container) -> i32 {
     let values = container.env.iter().filter(|entry| entry.contains("PLATFORM="));
     let output: Vec<&str> = values.map(String::as_str).chain([text(container)]).collect();

@@ -76,7 +76,8 @@ impl Content {
             let refused = refused.header(header::WWW_AUTHENTICATE, "Basic realm=\"test\"");
             return refused.body(Body::empty()).unwrap();
         }
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let key = uri.path().strip_prefix("/v2/").unwrap_or_default();
         if method == Method::POST {
             let location = format!("{}upload", uri.path());

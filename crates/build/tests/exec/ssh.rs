@@ -1,4 +1,5 @@
-//! Tests of `RUN --mount=type=ssh`, and of `ADD` with SSH. The closure of a `BuildTest` takes the place of the command, and returns its exit code.
+//! Tests of `RUN --mount=type=ssh`, and of `ADD` with SSH. The closure of a `BuildTest` takes the place of
+//! the command, and returns its exit code.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -63,7 +64,8 @@ fn connect(agents: LocalSshAgents) -> SshAgents {
     node
 }
 
-/// Starts an agent that answers each request with the number of its connection and the request. Returns the requests.
+/// Starts an agent that answers each request with the number of its connection and the request. Returns the
+/// requests.
 fn start_ssh_agent(path: &Path) -> Arc<Mutex<Vec<Vec<u8>>>> {
     let listener = UnixListener::bind(path).unwrap();
     let requests: Arc<Mutex<Vec<Vec<u8>>>> = Arc::default();
@@ -108,7 +110,8 @@ async fn commands_use_the_keys_of_the_client() {
     let path = directory.path().join("agent");
     let requests = start_ssh_agent(&path);
     let options = ["default".to_owned(), format!("other={}", path.display())];
-    // The option `default` names no socket, so it uses the second argument. `wharf` passes `SSH_AUTH_SOCK` there.
+    // The option `default` names no socket, so it uses the second argument. `wharf` passes `SSH_AUTH_SOCK`
+    // there.
     let agents = LocalSshAgents::open(&options, Some(&path)).await.unwrap();
     let mut spec = new_spec(
         "FROM scratch\nRUN --mount=type=ssh --mount=type=ssh,id=other,target=/other,mode=0640,uid=12,gid=34 x\n",
@@ -166,7 +169,8 @@ async fn key_files_stay_on_the_client() {
     assert!(reply.ends_with(comment.as_bytes()), "{public_key}");
 }
 
-/// Starts an SSH server with a new key, which accepts only `user_key`. It refuses to run Git. Returns it with its address.
+/// Starts an SSH server with a new key, which accepts only `user_key`. It refuses to run Git. Returns it with
+/// its address.
 async fn start_ssh_server(address: &str, name: &str, user_key: &Path) -> (Child, String) {
     let directory = user_key.parent().unwrap();
     let mut rclone = tokio::process::Command::new("rclone");

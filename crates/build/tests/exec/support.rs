@@ -45,7 +45,8 @@ impl BuildTest {
         assert!(rustix::process::geteuid().is_root(), "this test must be run as root");
         let directory = tempfile::tempdir().unwrap();
         let images = Images::open(ImagesOptions::for_agent(directory.path().join("images"))).unwrap();
-        let (root, scratch) = (directory.path().join("build"), directory.path().join("run"));
+        let root = directory.path().join("build");
+        let scratch = directory.path().join("run");
         let commands = Arc::new(Commands(Arc::new(command)));
         let builder = Builder::open(images, commands, &root, &scratch).unwrap();
         BuildTest { builder, events: Arc::default(), _directory: directory }

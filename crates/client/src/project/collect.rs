@@ -176,7 +176,8 @@ impl Collection<'_> {
     /// Adds a file that was read, unless it is outside of the project. Returns its path in the tree.
     fn add_file(&mut self, path: &Path) -> Option<PathBuf> {
         let origin = self.origin;
-        let (content, found) = (origin.files.get(path)?, origin.resolve(path).ok()?);
+        let content = origin.files.get(path)?;
+        let found = origin.resolve(path).ok()?;
         let TreeEntry::File { mode, .. } = origin.tree.describe(&found.path).ok()? else { return None };
         self.add_links(&found);
         if !self.is_inside(&found.path) {
@@ -194,7 +195,8 @@ impl Collection<'_> {
         if let Some(path) = self.add_file(&read_as) {
             return path;
         }
-        let (mut path, mut number) = (self.directory.join(wharf_compose::DEFAULT_FILE_NAMES[0]), 1);
+        let mut path = self.directory.join(wharf_compose::DEFAULT_FILE_NAMES[0]);
+        let mut number = 1;
         while self.entries.contains_key(&path) {
             number += 1;
             path.set_file_name(format!("compose.{number}.yaml"));
@@ -245,7 +247,8 @@ impl Collection<'_> {
     }
 
     fn name_source(&self, candidate: &Candidate<'_>) -> String {
-        let (directory, source) = (self.origin.input.find_project_dir(), Path::new(candidate.source));
+        let directory = self.origin.input.find_project_dir();
+        let source = Path::new(candidate.source);
         let shared = find_common_ancestor(&directory, source);
         let steps = directory.iter().count() - shared.iter().count();
         let start = if steps == 0 { "./".to_owned() } else { "../".repeat(steps) };
@@ -257,8 +260,8 @@ impl Collection<'_> {
         !candidate.mount.read_only && self.origin.relative_mounts.get(candidate.source) == Some(&true)
     }
 
-    /// Adds the files of a mount, if the cluster may need them. Returns their meaning, the reason if that is not the project, and
-    /// what the source contains.
+    /// Adds the files of a mount, if the cluster may need them. Returns their meaning, the reason if that is
+    /// not the project, and what the source contains.
     fn add_mount(&mut self, candidate: &Candidate<'_>) -> Result<(Meaning, String, Content)> {
         match (candidate.mount.from, self.try_add_mount(candidate)) {
             (_, Ok(guess)) => Ok(guess),
@@ -423,7 +426,8 @@ fn list_candidates<'a>(origin: &Origin<'_>, project: &'a wharf_compose::Project)
     candidates
 }
 
-/// Makes the readers of a directory use the one to which another service writes, instead of the files of the project.
+/// Makes the readers of a directory use the one to which another service writes, instead of the files of the
+/// project.
 fn follow_writers(offers: &mut [(OfferedMount, Option<PathBuf>)]) {
     let writers = offers.iter().filter(|(offer, _)| offer.meaning() != Meaning::Project);
     let writers: BTreeMap<String, OfferedMount> =

@@ -14,8 +14,8 @@ use std::{
 };
 use wharf_proto::project::{MAX_MOUNT_ENTRIES, is_git_directory};
 
-/// Returns the paths below `top` that Git ignores, and the databases. `root` is the absolute path of the tree. The result
-/// contains `top` if all of it is data. Paths in `excluded` are not examined.
+/// Returns the paths below `top` that Git ignores, and the databases. `root` is the absolute path of the
+/// tree. The result contains `top` if all of it is data. Paths in `excluded` are not examined.
 pub(super) fn list_data(
     tree: &dyn FileTree,
     root: &Path,
@@ -24,7 +24,8 @@ pub(super) fn list_data(
 ) -> BTreeSet<PathBuf> {
     let mut data: BTreeSet<PathBuf> =
         list_ignored(&root.join(top)).iter().map(|path| top.join(path)).collect();
-    let (mut waiting, mut count) = (vec![top.to_owned()], 0);
+    let mut waiting = vec![top.to_owned()];
+    let mut count = 0;
     // With more entries, the remaining files cannot be uploaded either.
     while let Some(path) = waiting.pop().filter(|_| count <= MAX_MOUNT_ENTRIES) {
         let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
@@ -48,7 +49,8 @@ pub(super) fn list_data(
     data
 }
 
-/// Returns the paths in a directory that Git ignores. There are none without a repository, or without the program.
+/// Returns the paths in a directory that Git ignores. There are none without a repository, or without the
+/// program.
 fn list_ignored(directory: &Path) -> Vec<PathBuf> {
     let mut git = Command::new("git");
     // This setting of a repository names a program.

@@ -38,8 +38,8 @@ impl<'a> Loader<'a> {
         Loader { tree: None, root: "/".into(), contents: RefCell::default(), used: RefCell::default() }
     }
 
-    /// Returns a loader for a tree that pretends to be at the absolute path `root`. No key and no link makes it read anything else,
-    /// or anything in `.git`.
+    /// Returns a loader for a tree that pretends to be at the absolute path `root`. No key and no link makes
+    /// it read anything else, or anything in `.git`.
     pub fn confined(tree: &'a dyn FileTree, root: &Path) -> Self {
         Loader { tree: Some(tree), root: root.to_owned(), ..Loader::local() }
     }
@@ -53,7 +53,8 @@ impl<'a> Loader<'a> {
         Ok(tree::resolve(self.tree.unwrap_or(&machine), &self.root, path)?.path)
     }
 
-    /// Reads a file of the project by its absolute path. Of a larger file than Compose accepts, it returns only the start.
+    /// Reads a file of the project by its absolute path. Of a larger file than Compose accepts, it returns
+    /// only the start.
     ///
     /// # Errors
     /// If it cannot be read, or is outside of the tree.
@@ -90,7 +91,8 @@ impl<'a> Loader<'a> {
         wharf_compose::load(input, &|path: &Path| self.read(path))
     }
 
-    /// Converts the last result of [`Loader::load_project`] to a stack, whose spec has the files of the project.
+    /// Converts the last result of [`Loader::load_project`] to a stack, whose spec has the files of the
+    /// project.
     ///
     /// # Errors
     /// If the cluster would reject the stack, or a file cannot be read.

@@ -32,13 +32,16 @@ impl UploadBlocker {
     }
 }
 
-/// Lists a file or a directory of a tree without reading its files. Leaves out `.git` and the paths in `excluded`.
+/// Lists a file or a directory of a tree without reading its files. Leaves out `.git` and the paths in
+/// `excluded`.
 pub(super) fn list_entries(
     tree: &dyn FileTree,
     root: &Path,
     excluded: &BTreeSet<PathBuf>,
 ) -> Result<ProjectListing, UploadBlocker> {
-    let (mut entries, mut waiting, mut bytes) = (Vec::new(), vec![(root.to_owned(), String::new())], 0_u64);
+    let mut entries = Vec::new();
+    let mut waiting = vec![(root.to_owned(), String::new())];
+    let mut bytes = 0_u64;
     while let Some((location, path)) = waiting.pop() {
         let entry = match tree.describe(&location).map_err(|error| explain_failure(&path, &error))? {
             TreeEntry::File { mode, size } => {

@@ -14,8 +14,8 @@ const MAX_LINKS: usize = 40;
 /// Git's own directory, or the file that points to it. It has the history, and often credentials.
 pub(super) const GIT_DIRECTORY: &str = ".git";
 
-/// Source of a project's files. Paths are relative to the tree, whose root is the empty path. They contain no `..`, and only their
-/// last part can be a link.
+/// Source of a project's files. Paths are relative to the tree, whose root is the empty path. They contain no
+/// `..`, and only their last part can be a link.
 pub trait FileTree {
     /// Describes an entry, without following a link.
     ///
@@ -107,7 +107,8 @@ pub(super) struct ResolvedEntry {
     pub(super) links: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Follows an absolute path in a tree that pretends to be at `root`. Fails if it leaves the tree, also for a part of the way.
+/// Follows an absolute path in a tree that pretends to be at `root`. Fails if it leaves the tree, also for a
+/// part of the way.
 pub(super) fn resolve(tree: &dyn FileTree, root: &Path, path: &Path) -> io::Result<ResolvedEntry> {
     let outside = || io::Error::new(io::ErrorKind::PermissionDenied, "it is not part of the project");
     // The next part is the last one.

@@ -73,7 +73,8 @@ impl Upload {
     }
 
     fn list(planned: &PlannedUpload, root: &Path, excluded: &[PathBuf]) -> Result<Upload> {
-        let (mut entries, mut waiting) = (Vec::new(), vec![(root.to_owned(), PathBuf::from(CONTENT_NAME))]);
+        let mut entries = Vec::new();
+        let mut waiting = vec![(root.to_owned(), PathBuf::from(CONTENT_NAME))];
         while let Some((location, path)) = waiting.pop() {
             let failed = |error: io::Error| explain(&location, &error);
             let metadata = fs::symlink_metadata(&location).map_err(failed)?;
@@ -95,7 +96,8 @@ impl Upload {
         Ok(Upload { planned: planned.clone(), bytes, entries })
     }
 
-    /// Reads and sends all entries. Returns `Ok` also if the receiver has gone, because that one knows why. Blocks.
+    /// Reads and sends all entries. Returns `Ok` also if the receiver has gone, because that one knows why.
+    /// Blocks.
     fn send_entries(&self, sender: &mut UpdateSender) -> Result<()> {
         sender.add(
             Path::new(""),
@@ -205,8 +207,8 @@ impl UpdateSender {
 }
 
 impl Client {
-    /// Returns `spec` with the node of each upload that is needless, because this machine is that node. Returns `None` if all
-    /// uploads are needed.
+    /// Returns `spec` with the node of each upload that is needless, because this machine is that node.
+    /// Returns `None` if all uploads are needed.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -235,7 +237,8 @@ impl Client {
         Ok(located)
     }
 
-    /// Uploads existing data for a stack that is about to be applied. `report` gets the size of each part that was read.
+    /// Uploads existing data for a stack that is about to be applied. `report` gets the size of each part
+    /// that was read.
     ///
     /// # Errors
     /// As [`Client::call`], or if a file cannot be read or changes. The cluster then has nothing of the data.

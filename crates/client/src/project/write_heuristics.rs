@@ -85,7 +85,8 @@ pub(super) fn has_database(listing: &ProjectListing) -> bool {
     listing.entries.iter().any(|entry| is_server_file(find_name(&entry.path)))
 }
 
-/// Returns whether a name shows that all of its directory is a database. Redis has its snapshot in a single file.
+/// Returns whether a name shows that all of its directory is a database. Redis has its snapshot in a single
+/// file.
 pub(super) fn is_server_file(name: &str) -> bool {
     SERVER_FILES.contains(&name) && name != "dump.rdb"
 }

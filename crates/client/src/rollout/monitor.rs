@@ -1,4 +1,5 @@
-//! Monitoring of new tasks: a command only succeeds once they have stayed up for the monitoring period of updates.
+//! Monitoring of new tasks: a command only succeeds once they have stayed up for the monitoring period of
+//! updates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,8 +28,9 @@ impl TaskMonitor {
         }
     }
 
-    /// Returns whether a running task is known to have passed a health check. One of its image shows only in the state
-    /// `starting`. That state proves nothing if the service has `post_start` hooks, because they cause it, too.
+    /// Returns whether a running task is known to have passed a health check. One of its image shows only in
+    /// the state `starting`. That state proves nothing if the service has `post_start` hooks, because they
+    /// cause it, too.
     pub fn has_passed_health_check(&self, service: &Service, task: &Task) -> bool {
         let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
         let container = template.and_then(|template| template.container.as_ref());
@@ -49,8 +51,8 @@ impl TaskMonitor {
         true
     }
 
-    /// Returns the time at which the tasks have to be checked again even if their state does not change. Also clears
-    /// it: [`TaskMonitor::is_monitoring`] sets the next one during that check.
+    /// Returns the time at which the tasks have to be checked again even if their state does not change. Also
+    /// clears it: [`TaskMonitor::is_monitoring`] sets the next one during that check.
     pub fn take_next_end(&mut self) -> Option<Instant> {
         self.next_end.take()
     }

@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, pin::pin, time::Duration};
 use tokio::time::timeout;
 use wharf_proto::v1::{Kind, Object, Service, object};
 
-/// Waits until the services of a scope, which are being removed, no longer exist. `description` names them in the error
-/// message.
+/// Waits until the services of a scope, which are being removed, no longer exist. `description` names them in
+/// the error message.
 ///
 /// # Errors
 /// If a service is created again in the meantime, or the timeout expires.

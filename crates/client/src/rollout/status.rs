@@ -1,5 +1,5 @@
-//! Decides whether a service has reached its desired state, is still changing, or has failed. Commands that change
-//! services wait for this.
+//! Decides whether a service has reached its desired state, is still changing, or has failed. Commands that
+//! change services wait for this.
 
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
@@ -58,8 +58,9 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
     // The plan has named the tasks that make room for more important ones of their stack.
     let reached = reached.saturating_add(service.preempted);
     let has_surplus = !service.is_job() && service.running > service.desired;
-    // Without a suitable node, a global service has no desired tasks. This does not mean that it is done. `waiting` names
-    // what a service waits for: a dependency or, for a global service, a node that may become suitable.
+    // Without a suitable node, a global service has no desired tasks. This does not mean that it is done.
+    // `waiting` names what a service waits for: a dependency or, for a global service, a node that may become
+    // suitable.
     let waits_for_first_node = service.desired == 0 && is_global(service) && !service.waiting.is_empty();
     if reached >= service.desired && !has_surplus && stopping == 0 && !waits_for_first_node {
         return ServiceStatus::Done;
@@ -99,24 +100,22 @@ pub fn scheduled_job_status(job: &Service, last_run: u64) -> ServiceStatus {
     }
 }
 
-/// Returns the number of tasks that have reached their desired state, including completed ones that are not restarted.
+/// Returns the number of tasks that have reached their desired state, including completed ones that are not
+/// restarted.
 pub fn count_reached(service: &Service) -> u32 {
     if service.is_job() { service.completed } else { service.up_to_date + service.finished }
 }
 
 fn explain_unplaced(service: &Service, reason: &str) -> String {
-    match service.is_wait() {
-        true => reason.to_owned(),
-        false => format!("no suitable node: {reason}"),
-    }
+    if service.is_wait() { reason.to_owned() } else { format!("no suitable node: {reason}") }
 }
 
 fn is_global(service: &Service) -> bool {
     service.mode.starts_with("global")
 }
 
-/// Returns the time for which new tasks have to stay up. Returns `None` for jobs, whose tasks end, and for updates,
-/// which the cluster monitors itself.
+/// Returns the time for which new tasks have to stay up. Returns `None` for jobs, whose tasks end, and for
+/// updates, which the cluster monitors itself.
 pub fn monitor_time(service: &Service) -> Option<Duration> {
     let is_monitored = service.rollout.is_some() && !continues_on_failure(service);
     let update = service.spec.as_ref().and_then(|spec| spec.update.as_ref());
@@ -153,8 +152,9 @@ fn unplaced_reason(service: &Service) -> Option<&String> {
     service.unplaced.get(&service.template)
 }
 
-/// Returns the reason why no node can run a task of a service, if that does not change without a change of the nodes or the
-/// service. For a global service for which a node may become suitable, `waiting` has the reason instead.
+/// Returns the reason why no node can run a task of a service, if that does not change without a change of
+/// the nodes or the service. For a global service for which a node may become suitable, `waiting` has the
+/// reason instead.
 fn explain_no_matching_node(service: &Service) -> Option<String> {
     // Controllers of version 0.1.0 do not send `unplaceable`.
     let is_empty = is_global(service) && service.desired == 0 && service.running == 0;
@@ -195,7 +195,8 @@ pub fn is_final(task: &Task) -> bool {
     task.state().is_some_and(TaskState::is_final)
 }
 
-/// Returns whether a task is still active. Tasks on a node that is down do not count, as their end is not reported.
+/// Returns whether a task is still active. Tasks on a node that is down do not count, as their end is not
+/// reported.
 fn is_active(task: &Task) -> bool {
     !is_final(task) && task.node_state() != Some(NodeState::Down)
 }
@@ -221,7 +222,8 @@ fn restart_policy(service: &Service) -> (Option<RestartCondition>, Option<u32>) 
     }
 }
 
-/// Returns the number of completed tasks of a service that the restart policy does not restart. A job counts its own.
+/// Returns the number of completed tasks of a service that the restart policy does not restart. A job counts
+/// its own.
 fn count_completed(service: &Service, tasks: &[&Task]) -> u32 {
     if restart_policy(service).0 == Some(RestartCondition::Any) {
         return 0;
@@ -233,7 +235,8 @@ fn count_completed(service: &Service, tasks: &[&Task]) -> u32 {
     u32::try_from(ended).unwrap_or(u32::MAX)
 }
 
-/// Returns the reason for giving up, if a slot has failed so often that further attempts are expected to fail as well.
+/// Returns the reason for giving up, if a slot has failed so often that further attempts are expected to fail
+/// as well.
 fn explain_repeated_failures(
     service: &Service,
     tasks: &[&Task],
@@ -246,8 +249,8 @@ fn explain_repeated_failures(
         (_, Some(restarts)) => MAX_SLOT_FAILURES.min(restarts.saturating_add(1)),
         (_, None) => MAX_SLOT_FAILURES,
     };
-    // Failures of other versions do not count, not even if only the placement differs: new tasks may then run on other
-    // nodes. Without restarts, failures before the change count as well.
+    // Failures of other versions do not count, not even if only the placement differs: new tasks may then run
+    // on other nodes. Without restarts, failures before the change count as well.
     let is_counted = |task: &&&Task| {
         task.template == service.template && (condition == Some(RestartCondition::None) || !is_old(task))
     };
@@ -286,10 +289,12 @@ mod tests {
     use super::*;
     use wharf_proto::v1::{RestartPolicy, ServiceSpec, UpdateConfig};
 
-    /// Time of the change that the tests follow. Tasks that ended earlier do not count as failures of the change.
+    /// Time of the change that the tests follow. Tasks that ended earlier do not count as failures of the
+    /// change.
     const CHANGED_AT: u64 = 10;
 
-    /// Returns a service with three replicas in version 2. `rollout` is the state of its rollout, or empty without one.
+    /// Returns a service with three replicas in version 2. `rollout` is the state of its rollout, or empty
+    /// without one.
     fn service(rollout: &str, up_to_date: u32) -> Service {
         let rollout = Rollout { state: rollout.to_owned(), ..Rollout::default() };
         Service {
@@ -384,7 +389,8 @@ mod tests {
 
     #[test]
     fn earlier_failures_and_other_versions_do_not_count() {
-        // The first task failed before the change, and the last one has an older version. The other two are not enough.
+        // The first task failed before the change, and the last one has an older version. The other two are
+        // not enough.
         let mut tasks =
             [task(1, "failed", 7), task(1, "failed", 11), task(1, "failed", 12), task(1, "failed", 13)];
         tasks[3].template = 1;

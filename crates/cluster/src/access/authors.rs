@@ -1,8 +1,8 @@
-//! Keeps what happens later without a caller within the rights of the user who wrote a spec: commands of backups, and
-//! names that get their meaning only when a task is placed.
+//! Keeps what happens later without a caller within the rights of the user who wrote a spec: commands of
+//! backups, and names that get their meaning only when a task is placed.
 //!
-//! The state machine checks placements, too. So a change of [`check_late_volume`], [`check_late_entry`] or of what they call needs a
-//! feature level. They only apply to specs with an author.
+//! The state machine checks placements, too. So a change of [`check_late_volume`], [`check_late_entry`] or of
+//! what they call needs a feature level. They only apply to specs with an author.
 
 use super::{
     Action, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege, find_service_owner,
@@ -47,7 +47,8 @@ pub fn record_author(
 /// Returns whether two specs are equal in everything for which their author is asked later.
 fn has_same_reach(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let has_routes = |spec: &ServiceSpec| has_route_labels([&spec.template.container.labels, &spec.labels]);
-    let (before, after) = (&old.template.container, &new.template.container);
+    let before = &old.template.container;
+    let after = &new.template.container;
     before.mounts == after.mounts
         && before.shared_namespaces == after.shared_namespaces
         && before.exec_in == after.exec_in
@@ -61,17 +62,18 @@ fn has_same_reach(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         && (has_limited_routes(new) || !has_routes(new))
 }
 
-/// Returns whether the labels of a service may decide what happens in one of its tasks. A user can write the labels of a service
-/// that still has a task of an admin.
+/// Returns whether the labels of a service may decide what happens in one of its tasks. A user can write the
+/// labels of a service that still has a task of an admin.
 pub(crate) fn may_labels_control(state: &State, service: &Service, task: &Task) -> bool {
     service.spec.author.as_ref().is_none_or(|author| check_task_entry(state, author, task).is_ok())
 }
 
-/// Checks that a new task may get a volume, whose name has no placeholders any more. Somebody else may have created it after the
-/// template was accepted.
+/// Checks that a new task may get a volume, whose name has no placeholders any more. Somebody else may have
+/// created it after the template was accepted.
 pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &str) -> Result<(), Refusal> {
     let Some((service, author)) = find_author(state, candidate) else { return Ok(()) };
-    let (stack, rights) = (find_service_owner(&service.name, &service.spec), author.to_rights());
+    let stack = find_service_owner(&service.name, &service.spec);
+    let rights = author.to_rights();
     let subject = Subject::Volume(name);
     match state.volume(name) {
         // Without this case, a database would not start again after its stack has lost a permit.
@@ -116,11 +118,12 @@ fn find_author<'a>(state: &'a State, candidate: Candidate<'_>) -> Option<(&'a Se
         return None;
     }
     let mut templates = service.templates.values();
-    let template = match std::ptr::eq(candidate.template, &service.spec.template) {
-        true => service.templates.get(&service.template_version),
-        false => templates.find(|template| std::ptr::eq(&*template.spec, candidate.template)).or_else(|| {
+    let template = if std::ptr::eq(candidate.template, &service.spec.template) {
+        service.templates.get(&service.template_version)
+    } else {
+        templates.find(|template| std::ptr::eq(&*template.spec, candidate.template)).or_else(|| {
             service.templates.values().rev().find(|template| *template.spec == *candidate.template)
-        }),
+        })
     };
     // The labels of the service fill placeholders.
     let uses_labels = candidate.template.container.volume_names().any(has_placeholder);
@@ -140,8 +143,8 @@ impl Delegate {
 }
 
 impl Source {
-    /// Returns the current rights with which the source deploys one of its stacks. Whoever can push a branch writes its preview, so
-    /// a preview has no role in another stack.
+    /// Returns the current rights with which the source deploys one of its stacks. Whoever can push a branch
+    /// writes its preview, so a preview has no role in another stack.
     #[must_use]
     pub fn find_rights(&self, state: &State, stack: &str) -> Rights {
         let rights = self.author.find_rights(state);

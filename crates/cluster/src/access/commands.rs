@@ -18,8 +18,8 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Returns the stored spec of a service with the number of replicas and restarts of `wanted`, if these are all that it changes.
-/// Docker's clients scale and restart a service by sending its whole spec.
+/// Returns the stored spec of a service with the number of replicas and restarts of `wanted`, if these are
+/// all that it changes. Docker's clients scale and restart a service by sending its whole spec.
 #[must_use]
 pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -> Option<ServiceSpec> {
     let mut changed = ServiceSpec::clone(&state.service_named(name)?.spec);
@@ -45,7 +45,8 @@ pub(crate) struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    /// Checks a whole stack, also the parts that do not change: a changed config or volume takes over a privileged service.
+    /// Checks a whole stack, also the parts that do not change: a changed config or volume takes over a
+    /// privileged service.
     pub(crate) fn check_stack(&self, spec: &StackSpec) -> Result<(), Refusal> {
         let StackSpec { name: stack, services, volumes, networks, secrets, configs, project: _ } = spec;
         let User { state, rights } = *self;
@@ -53,9 +54,12 @@ impl<'a> User<'a> {
         volumes.iter().try_for_each(|(name, volume)| check_volume(state, rights, stack, name, volume))?;
         networks.iter().try_for_each(|(name, network)| check_network(state, rights, stack, name, network))?;
         for (kind, files) in [(FileKind::Secret, secrets), (FileKind::Config, configs)] {
-            files.iter().try_for_each(|(name, file)| match file.external {
-                true => Subject::File(kind, name).check_use(state, rights, stack),
-                false => Subject::File(kind, name).check_creation(state, rights, stack),
+            files.iter().try_for_each(|(name, file)| {
+                if file.external {
+                    Subject::File(kind, name).check_use(state, rights, stack)
+                } else {
+                    Subject::File(kind, name).check_creation(state, rights, stack)
+                }
             })?;
         }
         services.iter().try_for_each(|(name, service)| {
@@ -84,7 +88,8 @@ impl<'a> User<'a> {
         self.check_labels(name, spec)
     }
 
-    /// Checks the settings that concern other services: a priority preempts them, and an affinity shows their nodes.
+    /// Checks the settings that concern other services: a priority preempts them, and an affinity shows their
+    /// nodes.
     fn check_placement(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
         let placement = &spec.template.placement;
         if placement.priority > 0 {
@@ -103,8 +108,8 @@ impl<'a> User<'a> {
         })
     }
 
-    /// Checks that new labels of a service do not fill placeholders of a template that the user could not have written. Tasks
-    /// of older templates get the current labels.
+    /// Checks that new labels of a service do not fill placeholders of a template that the user could not
+    /// have written. Tasks of older templates get the current labels.
     fn check_labels(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
         let Some(service) = self.state.service_named(name) else { return Ok(()) };
         for (version, template) in &service.templates {

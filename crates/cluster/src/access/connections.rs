@@ -1,5 +1,5 @@
-//! Decides which servers a user may make a controller call. A controller reaches more than containers do: its own machine, the
-//! services of its hosting company, and perhaps other networks.
+//! Decides which servers a user may make a controller call. A controller reaches more than containers do: its
+//! own machine, the services of its hosting company, and perhaps other networks.
 
 use super::{Action, Privilege, Refusal, Rights, permits::quote};
 use crate::{model::Permit, state::State};
@@ -27,8 +27,8 @@ const SPECIAL_NETWORKS: [([u8; 4], u32); 11] = [
 /// Addresses to which the name of an allowed server may lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// Addresses of the internet, without the cluster's machines. A star in a permit also matches names whose addresses the user
-    /// chooses.
+    /// Addresses of the internet, without the cluster's machines. A star in a permit also matches names whose
+    /// addresses the user chooses.
     Public,
     /// All addresses.
     Any,
@@ -43,8 +43,8 @@ impl Reach {
     }
 }
 
-/// Checks that a user may make a controller connect to a server. Without a stack, the permits of all stacks count in which the user
-/// may deploy.
+/// Checks that a user may make a controller connect to a server. Without a stack, the permits of all stacks
+/// count in which the user may deploy.
 ///
 /// # Errors
 /// When no permit allows it.
@@ -136,7 +136,8 @@ pub(crate) fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// Returns whether an address belongs to a machine of the cluster. Firewalls often let these machines reach all ports of each other.
+/// Returns whether an address belongs to a machine of the cluster. Firewalls often let these machines reach
+/// all ports of each other.
 fn is_of_cluster(state: &State, address: IpAddr) -> bool {
     let of_nodes = state.nodes().flat_map(|node| {
         let description = &node.description;

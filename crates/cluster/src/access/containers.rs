@@ -10,8 +10,8 @@ use crate::{
 };
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
-/// Checks that a user may run commands in a container of a service, or reach its files. An admin may have given the container
-/// more than the stack's users may have.
+/// Checks that a user may run commands in a container of a service, or reach its files. An admin may have
+/// given the container more than the stack's users may have.
 ///
 /// # Errors
 /// When the user lacks the role, or would gain rights.
@@ -24,7 +24,8 @@ pub fn check_entry(
     if rights.is_admin() {
         return Ok(());
     }
-    let (mut waiting, mut seen) = (vec![(service, container)], BTreeSet::from([service.id]));
+    let mut waiting = vec![(service, container)];
+    let mut seen = BTreeSet::from([service.id]);
     while let Some((service, container)) = waiting.pop() {
         check_one(state, rights, service, container)?;
         let others = container.shared_namespaces.services().chain(container.exec_in.as_deref());
@@ -54,7 +55,8 @@ fn check_one(
     service: &Service,
     container: &ContainerSpec,
 ) -> Result<(), Refusal> {
-    let (name, stack) = (&service.name, find_service_owner(&service.name, &service.spec));
+    let name = &service.name;
+    let stack = find_service_owner(&service.name, &service.spec);
     rights.check(Action::Exec, stack)?;
     let user = format!("entering {name}");
     check_privileges(state, stack, &user, &list_container_privileges(container))?;

@@ -42,7 +42,8 @@ pub(crate) fn find_host(auth: &ForwardAuth) -> &str {
     auth.authority.split(':').next().unwrap_or_default()
 }
 
-/// Returns the names by which a middleware can ask a service, without its aliases. `in_project` is its name in Docker Compose.
+/// Returns the names by which a middleware can ask a service, without its aliases. `in_project` is its name
+/// in Docker Compose.
 pub(crate) fn list_host_names(name: &str, in_project: &str, stack: &str) -> [String; 3] {
     [name.to_owned(), format!("{in_project}.{stack}"), format!("{stack}_{name}")]
 }

@@ -16,8 +16,8 @@ impl StackPattern {
         StackPattern("*".to_owned())
     }
 
-    /// Returns whether the pattern includes a stack. [`RUN_STACK`] contains everything that belongs to nobody, so `r*` does not
-    /// include it.
+    /// Returns whether the pattern includes a stack. [`RUN_STACK`] contains everything that belongs to
+    /// nobody, so `r*` does not include it.
     #[must_use]
     pub fn matches(&self, stack: &str) -> bool {
         match self.0.strip_suffix('*') {
@@ -42,7 +42,8 @@ impl StackPattern {
         self.includes(other) || other.includes(self)
     }
 
-    /// Returns the stack for objects that a user creates without naming one: `shop`, or `team-a-run` for `team-a-*`.
+    /// Returns the stack for objects that a user creates without naming one: `shop`, or `team-a-run` for
+    /// `team-a-*`.
     pub(super) fn choose_stack(&self) -> String {
         self.0.replace('*', RUN_STACK)
     }

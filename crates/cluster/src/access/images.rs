@@ -1,5 +1,5 @@
-//! Decides who may write images. Everybody with a role may pull them. A repository belongs to the stack at the beginning of its
-//! name.
+//! Decides who may write images. Everybody with a role may pull them. A repository belongs to the stack at
+//! the beginning of its name.
 
 use super::{Action, Privilege, Refusal, Rights, find_service_owner, is_permitted_for};
 use crate::{
@@ -41,7 +41,8 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
                 "you may not push {name}: {host} is not the cluster's own registry (see: wharf registry ls); {advice}"
             ))
         }),
-        // Docker's clients mean Docker Hub by every name without a registry, also by those of their own builds.
+        // Docker's clients mean Docker Hub by every name without a registry, also by those of their own
+        // builds.
         ImageWrite::Store(_) if host == DOCKER_HUB => check_repository(state, rights, shorten(repository)),
         ImageWrite::Store(_) => Err(Refusal(format!(
             "you may not give or remove the name {name}: only admins change names of other registries, because all stacks \
@@ -50,8 +51,9 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
     }
 }
 
-/// Returns whether a pull may replace an image at the cluster's endpoint of Docker's API, although the caller may not write its
-/// name. Anybody can register `shop` at Docker Hub, so its `shop/web` must not replace the image that the stack `shop` has built.
+/// Returns whether a pull may replace an image at the cluster's endpoint of Docker's API, although the caller
+/// may not write its name. Anybody can register `shop` at Docker Hub, so its `shop/web` must not replace the
+/// image that the stack `shop` has built.
 #[must_use]
 pub fn may_refresh_image(state: &State, name: &str) -> bool {
     let (host, repository) = split_name(name);
@@ -107,8 +109,8 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     })
 }
 
-/// Returns whether the repositories below this first component are those of the cluster's endpoint of Docker's API, or copies
-/// from another registry (`docker.io`, or `reg_5000` with a port).
+/// Returns whether the repositories below this first component are those of the cluster's endpoint of
+/// Docker's API, or copies from another registry (`docker.io`, or `reg_5000` with a port).
 fn is_reserved(first: &str) -> bool {
     let is_port = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     matches!(first, "docker" | "localhost")
@@ -116,8 +118,8 @@ fn is_reserved(first: &str) -> bool {
         || first.split_once('_').is_some_and(|(_, port)| is_port(port))
 }
 
-/// Returns the stack of a name without a slash: its longest beginning that exists or that the caller may deploy. So `shop-eu-web`
-/// belongs to `shop`, unless there is a stack `shop-eu`.
+/// Returns the stack of a name without a slash: its longest beginning that exists or that the caller may
+/// deploy. So `shop-eu-web` belongs to `shop`, unless there is a stack `shop-eu`.
 fn find_flat_owner<'a>(state: &State, rights: &Rights, name: &'a str) -> Option<&'a str> {
     let parts = name.rmatch_indices(['-', '_']).map(|(end, _)| &name[..end]);
     std::iter::once(name)

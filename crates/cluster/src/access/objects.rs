@@ -55,7 +55,8 @@ impl<'a> Subject<'a> {
         Privilege::new(kind, name)
     }
 
-    /// Checks that a user may change or remove the object. The command fails by itself if the object is missing.
+    /// Checks that a user may change or remove the object. The command fails by itself if the object is
+    /// missing.
     ///
     /// # Errors
     /// When the user may not deploy its stack.
@@ -125,8 +126,9 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Checks that a user may reach the object through a container of a stack. Without a permit for it, the user needs a role in
-    /// its stack, and an admin must not have given it more than the user could, such as a directory of the node.
+    /// Checks that a user may reach the object through a container of a stack. Without a permit for it, the
+    /// user needs a role in its stack, and an admin must not have given it more than the user could, such as
+    /// a directory of the node.
     pub(super) fn check_access(
         self,
         state: &State,
@@ -185,8 +187,8 @@ pub(super) fn check_references(
     Ok(())
 }
 
-/// Checks the use of a volume whose name may have placeholders. Their values are not known yet, so the text before the first one
-/// has to decide.
+/// Checks the use of a volume whose name may have placeholders. Their values are not known yet, so the text
+/// before the first one has to decide.
 fn check_volume_use(
     state: &State,
     rights: &Rights,
@@ -274,8 +276,9 @@ pub(crate) fn check_network(
     check_privileges(state, stack, &format!("network {name}"), &privileges)
 }
 
-/// Checks that an admin's stack does not get a volume by accident that the users of another stack can read. They may have created
-/// it for this purpose. Stacks without such users share a volume by declaring the same name.
+/// Checks that an admin's stack does not get a volume by accident that the users of another stack can read.
+/// They may have created it for this purpose. Stacks without such users share a volume by declaring the same
+/// name.
 pub(crate) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(), Refusal> {
     let has_other_users = |owner: &str| {
         let records = state.access_records(AccessKind::Account);
@@ -328,8 +331,9 @@ pub(crate) fn check_existing_ids<'a>(
     Ok(())
 }
 
-/// Adds the label with a stack to a new object that names none, so that its creator may use it. The stack is the beginning
-/// of the object's name (`shop_data`) if the creator may deploy it, or else the first such stack. Admins get no label.
+/// Adds the label with a stack to a new object that names none, so that its creator may use it. The stack is
+/// the beginning of the object's name (`shop_data`) if the creator may deploy it, or else the first such
+/// stack. Admins get no label.
 pub fn label_with_stack(rights: &Rights, name: &str, labels: &mut BTreeMap<String, String>) {
     if rights.is_admin() || find_labelled_stack(labels).is_some() {
         return;

@@ -14,8 +14,8 @@ pub(crate) fn is_permitted(state: &State, stack: &str, privilege: &Privilege) ->
     state.permits().any(|permit| permit.stacks.matches(stack) && permit.allows(privilege))
 }
 
-/// Returns whether a privilege is allowed for any stack in which the caller may take an action. This is for what belongs to no
-/// single stack, such as a build.
+/// Returns whether a privilege is allowed for any stack in which the caller may take an action. This is for
+/// what belongs to no single stack, such as a build.
 #[must_use]
 pub fn is_permitted_for(state: &State, rights: &Rights, action: Action, privilege: &Privilege) -> bool {
     let applies =

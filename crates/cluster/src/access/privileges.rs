@@ -1,4 +1,5 @@
-//! Finds the settings that reach beyond a stack: most give root on a node. Users who are no admins need a permit for each.
+//! Finds the settings that reach beyond a stack: most give root on a node. Users who are no admins need a
+//! permit for each.
 
 use super::connections::{CONNECT, parse_server};
 use crate::{
@@ -73,7 +74,8 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-/// Kernel parameters that only affect the container: those that Kubernetes calls safe, and the backlog of sockets.
+/// Kernel parameters that only affect the container: those that Kubernetes calls safe, and the backlog of
+/// sockets.
 const SAFE_SYSCTLS: [&str; 13] = [
     "kernel.shm_rmid_forced",
     "net.core.somaxconn",
@@ -203,7 +205,8 @@ impl fmt::Display for Privilege {
     }
 }
 
-/// Returns the privileges of a container. All fields are listed, so that the compiler asks for a decision about each new one.
+/// Returns the privileges of a container. All fields are listed, so that the compiler asks for a decision
+/// about each new one.
 pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privilege> {
     #[rustfmt::skip]
     let ContainerSpec {
@@ -286,9 +289,11 @@ pub(super) fn has_priority(settings: &KernelSettings) -> bool {
 fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
     match &mount.kind {
         MountKind::Project { source: _, version: _ } => Vec::new(),
-        // All agents that know these mounts keep links within the volume. `objects` checks whose volume it is.
+        // All agents that know these mounts keep links within the volume. `objects` checks whose volume it
+        // is.
         MountKind::Directory(_) => Vec::new(),
-        // The container gets the rights of its creator there. A placeholder can lead anywhere, even before `..`.
+        // The container gets the rights of its creator there. A placeholder can lead anywhere, even before
+        // `..`.
         MountKind::Bind { source, .. }
             if is_cluster_socket(Path::new(source)) && !has_placeholder(source) && !is_filled =>
         {
@@ -301,7 +306,8 @@ fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
             let path = Privilege::new(if is_read_only { "bind-ro" } else { "bind" }, source);
             std::iter::once(path).chain(propagates.then(|| Privilege::new("mount-propagation", ""))).collect()
         }
-        // An agent of an earlier version checks the path before the runtime mounts it, and a container can change it in between.
+        // An agent of an earlier version checks the path before the runtime mounts it, and a container can
+        // change it in between.
         MountKind::Volume { name: _, nocopy: _, subpath } => {
             subpath.iter().map(|_| Privilege::new("volume-subpath", "")).collect()
         }
@@ -350,15 +356,16 @@ pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
         option("o").split(',').any(|flag| matches!(flag.trim(), "bind" | "rbind" | "move" | "remount"));
     let propagates =
         option("o").split(',').any(|flag| matches!(flag.trim(), "shared" | "rshared" | "slave" | "rslave"));
-    let source = match ignores_type {
-        true => Privilege::new("bind", option("device")),
-        false => Privilege::new("volume-type", option("type")),
+    let source = if ignores_type {
+        Privilege::new("bind", option("device"))
+    } else {
+        Privilege::new("volume-type", option("type"))
     };
     std::iter::once(source).chain(propagates.then(|| Privilege::new("mount-propagation", ""))).collect()
 }
 
-/// Returns the privileges of a network. Nodes route its subnet to containers, which would get the traffic for machines with
-/// such addresses.
+/// Returns the privileges of a network. Nodes route its subnet to containers, which would get the traffic for
+/// machines with such addresses.
 pub(super) fn list_network_privileges(name: &str, spec: &NetworkSpec, pool: Subnet) -> Vec<Privilege> {
     #[rustfmt::skip]
     let NetworkSpec { driver, subnet, conf_list, internal: _, attachable: _, ipv6: _, encrypted: _, external: _, labels: _, mtu: _ } = spec;

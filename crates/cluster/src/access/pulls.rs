@@ -1,4 +1,5 @@
-//! Decides which images a node may get from other nodes, and what a tag means while its registry does not answer.
+//! Decides which images a node may get from other nodes, and what a tag means while its registry does not
+//! answer.
 
 use super::{ImageWrite, check_image_write};
 use crate::{

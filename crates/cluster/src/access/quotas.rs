@@ -1,5 +1,5 @@
-//! Measures what the stacks of a quota use, and rejects changes that exceed it. The declared tasks count, whether or not they
-//! run. So do tasks beyond these that have not stopped yet.
+//! Measures what the stacks of a quota use, and rejects changes that exceed it. The declared tasks count,
+//! whether or not they run. So do tasks beyond these that have not stopped yet.
 
 use super::{Privilege, Refusal, Rights, check_privilege, find_service_owner, privileges::has_priority};
 use crate::{
@@ -148,7 +148,8 @@ fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage 
         Mode::Global | Mode::GlobalJob => state.nodes().count() as u64,
     };
     let Some(canary) = &spec.canary else { return measure_tasks(&spec.template, tasks) };
-    // Canaries may run for any time. Until their promotion, new slots get an old version, which may have higher limits.
+    // Canaries may run for any time. Until their promotion, new slots get an old version, which may have
+    // higher limits.
     let mut slots = measure_tasks(&spec.template, tasks);
     if let Some(service) = state.service_named(name) {
         let wanted = state.tasks_of(service.id).filter(|task| task.is_wanted());
@@ -158,18 +159,17 @@ fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage 
             slots = slots.combine(measure_tasks(&old.spec, tasks), u64::max);
         }
     }
-    let extra = match spec.template.container.writes_data() {
-        true => 0,
-        false => canary.count_tasks(u32::try_from(tasks).unwrap_or(u32::MAX), false),
+    let extra = if spec.template.container.writes_data() {
+        0
+    } else {
+        canary.count_tasks(u32::try_from(tasks).unwrap_or(u32::MAX), false)
     };
     slots.plus(Usage { ports: 0, ..measure_tasks(&spec.template, extra.into()) })
 }
 
 fn measure_tasks(template: &TaskTemplate, tasks: u64) -> Usage {
-    let (limits, reserved) = (
-        find_limits(&template.resources, &template.container.kernel_settings),
-        template.resources.reservations,
-    );
+    let limits = find_limits(&template.resources, &template.container.kernel_settings);
+    let reserved = template.resources.reservations;
     // Each task gets its own number for a port of its node without a fixed one.
     let count_port =
         |port: &Port| if port.mode == PortMode::Host && port.published.is_none() { tasks } else { 1 };
@@ -209,7 +209,8 @@ pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal
         }
         let before = measure_usage(state, quota);
         let mut after = before.clone();
-        // The tasks that this command ends do not count, so that a stack at its limit can replace one service with another.
+        // The tasks that this command ends do not count, so that a stack at its limit can replace one service
+        // with another.
         for event in events {
             if let Event::ServiceRemoving { id, .. } | Event::ServiceUpdated { id, .. } = event
                 && let Some(service) = state.service(*id)
@@ -301,8 +302,8 @@ impl Resource {
     }
 }
 
-/// Checks new limits for an existing container (`docker update`). Only its node stores them, so a quota allows none above those
-/// that it has counted.
+/// Checks new limits for an existing container (`docker update`). Only its node stores them, so a quota
+/// allows none above those that it has counted.
 ///
 /// # Errors
 /// When a limit rises under a quota, or the settings need a permit.
@@ -313,7 +314,8 @@ pub fn check_new_limits(
     resources: Option<&Resources>,
     settings: Option<&KernelSettings>,
 ) -> Result<(), Refusal> {
-    let (name, template) = (&service.name, &service.spec.template);
+    let name = &service.name;
+    let template = &service.spec.template;
     if !rights.is_admin() && settings.is_some_and(has_priority) {
         check_privilege(
             state,

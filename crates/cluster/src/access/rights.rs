@@ -39,8 +39,9 @@ impl Rights {
         account.grants.iter().chain(groups.flatten()).cloned().collect()
     }
 
-    /// Returns the current roles of the owner of something that acts later. `account` is the id of its account, and `None` for an
-    /// admin's certificate. The roles of a login outlast its expiry, because people log in only when they need to.
+    /// Returns the current roles of the owner of something that acts later. `account` is the id of its
+    /// account, and `None` for an admin's certificate. The roles of a login outlast its expiry, because
+    /// people log in only when they need to.
     #[must_use]
     pub fn of_owner(state: &State, account: Option<&str>) -> Self {
         let Some(id) = account else { return Rights::ADMIN };
@@ -82,12 +83,13 @@ impl Rights {
         if self.allows(action, stack) {
             return Ok(());
         }
-        let (text, role) = (action.description(), action.role());
+        let text = action.description();
+        let role = action.role();
         Err(self.refuse(&format!("you may not {text} in stack {stack}: that needs the role {role}:{stack}")))
     }
 
-    /// Checks that the caller may create objects in a stack. Compose names a stack after its directory, so the refusal suggests
-    /// a name that the caller may use.
+    /// Checks that the caller may create objects in a stack. Compose names a stack after its directory, so
+    /// the refusal suggests a name that the caller may use.
     ///
     /// # Errors
     /// When no role allows it.
@@ -103,7 +105,8 @@ impl Rights {
         })
     }
 
-    /// Checks that the caller may take an action in at least one stack. This is for objects that all stacks share.
+    /// Checks that the caller may take an action in at least one stack. This is for objects that all stacks
+    /// share.
     ///
     /// # Errors
     /// When no role allows it.
@@ -150,8 +153,8 @@ impl Rights {
         highest.zip(stack.parse().ok()).map(|(role, stacks)| Grant { role, stacks }).into_iter().collect()
     }
 
-    /// Returns whether the caller may read the hashes of passwords in a stack's labels. Traefik needs them with the role view, so
-    /// a container gets them if its creator does.
+    /// Returns whether the caller may read the hashes of passwords in a stack's labels. Traefik needs them
+    /// with the role view, so a container gets them if its creator does.
     #[must_use]
     pub fn allows_password_labels(&self, stack: &str) -> bool {
         self.unreduced.as_deref().unwrap_or(self).allows(Action::ReadValues, stack)

@@ -1,8 +1,9 @@
-//! Decides which routes a non-admin user may have. A route gets the requests, and so the cookies and passwords, of all visitors
-//! of its host.
+//! Decides which routes a non-admin user may have. A route gets the requests, and so the cookies and
+//! passwords, of all visitors of its host.
 //!
-//! The permits that a route needs can change without a request of its user. So the leader marks such services, and checks their permits each
-//! time it derives the routes. The check of a command only tells the user early.
+//! The permits that a route needs can change without a request of its user. So the leader marks such
+//! services, and checks their permits each time it derives the routes. The check of a command only tells the
+//! user early.
 
 use super::{
     Privilege, Refusal, find_service_owner,
@@ -74,7 +75,8 @@ pub(super) fn check_routes(
     specs: &[(&str, &ServiceSpec)],
 ) -> Result<(), Refusal> {
     let settings = state.proxy_settings();
-    // Below feature level 6, a rollback can return to a template from a time when only admins had written the service.
+    // Below feature level 6, a rollback can return to a template from a time when only admins had written the
+    // service.
     let is_unmarked = |(name, spec): &&(&str, &ServiceSpec)| {
         !has_limited_routes(spec) && read_declarations(name, spec, true).is_some()
     };
@@ -111,13 +113,15 @@ pub(super) fn check_routes(
     check_privileges(state, stack, "a route or published port", &needed)
 }
 
-/// Checks that a user does not make an admin's container, which the user may enter, decide about the requests of other routes.
+/// Checks that a user does not make an admin's container, which the user may enter, decide about the requests
+/// of other routes.
 pub(crate) fn check_rename(state: &State, service: ServiceId, name: &str) -> Result<(), Refusal> {
-    match state.service(service).is_some_and(|container| would_be_asked(state, container, name)) {
-        true => Err(Refusal(format!(
+    if state.service(service).is_some_and(|container| would_be_asked(state, container, name)) {
+        Err(Refusal(format!(
             "a middleware asks {name}, so only an admin can give this name to an admin's container"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -128,9 +132,11 @@ fn may_publish(container: &ContainerSpec, number: u16) -> bool {
     ranges.any(|range| range.numbers().contains(&number))
 }
 
-/// Checks that an admin does not move the proxies to a port that a user publishes. That user would get the requests for all routes.
+/// Checks that an admin does not move the proxies to a port that a user publishes. That user would get the
+/// requests for all routes.
 pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result<(), Refusal> {
-    let (old, new) = (&state.proxy_settings().options, &wanted.options);
+    let old = &state.proxy_settings().options;
+    let new = &wanted.options;
     let is_new = |port: &u16| *port != 0 && ![old.http_port, old.https_port].contains(port);
     for port in [new.http_port, new.https_port].into_iter().filter(is_new) {
         for service in state.services().filter(|service| !service.removing) {
@@ -150,8 +156,8 @@ pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result
     Ok(())
 }
 
-/// Returns the host names that a stack may use without a permit. An admin who turns previews on means them to have their names below
-/// those of the main stack.
+/// Returns the host names that a stack may use without a permit. An admin who turns previews on means them to
+/// have their names below those of the main stack.
 pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
     let source = state.find_source_of_preview(stack);
     let source = source.filter(|source| source.author.find_rights(state).is_admin());

@@ -8,7 +8,8 @@ use crate::{
 use std::collections::BTreeMap;
 
 /// Returns the rights of a container; `None` if it does not mount the socket. They last when
-/// the creator's account expires, because deployments outlive the logins that make them. They end when it is removed.
+/// the creator's account expires, because deployments outlive the logins that make them. They end when it is
+/// removed.
 #[must_use]
 pub fn find_socket_rights(state: &State, container: &ContainerSpec) -> Option<Rights> {
     mounts_socket(container).then(|| {
@@ -37,9 +38,10 @@ pub enum SocketUpdate {
     Partial,
 }
 
-/// Sets the account whose rights a new spec has through the socket. `account` is that of the caller, and `None` for an admin's
-/// certificate. The previous creator stays if the caller has at least the same rights. So a colleague's deployment replaces no
-/// tasks, and an admin's change gives no rights to somebody else's program.
+/// Sets the account whose rights a new spec has through the socket. `account` is that of the caller, and
+/// `None` for an admin's certificate. The previous creator stays if the caller has at least the same rights.
+/// So a colleague's deployment replaces no tasks, and an admin's change gives no rights to somebody else's
+/// program.
 ///
 /// # Errors
 /// When the label with the role is invalid.
@@ -54,7 +56,8 @@ pub fn assign_socket_account(
     if !mounts_socket(&spec.template.container) {
         return Ok(());
     }
-    // Only the template counts later. Otherwise, running tasks would gain rights when the service loses its label.
+    // Only the template counts later. Otherwise, running tasks would gain rights when the service loses its
+    // label.
     let of_service = find_highest_role(&spec.labels)?;
     if of_service < find_highest_role(&spec.template.container.labels)? {
         spec.template.container.labels.insert(ROLE_LABEL.to_owned(), of_service.to_string());

@@ -14,7 +14,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(24 * 3600);
 /// Delay after a good check.
 const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Check of a repository that volumes of one stack use. Other stacks have their own, because their secrets may differ.
+/// Check of a repository that volumes of one stack use. Other stacks have their own, because their secrets
+/// may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DueCheck {
     /// Name of the stack.
@@ -55,8 +56,8 @@ fn find_ready_node(state: &State, volume: &Volume) -> Option<NodeId> {
     (node.status.state == NodeState::Ready).then_some(node.id)
 }
 
-/// Returns whether the cluster has made a backup in the repository that `volume` finds at a location. A directory may be another
-/// one on each node.
+/// Returns whether the cluster has made a backup in the repository that `volume` finds at a location. A
+/// directory may be another one on each node.
 #[must_use]
 pub fn is_repository_known(state: &State, volume: &Volume, location: &str) -> bool {
     let is_directory = is_directory(location);

@@ -1,7 +1,7 @@
 //! Layout of the cluster's repository, and the times of the backups of the state.
 //!
-//! Whoever has the password of a restic repository can read all of it. So the state and each volume have a restic repository of
-//! their own below the cluster's location, each with another password.
+//! Whoever has the password of a restic repository can read all of it. So the state and each volume have a
+//! restic repository of their own below the cluster's location, each with another password.
 
 use crate::{ids::Timestamp, model::BackupPolicy, state::State};
 
@@ -22,7 +22,8 @@ pub enum Section<'a> {
 }
 
 impl Section<'_> {
-    /// Returns the path below the cluster's location. The section's password is derived from this path, so it must never change.
+    /// Returns the path below the cluster's location. The section's password is derived from this path, so it
+    /// must never change.
     #[must_use]
     pub fn to_path(self) -> String {
         match self {
@@ -39,13 +40,14 @@ impl Section<'_> {
     }
 }
 
-/// Returns the location of the restic repository that has the backups of the volume `name` under these settings. Returns `None`
-/// if they need the cluster's repository, and the cluster has none.
+/// Returns the location of the restic repository that has the backups of the volume `name` under these
+/// settings. Returns `None` if they need the cluster's repository, and the cluster has none.
 #[must_use]
 pub fn locate_repository(state: &State, policy: &BackupPolicy, name: &str) -> Option<String> {
-    match policy.uses_cluster_repository() {
-        true => Some(Section::Volume(name).locate(&state.cluster_repository()?.policy.repository)),
-        false => Some(policy.repository.clone()),
+    if policy.uses_cluster_repository() {
+        Some(Section::Volume(name).locate(&state.cluster_repository()?.policy.repository))
+    } else {
+        Some(policy.repository.clone())
     }
 }
 

@@ -10,8 +10,8 @@ use crate::{
 /// Largest number of volumes that the text names.
 const MAX_NAMED: usize = 3;
 
-/// Returns a line that names the data without a backup which a user may see, or `None` if there is none. `stack` limits it to the
-/// volumes of one stack, unless it is empty.
+/// Returns a line that names the data without a backup which a user may see, or `None` if there is none.
+/// `stack` limits it to the volumes of one stack, unless it is empty.
 #[must_use]
 pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str) -> Option<String> {
     let is_shown = |volume: &Volume| {

@@ -64,8 +64,8 @@ pub fn find_commands(state: &State, volume: &str, time: CommandTime) -> Vec<Back
     running.filter_map(|task| find_command(task)).collect()
 }
 
-/// Returns a service that wants a command before each copy of a volume, but has no running task for it. The copy could then
-/// lack the dump that the command makes.
+/// Returns a service that wants a command before each copy of a volume, but has no running task for it. The
+/// copy could then lack the dump that the command makes.
 #[must_use]
 pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceName> {
     let commands = find_commands(state, volume, CommandTime::Before);
@@ -78,8 +78,8 @@ pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceN
         .find(|name| state.service_named(name).is_some_and(lacks_task))
 }
 
-/// Returns the services that must not sleep while a volume is copied: those that have to wake for their command, and those
-/// that are awake, because the end of a task would spoil the copy.
+/// Returns the services that must not sleep while a volume is copied: those that have to wake for their
+/// command, and those that are awake, because the end of a task would spoil the copy.
 #[must_use]
 pub fn list_services_to_keep_awake(state: &State, volume: &str) -> Vec<ServiceId> {
     let needed = list_sleepers(state, volume)
@@ -119,10 +119,7 @@ pub fn choose_copy_mode(state: &State, volume: &str) -> CopyMode {
         || waking.any(|service| {
             list_label_values(service, &STOP_LABELS).any(|value| !value.eq_ignore_ascii_case("false"))
         });
-    match is_asked {
-        true => CopyMode::Stop,
-        false => CopyMode::Pause,
-    }
+    if is_asked { CopyMode::Stop } else { CopyMode::Pause }
 }
 
 /// Returns a label of a task's container or service, unless it is empty.

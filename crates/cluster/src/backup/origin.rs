@@ -1,4 +1,5 @@
-//! Finds out to whom a backup belongs. Clusters and stacks can share a repository, and the name of a volume can be used again.
+//! Finds out to whom a backup belongs. Clusters and stacks can share a repository, and the name of a volume
+//! can be used again.
 
 use crate::{
     access::{Action, Rights},
@@ -22,8 +23,8 @@ pub struct StoredBackup {
     pub by_hand: bool,
 }
 
-/// Returns the names under which a cluster has made backups, the present one first. A cluster that is restored gets a new name,
-/// because the original may still run and use the same repositories.
+/// Returns the names under which a cluster has made backups, the present one first. A cluster that is
+/// restored gets a new name, because the original may still run and use the same repositories.
 #[must_use]
 pub fn list_cluster_names(state: &State) -> Vec<String> {
     let Some(cluster) = state.cluster() else { return Vec::new() };
@@ -32,7 +33,8 @@ pub fn list_cluster_names(state: &State) -> Vec<String> {
 }
 
 impl StoredBackup {
-    /// Returns whether this cluster has made the backup of this volume, and not of an earlier one with its name.
+    /// Returns whether this cluster has made the backup of this volume, and not of an earlier one with its
+    /// name.
     #[must_use]
     pub fn is_own(&self, state: &State, volume: &Volume) -> bool {
         list_cluster_names(state).first() == Some(&self.cluster) && self.is_since_creation(volume)
@@ -42,8 +44,8 @@ impl StoredBackup {
         self.at.0 / 1_000 >= volume.created.0 / 1_000
     }
 
-    /// Returns whether a user may do something with this backup of the volume `name`. The caller checks the user's role for the
-    /// volume itself.
+    /// Returns whether a user may do something with this backup of the volume `name`. The caller checks the
+    /// user's role for the volume itself.
     #[must_use]
     pub fn is_allowed(&self, state: &State, rights: &Rights, action: Action, name: &str) -> bool {
         let is_of_present_volume = state.volume(name).is_some_and(|volume| self.is_since_creation(volume))
@@ -54,7 +56,8 @@ impl StoredBackup {
         if !self.stack.is_empty() {
             return rights.allows(action, &self.stack);
         }
-        // Before feature level 6, backups did not name their stack. It may have been any with which the name begins.
+        // Before feature level 6, backups did not name their stack. It may have been any with which the name
+        // begins.
         let mut stacks = name.match_indices('_').map(|(end, _)| &name[..end]).peekable();
         match stacks.peek() {
             Some(_) => stacks.all(|stack| rights.allows(action, stack)),

@@ -23,8 +23,8 @@ impl Repository {
     /// Parses a location.
     ///
     /// # Errors
-    /// If it has none of the supported forms. The reason does not contain the location, in which a user may have written a
-    /// password.
+    /// If it has none of the supported forms. The reason does not contain the location, in which a user may
+    /// have written a password.
     pub fn parse(location: &str) -> Result<Self, InvalidValue> {
         if location.len() > MAX_LENGTH || location.contains(char::is_control) {
             return Err(InvalidValue(format!(
@@ -51,7 +51,8 @@ impl Repository {
     }
 }
 
-/// Returns the server of an address. It becomes part of a command line, so only characters of names are allowed.
+/// Returns the server of an address. It becomes part of a command line, so only characters of names are
+/// allowed.
 fn parse_destination(address: &str) -> Option<String> {
     let (scheme, (server, path)) = match address.strip_prefix("//") {
         Some(rest) => ("ssh://", rest.split_once('/')?),

@@ -7,8 +7,9 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 /// Time for which a backup by hand stays, if the rules apply to it.
 const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the backups that no rule of `policy` keeps, the oldest first. `own` are the backups that this cluster has made of the
-/// volume. With a schedule, the rules neither count nor delete backups by hand, because users make those for a purpose.
+/// Returns the backups that no rule of `policy` keeps, the oldest first. `own` are the backups that this
+/// cluster has made of the volume. With a schedule, the rules neither count nor delete backups by hand,
+/// because users make those for a purpose.
 #[must_use]
 pub fn find_expired<'a>(
     policy: &BackupPolicy,

@@ -15,8 +15,8 @@ pub struct DirectoryReport {
     pub task: TaskId,
     /// Path on the node.
     pub path: Arc<str>,
-    /// True if the directory is on the node's own disk. False for a network file system, or if all nodes have the same
-    /// files.
+    /// True if the directory is on the node's own disk. False for a network file system, or if all nodes have
+    /// the same files.
     pub is_local: bool,
 }
 
@@ -56,8 +56,8 @@ pub struct TaskReport {
     /// True if the agent stopped the task because it failed its health check. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unhealthy: bool,
-    /// True if the task ended before its program was started, so that its new volumes and directories contain no data.
-    /// (Since feature level 5.)
+    /// True if the task ended before its program was started, so that its new volumes and directories contain
+    /// no data. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub never_started: bool,
     /// Lowest TCP port that the image exposes. (Since feature level 5.)
@@ -107,7 +107,9 @@ impl TaskReport {
     pub fn lower_to(&mut self, level: Level) {
         self.unhealthy &= level >= Level::SIXTH;
         if level < Level::FIFTH {
-            (self.node_trouble, self.never_started, self.exposed_port) = (false, false, None);
+            self.node_trouble = false;
+            self.never_started = false;
+            self.exposed_port = None;
         }
         if level < Level::FOURTH {
             self.container = None;
@@ -117,7 +119,8 @@ impl TaskReport {
             exit.signal = None;
         }
         if level < Level::THIRD {
-            (self.paused, self.addresses) = (false, Vec::new());
+            self.paused = false;
+            self.addresses = Vec::new();
         }
     }
 }

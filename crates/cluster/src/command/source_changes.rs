@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
     reason = "`name` is that of a source, and `stack` that of its main stack or of a preview"
 )]
 pub enum SourceChange {
-    /// Creates a source or changes its settings. Its `version` is the one that it must have now; 0 if it must not exist.
+    /// Creates a source or changes its settings. Its `version` is the one that it must have now; 0 if it must
+    /// not exist.
     Set { source: Box<Source> },
     /// Removes a source. Its stacks stay.
     Remove { name: String },
@@ -26,7 +27,8 @@ pub enum SourceChange {
     Approve { stack: String, number: u64 },
     /// Takes a step of the deployment with this number.
     Advance { stack: String, number: u64, step: Box<DeploymentStep> },
-    /// Deletes what a former preview has left, or forgets the preview, if that is due. (Since feature level 7.)
+    /// Deletes what a former preview has left, or forgets the preview, if that is due. (Since feature level
+    /// 7.)
     CleanUp { name: String, stack: String },
 }
 
@@ -70,7 +72,8 @@ pub enum DeploymentStep {
     Refuse { commit: Commit, message: String },
     /// The commit means the same as the running one.
     Skip { prepared: Preparation },
-    /// The commit means the same as the running one, but the stack does not run at the moment. (Since feature level 7.)
+    /// The commit means the same as the running one, but the stack does not run at the moment. (Since feature
+    /// level 7.)
     Recheck { prepared: Preparation },
     /// The plan has to be approved.
     Wait { prepared: Preparation, plan: Blob },
@@ -78,8 +81,10 @@ pub enum DeploymentStep {
     Apply { prepared: Preparation, command: Box<Command> },
     /// The new tasks work.
     Succeed,
-    /// The new tasks do not work. With `returns_from`, the stack returns to what it was before, if it still has this version.
+    /// The new tasks do not work. With `returns_from`, the stack returns to what it was before, if it still
+    /// has this version.
     Fail { message: String, returns_from: Option<u64> },
-    /// Ends a trial without changing the stack. `outage` is the reason if the stack does not run. (Since feature level 7.)
+    /// Ends a trial without changing the stack. `outage` is the reason if the stack does not run. (Since
+    /// feature level 7.)
     Conclude { outage: Option<String> },
 }

@@ -35,17 +35,20 @@ pub struct Call {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants explain their fields")]
 pub enum Action {
-    /// Creates a volume in `place` or a snapshot. `for_node` has a task that waits for the volume in this place.
+    /// Creates a volume in `place` or a snapshot. `for_node` has a task that waits for the volume in this
+    /// place.
     Create { origin: CsiOrigin, place: Topology, for_node: Option<NodeId> },
     /// Deletes a volume or a snapshot.
     Delete { origin: CsiOrigin },
     /// Attaches the volume to a node.
     Attach { node: NodeId, node_id: String },
-    /// Stages and publishes the volume on the node of the call, and lets `tasks` use it. `context` comes from `Attach`.
+    /// Stages and publishes the volume on the node of the call, and lets `tasks` use it. `context` comes from
+    /// `Attach`.
     Mount { context: BTreeMap<String, String>, tasks: BTreeSet<TaskId> },
     /// Unpublishes and unstages the volume on the node of the call.
     Unmount,
-    /// Detaches the volume from a node. With `may_be_gone`, the driver need not know the volume or the node any more.
+    /// Detaches the volume from a node. With `may_be_gone`, the driver need not know the volume or the node
+    /// any more.
     Detach { node: NodeId, node_id: String, may_be_gone: bool },
 }
 
@@ -127,13 +130,15 @@ impl Call {
         let reason = || error.message.clone();
         csi.failures.insert(self.purpose.clone(), reason());
         let refused_node = match &self.action {
-            // An earlier request with other settings has created the volume, so the record must stay until it is deleted.
+            // An earlier request with other settings has created the volume, so the record must stay until it
+            // is deleted.
             Action::Create { origin: CsiOrigin::Empty, .. } if error.kind == ErrorKind::Exists => {
                 let advice = "an earlier attempt has created it: return to its settings";
                 csi.failures.insert(self.purpose.clone(), format!("{} ({advice})", error.message));
                 None
             }
-            // The specification says that these errors create nothing. `NotFound` concerns the source of the data.
+            // The specification says that these errors create nothing. `NotFound` concerns the source of the
+            // data.
             Action::Create { for_node, .. } if error.kind != ErrorKind::Temporary => {
                 self.change_object(csi, |object| {
                     object.requested.take_if(|_| object.handle.is_none());

@@ -1,7 +1,7 @@
 //! Changes of a volume's record for snapshots and restores. The volume's plan then has the calls.
 //!
-//! A restore makes a new volume in the driver, which replaces the previous one. That one stays as a snapshot: some drivers
-//! would refuse to delete it while it has snapshots, and others would delete these with it.
+//! A restore makes a new volume in the driver, which replaces the previous one. That one stays as a snapshot:
+//! some drivers would refuse to delete it while it has snapshots, and others would delete these with it.
 
 use super::keys::{create_plain_key, create_volume_key};
 use crate::{
@@ -10,11 +10,12 @@ use crate::{
     model::{CsiCopy, CsiCopyState, CsiObject, CsiOrigin, CsiVolume, VolumeSpec},
 };
 
-/// Options with which drivers use the same directory for every volume, whatever its name. The drivers for NFS and SMB ignore
-/// the case of `subDir`.
+/// Options with which drivers use the same directory for every volume, whatever its name. The drivers for NFS
+/// and SMB ignore the case of `subDir`.
 const FIXED_DIRECTORY_OPTIONS: [&str; 2] = ["subDir", "path"];
 
-/// Returns the option because of which a new volume with these settings would be in the directory of the present one.
+/// Returns the option because of which a new volume with these settings would be in the directory of the
+/// present one.
 pub(super) fn find_fixed_directory(spec: &VolumeSpec) -> Option<&str> {
     let is_fixed = |key: &str| FIXED_DIRECTORY_OPTIONS.iter().any(|option| option.eq_ignore_ascii_case(key));
     spec.options.iter().find(|(key, value)| is_fixed(key) && !value.is_empty()).map(|(key, _)| key.as_str())
@@ -49,8 +50,8 @@ fn check_name_is_free(csi: &CsiVolume, name: &str) -> Result<(), Obstacle> {
     }
 }
 
-/// Prepares the restore of `snapshot`. Returns the name of the copy that [`finish_restore`] needs once the driver has created
-/// it. `previous` is the name that the present data will get.
+/// Prepares the restore of `snapshot`. Returns the name of the copy that [`finish_restore`] needs once the
+/// driver has created it. `previous` is the name that the present data will get.
 ///
 /// # Errors
 /// Returns the reason why it is not possible, as the rest of a sentence about the volume.

@@ -12,8 +12,9 @@ const DEFAULT_FS_TYPE: &str = "ext4";
 /// Parameter that Ceph's drivers need for snapshots as well as for volumes.
 const CLUSTER_OPTION: &str = "clusterID";
 
-/// Returns the file system to ask for when a volume without `fs_type` is created, or an empty text. CSI does not tell disks from
-/// shared directories, so the agent repeats the request without it if the driver rejects it.
+/// Returns the file system to ask for when a volume without `fs_type` is created, or an empty text. CSI does
+/// not tell disks from shared directories, so the agent repeats the request without it if the driver rejects
+/// it.
 #[must_use]
 pub fn choose_default_fs_type<'a>(state: &State, volume: &'a Volume, origin: &CsiOrigin) -> &'a str {
     if *origin != CsiOrigin::Empty {
@@ -29,7 +30,8 @@ pub fn choose_default_fs_type<'a>(state: &State, volume: &'a Volume, origin: &Cs
     if may_be_disk && !is_chosen && state.level() >= Level::SIXTH { DEFAULT_FS_TYPE } else { "" }
 }
 
-/// Returns the parameters for the snapshots of a volume. Its `driver_opts` cannot serve, because drivers reject unknown ones.
+/// Returns the parameters for the snapshots of a volume. Its `driver_opts` cannot serve, because drivers
+/// reject unknown ones.
 #[must_use]
 pub fn choose_snapshot_options(spec: &VolumeSpec) -> BTreeMap<String, String> {
     let mut options = spec.csi.as_ref().map(|csi| csi.snapshot_options.clone()).unwrap_or_default();

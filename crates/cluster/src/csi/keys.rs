@@ -4,8 +4,8 @@
 const MAX_NAME_IN_VOLUME_KEY: usize = 22;
 const MAX_NAME_IN_PLAIN_KEY: usize = 32;
 
-/// Returns `pvc-UUID-NAME`, with a hash of `unique` as the UUID. Volumes of Kubernetes begin like this, and some drivers, such as
-/// that of `JuiceFS`, silently keep the data of all others.
+/// Returns `pvc-UUID-NAME`, with a hash of `unique` as the UUID. Volumes of Kubernetes begin like this, and
+/// some drivers, such as that of `JuiceFS`, silently keep the data of all others.
 pub(super) fn create_volume_key(name: &str, unique: &str) -> String {
     let first = hash(unique);
     let digits = format!("{first:016x}{:016x}", hash(&format!("{first} {unique}")));
@@ -25,7 +25,8 @@ fn simplify(name: &str, max_length: usize) -> String {
     name.chars().take(max_length).map(replace).collect()
 }
 
-/// Computes FNV-1a. All replicas must get the same key, and the standard library's hash may change between versions.
+/// Computes FNV-1a. All replicas must get the same key, and the standard library's hash may change between
+/// versions.
 fn hash(text: &str) -> u64 {
     text.bytes()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))

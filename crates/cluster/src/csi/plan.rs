@@ -1,8 +1,8 @@
-//! Compares the record of a volume with its tasks, and finds what it needs next. The order is: create, attach, mount, and
-//! after the end of the last task on a node: unmount, detach.
+//! Compares the record of a volume with its tasks, and finds what it needs next. The order is: create,
+//! attach, mount, and after the end of the last task on a node: unmount, detach.
 //!
-//! `admission` decides which tasks may use the volume, `attachments` brings it to their nodes and takes it away again, and
-//! `objects` creates and deletes it and its snapshots.
+//! `admission` decides which tasks may use the volume, `attachments` brings it to their nodes and takes it
+//! away again, and `objects` creates and deletes it and its snapshots.
 
 mod admission;
 mod attachments;
@@ -41,7 +41,8 @@ impl Plan {
     /// Returns what the volume waits for, or an empty text.
     #[must_use]
     pub fn describe(&self, csi: &CsiVolume) -> String {
-        let (mut reasons, mut progress) = (Vec::new(), Vec::new());
+        let mut reasons = Vec::new();
+        let mut progress = Vec::new();
         for Call { purpose, .. } in &self.calls {
             match csi.failures.get(purpose) {
                 Some(reason) => reasons.push(format!("cannot {purpose}: {reason}")),
@@ -68,8 +69,8 @@ struct Planner<'a> {
     plan: Plan,
 }
 
-/// Returns the next steps of a volume. `users` are its placed tasks that have not ended. `has_job` is true while a snapshot or
-/// restore of the volume runs.
+/// Returns the next steps of a volume. `users` are its placed tasks that have not ended. `has_job` is true
+/// while a snapshot or restore of the volume runs.
 #[must_use]
 pub fn plan_volume(
     state: &State,
@@ -81,7 +82,8 @@ pub fn plan_volume(
     let Some(current) = volume.csi.as_deref() else { return Plan::default() };
     let default = CsiSpec::default();
     let spec = volume.spec.csi.as_deref().unwrap_or(&default);
-    let (csi, plan) = (current.clone(), Plan::default());
+    let csi = current.clone();
+    let plan = Plan::default();
     let mut planner = Planner { state, volume, spec, users, now, csi, misplaced: Vec::new(), plan };
     planner.forget_ended_tasks();
     let waiting = planner.admit_tasks();
@@ -113,7 +115,8 @@ pub fn explain_task(state: &State, task: &Task) -> Option<String> {
         if attachment.is_some_and(|own| own.tasks.contains(&task.id) && own.mounted_by.is_some()) {
             return None;
         }
-        let (users, has_job): (Vec<_>, _) = (state.tasks_using_volume(name).collect(), true);
+        let users: Vec<_> = state.tasks_using_volume(name).collect();
+        let has_job = true;
         let reason = plan_volume(state, volume, &users, has_job, state.now()).describe(csi);
         Some(format!("waits for volume {name}{}{reason}", if reason.is_empty() { "" } else { ": " }))
     })
@@ -153,8 +156,9 @@ impl<'a> Planner<'a> {
             (Action::Attach { .. } | Action::Mount { .. }, Some(handle)) => handle.context.clone(),
             _ => BTreeMap::new(),
         };
-        let (plugin, key, id) =
-            (plugin.map(|plugin| (plugin.task, plugin.pid)), key.to_owned(), id.to_owned());
+        let plugin = plugin.map(|plugin| (plugin.task, plugin.pid));
+        let key = key.to_owned();
+        let id = id.to_owned();
         self.plan.calls.push(Call { purpose, node, plugin, key, id, context, action });
     }
 }

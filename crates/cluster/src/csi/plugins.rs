@@ -1,5 +1,5 @@
-//! Finds the containers of a driver. An agent's description counts only for a task that the cluster has placed there as
-//! a plugin, so that no other node gets the secrets of volumes.
+//! Finds the containers of a driver. An agent's description counts only for a task that the cluster has
+//! placed there as a plugin, so that no other node gets the secrets of volumes.
 
 use crate::{
     error::Obstacle,
@@ -35,8 +35,9 @@ pub fn find_node_plugin<'a>(state: &State, node: &'a Node, driver: &str) -> Resu
     }
 }
 
-/// Returns a plugin that can create, attach and delete a volume in one of `places`, and its node. Some drivers keep the data
-/// on the node of the plugin, so that a plugin in another place would not know the volume.
+/// Returns a plugin that can create, attach and delete a volume in one of `places`, and its node. Some
+/// drivers keep the data on the node of the plugin, so that a plugin in another place would not know the
+/// volume.
 ///
 /// # Errors
 /// Returns the reason why there is none.

@@ -1,4 +1,5 @@
-//! Decides when the calls of one volume are repeated. A new leader starts without this knowledge, and so repeats each once.
+//! Decides when the calls of one volume are repeated. A new leader starts without this knowledge, and so
+//! repeats each once.
 
 use super::{Call, ErrorKind};
 use crate::{
@@ -61,8 +62,8 @@ impl Retries {
         due
     }
 
-    /// Records the end of a call that was planned for `state`. A successful one is delayed, too, because a snapshot is
-    /// requested until it is complete.
+    /// Records the end of a call that was planned for `state`. A successful one is delayed, too, because a
+    /// snapshot is requested until it is complete.
     pub fn record(
         &mut self,
         state: &State,

@@ -34,7 +34,8 @@ pub(crate) fn list_changed_settings(service: &Service, applied: &ServiceSpec) ->
         return Vec::new();
     }
     let mut current = ServiceSpec { author: applied.author.clone(), ..(*service.spec).clone() };
-    // A restart changes no setting, and neither a rollback by the cluster nor a new image of its choice is a change by hand.
+    // A restart changes no setting, and neither a rollback by the cluster nor a new image of its choice is a
+    // change by hand.
     current.template.restarted = applied.template.restarted;
     if service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         current.template.clone_from(&applied.template);

@@ -1,5 +1,5 @@
-//! Converts a service's spec to settings with the names and formats of a Compose file, so that two specs can be
-//! compared and their differences shown.
+//! Converts a service's spec to settings with the names and formats of a Compose file, so that two specs can
+//! be compared and their differences shown.
 
 use crate::model::{
     Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec, SourceRule,
@@ -26,8 +26,8 @@ pub(crate) enum Setting {
     },
 }
 
-/// Prefixes of paths in the serialized spec, with their names in Compose. The first match counts. Some fields are
-/// serialized under another name, such as `kernel_settings` as `bounds`.
+/// Prefixes of paths in the serialized spec, with their names in Compose. The first match counts. Some fields
+/// are serialized under another name, such as `kernel_settings` as `bounds`.
 const NAMES: &[(&str, &str)] = &[
     ("template.container.joins_ingress", "in the network ingress for its routes"),
     ("template.container.socket_account", "account for Docker's socket"),
@@ -102,9 +102,9 @@ const KEYWORDS: [&str; 13] = [
 /// Lists whose order matters. They are shown as one value.
 const ORDERED: [&str; 2] = ["command", "entrypoint"];
 
-/// Parts of the spec that the general conversion skips, as JSON pointers. [`collect_settings`] formats most of them
-/// itself. It shows neither the number of restarts nor `docker_settings`, which is serialized as `posted` and only contains
-/// what a client of Docker's API wrote.
+/// Parts of the spec that the general conversion skips, as JSON pointers. [`collect_settings`] formats most
+/// of them itself. It shows neither the number of restarts nor `docker_settings`, which is serialized as
+/// `posted` and only contains what a client of Docker's API wrote.
 const CUSTOM_FORMATS: &[&str] = &[
     "/update/chose_default_monitor",
     "/rollback/chose_default_monitor",

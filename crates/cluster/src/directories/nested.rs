@@ -1,4 +1,5 @@
-//! Volumes whose paths lie within one another. Containers see them as one directory, so they are copied and moved together.
+//! Volumes whose paths lie within one another. Containers see them as one directory, so they are copied and
+//! moved together.
 
 use super::{find_inner_path, has_data};
 use crate::{
@@ -42,7 +43,8 @@ pub fn list_inner_volumes<'a>(state: &'a State, outer: &'a Volume) -> Vec<&'a Vo
     list_siblings(state, outer).filter(is_inner).collect()
 }
 
-/// Returns the other volumes that have to be on the node of a directory, because a service mounts a path around all of them.
+/// Returns the other volumes that have to be on the node of a directory, because a service mounts a path
+/// around all of them.
 #[must_use]
 pub fn list_companions<'a>(state: &'a State, volume: &'a Volume) -> Vec<&'a Volume> {
     let declared =

@@ -1,5 +1,5 @@
-//! Gives an older template the volumes that its paths have got since. A rollback brings back the project's files, and leaves the
-//! data.
+//! Gives an older template the volumes that its paths have got since. A rollback brings back the project's
+//! files, and leaves the data.
 
 use super::{Arrangement, find_inner_path, has_data};
 use crate::{
@@ -8,7 +8,8 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Changes the mounts of `older`, a container to which `service` returns, so that it sees what the stack's other containers see.
+/// Changes the mounts of `older`, a container to which `service` returns, so that it sees what the stack's
+/// other containers see.
 pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mut ContainerSpec) {
     if state.list_directory_volumes(&service.name.stack).next().is_none() {
         return;
@@ -59,7 +60,8 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
     older.mounts.extend(added);
 }
 
-/// Returns whether a container mounts only the project's files of a source, as `x-wharf-from: project` demands.
+/// Returns whether a container mounts only the project's files of a source, as `x-wharf-from: project`
+/// demands.
 fn is_kept_apart(container: &ContainerSpec, source: &str) -> bool {
     let has_files =
         |mount: &Mount| matches!(&mount.kind, MountKind::Project { source: own, .. } if own == source);

@@ -44,15 +44,16 @@ impl<'a> CsiLocations<'a> {
         self.users.get_or_init(|| self.state.list_csi_users())
     }
 
-    /// Returns the nodes with tasks that are to use a volume, without the tasks for which `is_ignored` is true.
+    /// Returns the nodes with tasks that are to use a volume, without the tasks for which `is_ignored` is
+    /// true.
     fn list_nodes(&self, name: &str, is_ignored: impl Fn(&Task) -> bool) -> impl Iterator<Item = NodeId> {
         let tasks = self.users().get(name).into_iter().flatten();
         let tasks = tasks.filter(move |task| task.is_wanted() && !is_ignored(task));
         tasks.filter_map(|task| task.node).chain(self.added_nodes.get(name).into_iter().flatten().copied())
     }
 
-    /// Checks whether `candidate` could get a volume on `node`. `unreported` are the nodes that have not connected since the
-    /// cluster was restored.
+    /// Checks whether `candidate` could get a volume on `node`. `unreported` are the nodes that have not
+    /// connected since the cluster was restored.
     pub(super) fn check(
         &self,
         volume: &Volume,
@@ -60,7 +61,8 @@ impl<'a> CsiLocations<'a> {
         node: &Node,
         unreported: &[&Node],
     ) -> Result<(), Obstacle> {
-        let (name, default) = (&*volume.name, CsiSpec::default());
+        let name = &*volume.name;
+        let default = CsiSpec::default();
         let spec = volume.spec.csi.as_deref().unwrap_or(&default);
         let plugin = find_node_plugin(self.state, node, &volume.spec.driver)?;
         let handle = volume.csi.as_ref().and_then(|csi| csi.storage.handle.as_ref());
@@ -112,7 +114,8 @@ impl<'a> CsiLocations<'a> {
         node: &Node,
         plugin: &CsiPlugin,
     ) -> Result<(), Obstacle> {
-        let (max, driver) = (plugin.max_volumes, &volume.spec.driver);
+        let max = plugin.max_volumes;
+        let driver = &volume.spec.driver;
         if max == 0 {
             return Ok(());
         }
@@ -121,15 +124,17 @@ impl<'a> CsiLocations<'a> {
         let mut names: BTreeSet<&str> = used.collect();
         names.extend(candidate.template.container.volume_names().chain([&*volume.name]));
         names.retain(|name| self.state.volume(name).is_some_and(|other| other.spec.driver == *driver));
-        match names.len() as u64 <= max {
-            true => Ok(()),
-            false => Err(Obstacle(format!(
+        if names.len() as u64 <= max {
+            Ok(())
+        } else {
+            Err(Obstacle(format!(
                 "CSI driver {driver} allows no more volumes on the node (its limit is {max})"
-            ))),
+            )))
         }
     }
 
-    /// Records that a task with a volume is placed on `node`. Returns the event for the first use of the volume.
+    /// Records that a task with a volume is placed on `node`. Returns the event for the first use of the
+    /// volume.
     pub(super) fn add_placement(&mut self, volume: &'a Volume, node: NodeId) -> Option<Event> {
         let is_first = volume.csi.is_none() && !self.added_nodes.contains_key(&*volume.name);
         self.added_nodes.entry(&volume.name).or_default().insert(node);

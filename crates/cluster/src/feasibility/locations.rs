@@ -1,6 +1,6 @@
-//! Checks whether the volumes and networks of a task allow it to run on a node. A volume is usually on one node, and
-//! only tasks on this node can use it. The checks know the nodes in the state, and those that the placements accepted so
-//! far will add.
+//! Checks whether the volumes and networks of a task allow it to run on a node. A volume is usually on one
+//! node, and only tasks on this node can use it. The checks know the nodes in the state, and those that the
+//! placements accepted so far will add.
 
 use super::{
     Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
@@ -64,8 +64,8 @@ impl<'a> Locations<'a> {
     /// need a free address there.
     ///
     /// # Errors
-    /// When a volume or the directory of a bind mount is on another node, a volume is being removed or moved, or a
-    /// network has no free address or cannot be on the node.
+    /// When a volume or the directory of a bind mount is on another node, a volume is being removed or moved,
+    /// or a network has no free address or cannot be on the node.
     pub fn check(&self, candidate: Candidate<'_>, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
         self.check_volumes(candidate, node)?;
         self.state.check_directories(candidate, node)?;
@@ -123,7 +123,8 @@ impl<'a> Locations<'a> {
                 .check(volume, candidate, node, self.list_unreported())
                 .map_err(|reason| Reason::Volume(reason.0));
         }
-        let (driver, scope) = (&volume.spec.driver, node.find_plugin_scope(&volume.spec.driver));
+        let driver = &volume.spec.driver;
+        let scope = node.find_plugin_scope(&volume.spec.driver);
         if !driver.is_empty() && scope.is_none() {
             return Err(Reason::Volume(format!("no volume plugin {driver}")));
         }
@@ -255,7 +256,8 @@ impl<'a> Locations<'a> {
     /// Describes a volume whose nodes have all left the cluster.
     fn describe_lost_volume(&self, volume: &Volume) -> Reason {
         let nodes: Vec<&str> = volume.nodes.values().take(MAX_NAMED_NODES).map(|name| &**name).collect();
-        let (name, nodes) = (&volume.name, nodes.join(", "));
+        let name = &volume.name;
+        let nodes = nodes.join(", ");
         let copies = join_names(self.state.nodes_with_copies(volume).map(|node| &**node));
         let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
         Reason::Volume(if copies.is_empty() {
@@ -300,7 +302,8 @@ impl<'a> Locations<'a> {
                 events.extend(self.csi.add_placement(volume, node));
                 continue;
             }
-            // Such a directory gets its node when the node reports a write. Other mounts cannot bring the project's files.
+            // Such a directory gets its node when the node reports a write. Other mounts cannot bring the
+            // project's files.
             let awaits_write = volume
                 .and_then(|volume| volume.find_binding())
                 .is_some_and(|binding| binding != Binding::AtStart)
@@ -319,7 +322,8 @@ impl<'a> Locations<'a> {
                 events.push(Event::VolumeRecorded { name: name.into(), stack, spec: VolumeSpec::default() });
             }
             events.push(Event::VolumePlaced { name: name.into(), node });
-            // Below this level, some controllers may have a version that does not take the volume from the node again.
+            // Below this level, some controllers may have a version that does not take the volume from the
+            // node again.
             let has_data = self.state.node(node).is_some_and(|node| node.volumes.holds(name));
             if self.state.level() >= Level::FIFTH && !has_data {
                 events.push(Event::VolumeReserved { name: name.into(), node });

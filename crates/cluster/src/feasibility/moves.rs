@@ -61,7 +61,8 @@ pub(crate) fn is_replicated(service: &Service) -> bool {
 
 /// Returns why no task of a service may move.
 pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service) -> Option<&'static str> {
-    let (state, template) = (locations.state, &service.spec.template);
+    let state = locations.state;
+    let template = &service.spec.template;
     let container = &template.container;
     let is_anonymous = |mount: &Mount| matches!(mount.kind, MountKind::Volume { name: None, .. });
     let has_data = container.mounts.iter().any(is_anonymous)
@@ -74,9 +75,10 @@ pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
     let shares_namespaces =
         !container.shared_namespaces.is_empty() || locations.has_namespace_users(service.id);
     // Below this level, a service also stays if another one names it in an affinity.
-    let has_affinities = match state.level() >= Level::SEVENTH {
-        true => !template.placement.affinities.is_empty(),
-        false => state.has_affinities(service),
+    let has_affinities = if state.level() >= Level::SEVENTH {
+        !template.placement.affinities.is_empty()
+    } else {
+        state.has_affinities(service)
     };
     let obstacles = [
         (!is_replicated(service), "it is no replicated service"),
@@ -138,8 +140,8 @@ pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static 
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
 }
 
-/// Returns whether a task is the successor in a move that has not ended: it has not run for the time between two batches of an
-/// update, or the previous task still runs.
+/// Returns whether a task is the successor in a move that has not ended: it has not run for the time between
+/// two batches of an update, or the previous task still runs.
 pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
     if !task.rebalances || !task.is_wanted() {
         return false;
@@ -154,8 +156,8 @@ pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
         || state.slot_tasks(task.service, task.slot).any(|other| other.id < task.id && is_live(other))
 }
 
-/// Returns how many more tasks of a service may move now. Slots without a running task count like moves, so that a rebalancing
-/// does not take the last tasks of a service in trouble.
+/// Returns how many more tasks of a service may move now. Slots without a running task count like moves, so
+/// that a rebalancing does not take the last tasks of a service in trouble.
 pub(crate) fn count_allowed_moves(state: &State, service: &Service, now: Timestamp) -> usize {
     let parallelism = match service.active_update_config().parallelism {
         0 => return usize::MAX,

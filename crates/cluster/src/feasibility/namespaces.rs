@@ -19,16 +19,16 @@ use std::{
 pub(super) type NamespaceUsers<'a> = BTreeMap<ServiceId, Vec<&'a Arc<Service>>>;
 
 impl State {
-    /// Returns the task whose namespaces a new task of the same slot uses: the one that should run now, or else
-    /// the latest one that is only prepared for now.
+    /// Returns the task whose namespaces a new task of the same slot uses: the one that should run now, or
+    /// else the latest one that is only prepared for now.
     fn find_namespace_owner(&self, service: &ServiceName, slot: Slot) -> Option<&Arc<Task>> {
         let service = self.service_named(service)?;
         let placed = self.slot_tasks(service.id, slot).filter(|task| task.is_wanted() && task.node.is_some());
         placed.max_by_key(|task| (task.desired == DesiredState::Running, task.id))
     }
 
-    /// Returns the task of the service `short` on `node` in whose container `job` runs its command. Tasks that run come
-    /// before those that are starting, whatever their nodes.
+    /// Returns the task of the service `short` on `node` in whose container `job` runs its command. Tasks
+    /// that run come before those that are starting, whatever their nodes.
     fn find_task_for_command(&self, job: ServiceId, short: &str, node: &Node) -> Result<TaskId, Reason> {
         let name = ServiceName::new(self.service(job).map_or("", |job| &job.name.stack), short);
         let tasks = || {
@@ -117,7 +117,8 @@ impl Locations<'_> {
         node: &Node,
         load: &NodeLoad,
     ) -> Result<(Reservation, Vec<&DeviceRequest>), Reason> {
-        let (mut resources, mut devices) = (Reservation::default(), Vec::new());
+        let mut resources = Reservation::default();
+        let mut devices = Vec::new();
         let users = self.find_namespace_users(candidate.service);
         if users.is_empty() {
             return Ok((resources, devices));
@@ -140,8 +141,8 @@ impl Locations<'_> {
         Ok((resources, devices))
     }
 
-    /// Returns whether tasks of other services use the namespaces of this service's tasks. The possible nodes of a new
-    /// task then depend on its slot.
+    /// Returns whether tasks of other services use the namespaces of this service's tasks. The possible nodes
+    /// of a new task then depend on its slot.
     pub fn has_namespace_users(&self, service: ServiceId) -> bool {
         !self.find_namespace_users(service).is_empty()
     }
@@ -151,8 +152,8 @@ impl Locations<'_> {
         users.get(&service).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the slot of `candidate` and those of its service's tasks in `load`. The scheduler may just have placed
-    /// these tasks, before the ones that will use their namespaces.
+    /// Returns the slot of `candidate` and those of its service's tasks in `load`. The scheduler may just
+    /// have placed these tasks, before the ones that will use their namespaces.
     fn find_owner_slots(&self, candidate: Candidate<'_>, load: &NodeLoad) -> BTreeSet<Slot> {
         let mut slots = BTreeSet::from([candidate.slot]);
         if load.count_tasks(candidate.service) > 0 {
@@ -163,7 +164,8 @@ impl Locations<'_> {
         slots
     }
 
-    /// Returns whether `user` will get another task in this slot, whose resources `load` does not contain yet.
+    /// Returns whether `user` will get another task in this slot, whose resources `load` does not contain
+    /// yet.
     fn lacks_task(&self, user: &Service, slot: Slot, load: &NodeLoad) -> bool {
         let has_slot = match (user.spec.mode, slot) {
             (Mode::Replicated { replicas }, Slot::Replica(number)) => number <= replicas,

@@ -1,5 +1,6 @@
-//! Assigns a part of a network's subnet to each node in the network. The node gives addresses of this part to its
-//! tasks. While placements are checked, the parts that they need are recorded here and not in the state yet.
+//! Assigns a part of a network's subnet to each node in the network. The node gives addresses of this part to
+//! its tasks. While placements are checked, the parts that they need are recorded here and not in the state
+//! yet.
 
 use super::Reason;
 use crate::{
@@ -22,7 +23,8 @@ pub(crate) struct NodeSubnets<'a> {
     networks: &'a OrdMap<Arc<str>, Arc<Network>>,
     /// Nodes that are not in the state yet, by network.
     new_nodes: BTreeMap<Arc<str>, NewNodes>,
-    /// Number of nodes among which a small network is divided; `None` below feature level 7, where all parts have the same size.
+    /// Number of nodes among which a small network is divided; `None` below feature level 7, where all parts
+    /// have the same size.
     cluster_size: Option<usize>,
 }
 
@@ -56,8 +58,8 @@ impl<'a> NodeSubnets<'a> {
         fixed.try_for_each(|(name, address)| self.check_fixed_address(name, address, node))
     }
 
-    /// Checks whether a task on `node` can have this address in a network: if it is in a node's subnet, only that node can
-    /// assign it.
+    /// Checks whether a task on `node` can have this address in a network: if it is in a node's subnet, only
+    /// that node can assign it.
     pub(crate) fn check_fixed_address(
         &self,
         name: &str,
@@ -124,8 +126,8 @@ impl<'a> NodeSubnets<'a> {
         events.extend(container.network_names().filter_map(|name| self.assign_subnet(name, node)));
     }
 
-    /// Assigns a subnet of a network to `node`, if it has none and one is free. Returns the event that stores the
-    /// subnet, or `None` if nothing was assigned.
+    /// Assigns a subnet of a network to `node`, if it has none and one is free. Returns the event that stores
+    /// the subnet, or `None` if nothing was assigned.
     pub(crate) fn assign_subnet(&mut self, name: &str, node: NodeId) -> Option<Event> {
         let (name, network) = self.networks.get_key_value(name)?;
         if network.nodes.contains_key(&node) {
@@ -177,8 +179,8 @@ fn find_small_prefix(network: &Network) -> Option<u8> {
     (driver == NetworkDriver::Overlay && prefix > 24 && *network.name != *INGRESS_NETWORK).then_some(prefix)
 }
 
-/// Returns larger node subnets for a small network whose services would not fit on one node otherwise, the largest first. Each of the
-/// cluster's nodes can still get a subnet.
+/// Returns larger node subnets for a small network whose services would not fit on one node otherwise, the
+/// largest first. Each of the cluster's nodes can still get a subnet.
 fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
     let is_crowded = |prefix: &u8| network.services.len() + 3 > 1_usize << (32 - prefix);
     let Some(usual) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
@@ -192,8 +194,8 @@ fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
     sizes.filter(|parts| parts.len() >= cluster_size).flatten().collect()
 }
 
-/// Returns the number of node subnets that no node gets, because services have addresses there. Most addresses of services
-/// are in a part of the network that nodes never get.
+/// Returns the number of node subnets that no node gets, because services have addresses there. Most
+/// addresses of services are in a part of the network that nodes never get.
 fn count_service_parts(network: &Network) -> usize {
     let driver = network.spec.driver;
     let Some(first) = driver.node_subnet(network.subnet, 0).filter(|_| driver == NetworkDriver::Overlay)

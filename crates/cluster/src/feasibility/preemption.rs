@@ -9,9 +9,9 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Returns whether tasks of this template are never preempted: they would not start again, other tasks need them for their
-/// volumes, or they have data. Such data often binds a task to its node, so it would stay down. A negative priority says
-/// that this is acceptable.
+/// Returns whether tasks of this template are never preempted: they would not start again, other tasks need
+/// them for their volumes, or they have data. Such data often binds a task to its node, so it would stay
+/// down. A negative priority says that this is acceptable.
 pub(crate) fn is_protected(state: &State, service: &Service, template: &TaskTemplate) -> bool {
     let container = &template.container;
     let has_data = container.mounts.iter().any(|mount| {
@@ -60,7 +60,8 @@ impl<'a> Preemptor<'a> {
 
     /// Returns whether one of the service's tasks without a node is worth preempting others.
     pub(crate) fn is_entitled(&self, task: &Task) -> bool {
-        let (state, service) = (self.state, self.service);
+        let state = self.state;
+        let service = self.service;
         // An update is about to replace a task of an older template, unless it waits for a decision.
         let is_current =
             task.template_version == service.template_version || service.is_paused() || service.runs_canary();

@@ -1,4 +1,5 @@
-//! Absolute paths that several services of a stack use. They mean the same data, so these services run where one of them writes.
+//! Absolute paths that several services of a stack use. They mean the same data, so these services run where
+//! one of them writes.
 
 use super::{Candidate, Reason, check_placement_rules};
 use crate::{
@@ -34,8 +35,8 @@ impl<'a> SharedPaths<'a> {
         SharedPaths { state, stacks: RefCell::default() }
     }
 
-    /// Rejects a node for a reader, or for a slot that has no directory yet, if another service has this path, or one around or
-    /// within it, on another node.
+    /// Rejects a node for a reader, or for a slot that has no directory yet, if another service has this
+    /// path, or one around or within it, on another node.
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
         for key in self.list_new_keys(candidate).into_iter().chain(self.list_read_keys(candidate)) {
@@ -128,8 +129,8 @@ fn add_user(users: &mut Users, directory: Arc<SlotDirectory>) {
         .or_insert(directory);
 }
 
-/// Returns whether a task may mean the data on this node. Rules that keep it away show that each node has its own data, as for
-/// two database servers with the same path.
+/// Returns whether a task may mean the data on this node. Rules that keep it away show that each node has its
+/// own data, as for two database servers with the same path.
 fn could_join(state: &State, candidate: Candidate<'_>, node: NodeId) -> bool {
     state.service(candidate.service).is_some_and(|service| !state.has_affinities(service))
         && state.node(node).is_none_or(|node| check_placement_rules(candidate, node).is_ok())
@@ -149,7 +150,8 @@ pub struct SplitPath<'a> {
 }
 
 impl State {
-    /// Returns a path of a service whose node lacks what another service of its stack writes to that path, around or within it.
+    /// Returns a path of a service whose node lacks what another service of its stack writes to that path,
+    /// around or within it.
     #[must_use]
     pub fn find_split_path(&self, service: &Service) -> Option<SplitPath<'_>> {
         let template = &service.spec.template;

@@ -49,7 +49,8 @@ impl User<'_> {
     }
 }
 
-/// Checks a command against all quotas. A change that uses no more than before is allowed, also above a limit.
+/// Checks a command against all quotas. A change that uses no more than before is allowed, also above a
+/// limit.
 ///
 /// # Errors
 /// When it exceeds a quota, or has a service without a limit that the quota needs.

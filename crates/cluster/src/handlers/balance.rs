@@ -21,7 +21,8 @@ pub(crate) fn set(settings: BalanceSettings) -> Handler<'static> {
     Rules::for_admins(Level::SIXTH, audit).with_events(move |_| vec![Event::BalanceSet { settings }])
 }
 
-/// Creates the successor of a running task on another node. The orchestrator stops the task when the successor can take over.
+/// Creates the successor of a running task on another node. The orchestrator stops the task when the
+/// successor can take over.
 pub(crate) fn start_move(step: RebalanceMove) -> Handler<'static> {
     let audit = move |state: &State| {
         let detail = format!("to {}", state.node_name(step.to));
@@ -33,13 +34,16 @@ pub(crate) fn start_move(step: RebalanceMove) -> Handler<'static> {
         };
         let mut locations = Locations::new(state);
         let checked = check_move(&locations, step).map_err(reject)?;
-        let (service, candidate) = (checked.service, checked.candidate);
+        let service = checked.service;
+        let candidate = checked.candidate;
         if count_allowed_moves(state, service, state.now()) == 0 {
             return Err(reject(Obstacle("other tasks of its service are moving".to_owned())));
         }
-        let (id, template_version) = (TaskId(state.next_id()), service.template_version);
+        let id = TaskId(state.next_id());
+        let template_version = service.template_version;
         // The orchestrator lets the successor run, because it knows what has to end first.
-        let (slot, desired) = (candidate.slot, DesiredState::Ready);
+        let slot = candidate.slot;
+        let desired = DesiredState::Ready;
         let mut events = vec![Event::TaskCreated {
             id,
             service: service.id,

@@ -82,7 +82,8 @@ pub(crate) fn start_rotation<'a>(
         }
         let rotation = Box::new(Rotation { authority: authority.clone(), started: state.now() });
         let mut events = vec![Event::RotationStarted { rotation }];
-        // Whoever has the old key from a backup also has the old secrets, and could join with them afterwards.
+        // Whoever has the old key from a backup also has the old secrets, and could join with them
+        // afterwards.
         for (role, secret) in tokens {
             events.extend(
                 rotate_token(*role, secret, state.token(*role).and_then(|token| token.expires))

@@ -98,9 +98,9 @@ pub(crate) fn add_controller<'a>(name: &'a str, address: &'a str, level: Level) 
 pub(crate) fn set_controller_address<'a>(id: ControllerId, name: &'a str, address: &'a str) -> Handler<'a> {
     Rules::for_controllers(Level::FIRST).with_effects(move |state| {
         let existing = state.controller(id);
-        // The first controller of a new cluster is added to the empty table. In any other table, an unknown controller was
-        // removed after the leader had read its address, and must not return. Below feature level 4, some controllers may have a
-        // version without this check. Their state would differ.
+        // The first controller of a new cluster is added to the empty table. In any other table, an unknown
+        // controller was removed after the leader had read its address, and must not return. Below feature
+        // level 4, some controllers may have a version without this check. Their state would differ.
         let is_removed = existing.is_none() && state.controllers().next().is_some();
         if is_removed && state.level() >= Level::FOURTH {
             return Ok(Vec::new());
@@ -123,7 +123,8 @@ pub(crate) fn remove_controller(id: ControllerId) -> Handler<'static> {
     let audit = move |state: &State| AuditEntry::new("controller.remove", name_controller(state, id));
     Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
         let controller = controller(state, id)?;
-        // At feature level 1, some controllers may have a version without this check. Their state would differ.
+        // At feature level 1, some controllers may have a version without this check. Their state would
+        // differ.
         if state.level() >= Level::SECOND {
             check_other_voter(state, controller)?;
         }

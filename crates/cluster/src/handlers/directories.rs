@@ -28,8 +28,8 @@ impl State {
     }
 }
 
-/// Returns the effects of a node's reports about the directories that its tasks use. Returns nothing if the state already
-/// matches.
+/// Returns the effects of a node's reports about the directories that its tasks use. Returns nothing if the
+/// state already matches.
 pub(crate) fn report(node: NodeId, reports: &[DirectoryReport]) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| derive_report(state, node, reports))
 }
@@ -64,7 +64,8 @@ fn handle_report(state: &State, node: NodeId, report: &DirectoryReport) -> Optio
 
 /// Returns the bind mount of `task` with this path on its node.
 fn find_directory(state: &State, task: &Task, path: &str) -> Option<DirectoryKey> {
-    let (service, template) = (state.service(task.service)?, state.template_of(task)?);
+    let service = state.service(task.service)?;
+    let template = state.template_of(task)?;
     let node = task.node.and_then(|node| state.node(node)).map(|node| &**node);
     let context = TaskContext::new(service, task.slot, node);
     let candidate = Candidate { template, service: task.service, slot: task.slot };

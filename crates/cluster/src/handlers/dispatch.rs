@@ -12,8 +12,8 @@ use super::{
 use crate::command::Command;
 
 impl Command {
-    /// Returns the rules and the effects of the command. All fields are listed, so that the compiler reports each new
-    /// one: it may need a higher feature level or another right.
+    /// Returns the rules and the effects of the command. All fields are listed, so that the compiler reports
+    /// each new one: it may need a higher feature level or another right.
     pub(crate) fn find_handler(&self) -> Handler<'_> {
         match self {
             Command::InitCluster { id, ca_cert, ca_key, tokens } => {

@@ -129,7 +129,8 @@ pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<Stack
                 FileKind::Secret => secrets.get(&file.source),
                 FileKind::Config => configs.get(&file.source),
             };
-            let (kind, name) = (file.kind, &file.source);
+            let kind = file.kind;
+            let name = &file.source;
             let version = match declared {
                 Some(FileSpec { external: false, version, .. }) => version.clone(),
                 Some(_) => match state.file(kind, name) {
@@ -154,8 +155,8 @@ pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<Stack
     Ok(spec)
 }
 
-/// Returns the events that store the secrets and configs of the stack `spec`, and delete those that nothing needs
-/// afterwards.
+/// Returns the events that store the secrets and configs of the stack `spec`, and delete those that nothing
+/// needs afterwards.
 pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
     let stack: Arc<str> = spec.name.as_str().into();
     let mut events = Vec::new();
@@ -201,8 +202,8 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
             && spec.files(file.kind).get(&*file.name).is_none_or(|file| file.external)
     });
     for file in undeclared {
-        // A file that the stack now declares as external stays, and belongs to no stack any more. Below feature level 4, some
-        // controllers may have a version that treats all of these files as undeclared.
+        // A file that the stack now declares as external stays, and belongs to no stack any more. Below
+        // feature level 4, some controllers may have a version that treats all of these files as undeclared.
         if spec.files(file.kind).contains_key(&*file.name) && state.level() >= Level::FOURTH {
             events.push(derive_undeclared_file(state, file, &state.label_released(&file.labels, &stack)));
             continue;
@@ -235,8 +236,9 @@ pub(super) fn derive_stack_removal(state: &State, stack: &str) -> Vec<Event> {
         .collect()
 }
 
-/// Returns the events that delete the versions of a secret or config that no template needs, except its `current`
-/// version. `spec` is the stack that is being applied, if any: its templates are not in the state yet.
+/// Returns the events that delete the versions of a secret or config that no template needs, except its
+/// `current` version. `spec` is the stack that is being applied, if any: its templates are not in the state
+/// yet.
 fn derive_version_pruning(
     state: &State,
     kind: FileKind,

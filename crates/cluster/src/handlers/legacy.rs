@@ -11,8 +11,9 @@ use crate::{
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_routes::labels::is_traefik_label;
 
-/// Returns the events that make the routes of existing containers need permits, when the level rises to 6. Until then, a container
-/// has got route labels from its image, too, and the image's author must not choose a host name.
+/// Returns the events that make the routes of existing containers need permits, when the level rises to 6.
+/// Until then, a container has got route labels from its image, too, and the image's author must not choose a
+/// host name.
 pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterator<Item = Event> {
     let reaches_sixth = state.level() < Level::SIXTH && to >= Level::SIXTH;
     let containers =
@@ -31,8 +32,9 @@ pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterat
 
 /// Returns the event with the settings of a cluster whose level rises, if they change.
 ///
-/// Proxies serve the labels of services from level 5 on, and those of standalone containers from level 6 on. Traefik's labels that
-/// exist before are meant for Traefik, which may protect the services in ways that the labels do not show.
+/// Proxies serve the labels of services from level 5 on, and those of standalone containers from level 6 on.
+/// Traefik's labels that exist before are meant for Traefik, which may protect the services in ways that the
+/// labels do not show.
 pub(super) fn choose_settings(state: &State, to: Level) -> Option<Event> {
     let has_labels = |service: &&Arc<Service>| {
         let mut labels = service.spec.labels.keys().chain(service.spec.template.container.labels.keys());
@@ -54,15 +56,16 @@ pub(super) fn choose_settings(state: &State, to: Level) -> Option<Event> {
         .then(|| Event::ProxyRecordStored { record: ProxyRecord::Settings(Arc::new(settings)) })
 }
 
-/// Returns the events that add the volumes that stacks declare or tasks use. They are needed when the cluster reaches
-/// feature level 3, because controllers manage volumes from this level on.
+/// Returns the events that add the volumes that stacks declare or tasks use. They are needed when the cluster
+/// reaches feature level 3, because controllers manage volumes from this level on.
 pub(super) fn record_existing_volumes(state: &State) -> Vec<Event> {
     let mut events = Vec::new();
     let mut recorded = BTreeSet::new();
     for stack in state.stacks() {
         for (name, spec) in &stack.volumes {
             if recorded.insert(name.as_str()) {
-                let (name, stack) = (name.as_str().into(), Some(stack.name.as_str().into()));
+                let name = name.as_str().into();
+                let stack = Some(stack.name.as_str().into());
                 // `external` only says that this stack does not create the volume.
                 let spec = VolumeSpec { external: false, ..spec.clone() };
                 events.push(Event::VolumeRecorded { name, stack, spec });

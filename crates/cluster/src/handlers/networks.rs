@@ -66,8 +66,8 @@ pub(crate) fn remove(name: &str) -> Handler<'_> {
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         check_name(name)?;
         let network = state.network(name).ok_or_else(|| Rejection::missing("network", name))?;
-        // As in Docker, a container whose program does not run does not keep the network. It cannot start any more until a user
-        // disconnects it.
+        // As in Docker, a container whose program does not run does not keep the network. It cannot start any
+        // more until a user disconnects it.
         let mut users = state.services_using_network(name);
         users.retain(|user| {
             !state.service_named(user).is_some_and(|service| state.is_stopped_container(service))
@@ -92,8 +92,8 @@ pub(super) fn check_name(name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Returns the events that remove a network. Updates do not remove services from networks, so services that no
-/// longer use the network leave it only now.
+/// Returns the events that remove a network. Updates do not remove services from networks, so services that
+/// no longer use the network leave it only now.
 pub(super) fn derive_network_removal(network: &Network) -> impl Iterator<Item = Event> {
     let name = network.name.clone();
     let leave = |service: &ServiceId| Event::NetworkLeft { name: network.name.clone(), service: *service };
@@ -139,7 +139,8 @@ pub(super) fn derive_rollback(state: &State, service: &Service, spec: &ServiceSp
     Ok(allocator.events)
 }
 
-/// Checks whether a network accepts tasks that its stack does not declare. Every bridge network does, as in Docker.
+/// Checks whether a network accepts tasks that its stack does not declare. Every bridge network does, as in
+/// Docker.
 pub(super) fn check_attachable(network: &Network) -> Result<(), Rejection> {
     if network.spec.driver == NetworkDriver::Bridge || network.spec.attachable {
         return Ok(());

@@ -48,14 +48,15 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
         };
         let id = node.id;
         let mut events = vec![Event::NodeRegistered { node }];
-        // The new node also publishes the ports that are published on every node, so it needs a subnet of their
-        // network.
+        // The new node also publishes the ports that are published on every node, so it needs a subnet of
+        // their network.
         events.extend(NodeSubnets::new(state, state.networks_by_name()).assign_subnet(INGRESS_NETWORK, id));
         Ok(events)
     })
 }
 
-/// Removes a node. Its tasks become orphaned: they count as ended without a report of the agent. Its subnets are released.
+/// Removes a node. Its tasks become orphaned: they count as ended without a report of the agent. Its subnets
+/// are released.
 pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
     let audit = move |state: &State| AuditEntry::new("node.remove", state.node_name(id));
     Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
@@ -78,7 +79,8 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
             networks.map(|network| Event::NodeSubnetReleased { name: network.name.clone(), node: id }),
         );
         events.push(Event::NodeRemoved { node: id });
-        // Controllers of all versions must create the same events, so this begins when all of them support it.
+        // Controllers of all versions must create the same events, so this begins when all of them support
+        // it.
         if state.level() >= Level::FOURTH {
             // No node is left that could report the deletion of these volumes.
             let is_only_here = |volume: &&Arc<Volume>| {
@@ -93,15 +95,16 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
     })
 }
 
-/// Removes the node `old` and gives its name and labels to `new`. `volumes` is true if `new` has the data of the
-/// volumes and bind mounts that are on `old`.
+/// Removes the node `old` and gives its name and labels to `new`. `volumes` is true if `new` has the data of
+/// the volumes and bind mounts that are on `old`.
 pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'static> {
     let audit = move |state: &State| {
         AuditEntry::new("node.replace", state.node_name(old))
             .with_detail(format!("by {}", state.node_name(new)))
     };
     Rules::for_admins(Level::FOURTH, audit).with_effects(move |state| {
-        let (old_node, successor) = (find_node(state, old)?, find_node(state, new)?);
+        let old_node = find_node(state, old)?;
+        let successor = find_node(state, new)?;
         if old == new {
             return Err(Rejection::Invalid(format!("node {} cannot replace itself", old_node.name)));
         }
@@ -140,8 +143,8 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
     })
 }
 
-/// Fails if users of a node's Docker socket have created objects there. Their names contain the name of the node, which
-/// changes when it replaces another one.
+/// Fails if users of a node's Docker socket have created objects there. Their names contain the name of the
+/// node, which changes when it replaces another one.
 fn check_no_local_objects(state: &State, node: &Node) -> Result<(), Rejection> {
     let services = state.services_of(RUN_STACK).map(|service| &*service.name.service);
     let volumes = state.volumes().map(|volume| &*volume.name);
@@ -209,8 +212,8 @@ pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
         )
     };
     Rules::for_admins(Level::FIRST, audit).with_events(move |state| {
-        // A ready node can have a message, for example about a full disk, which may change without its state. All controllers
-        // must create the same events, so this begins when all of them support it.
+        // A ready node can have a message, for example about a full disk, which may change without its state.
+        // All controllers must create the same events, so this begins when all of them support it.
         let has_new_message = |node: &Node, to: NodeState, message: &str| {
             state.level() >= Level::FOURTH && to == NodeState::Ready && node.status.message != message
         };

@@ -95,7 +95,8 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
                 .map(|stack| (ChangeSubject::Stack(stack.name.clone()), stack.updated))
                 .collect();
         }
-        let (spec, revision) = (spec.clone(), choose_revision(state));
+        let spec = spec.clone();
+        let revision = choose_revision(state);
         Ok(record(NotifyTarget { spec, revision, failure: String::new(), failing_since: None, ..target }))
     })
 }

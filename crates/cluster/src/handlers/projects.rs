@@ -87,8 +87,8 @@ pub(super) fn check_files(state: &State, stack: &str, container: &ContainerSpec)
     if is_complete { Ok(()) } else { Err(reject_missing_files(stack)) }
 }
 
-/// Returns the event that stores the project of `spec`. It has to follow the events of the services, because it deletes the
-/// contents that their templates do not need.
+/// Returns the event that stores the project of `spec`. It has to follow the events of the services, because
+/// it deletes the contents that their templates do not need.
 pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> Result<Option<Event>, Rejection> {
     let stack = spec.name.as_str();
     spec.services.values().try_for_each(|service| check_files(state, stack, &service.template.container))?;

@@ -14,9 +14,9 @@ use std::sync::Arc;
 /// Largest number of registries with settings. Every node gets all of them.
 const MAX_REGISTRIES: usize = 256;
 
-/// Changes the settings of a registry. `None` keeps a setting. `default` and `cache` tell whether the registry has these
-/// roles: the default registry has the images whose names contain no registry, and nodes pull images of other registries
-/// through the cache.
+/// Changes the settings of a registry. `None` keeps a setting. `default` and `cache` tell whether the
+/// registry has these roles: the default registry has the images whose names contain no registry, and nodes
+/// pull images of other registries through the cache.
 pub(crate) fn set<'a>(
     host: &'a str,
     mirrors: Option<&'a Vec<String>>,

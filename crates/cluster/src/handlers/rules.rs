@@ -1,8 +1,8 @@
 //! The rules and the effects of a command.
 //!
 //! Each command has one function. Its parameters are the fields of the command, and it returns a
-//! [`Handler`]. A handler can only be made from [`Rules`], so a command without a feature level, a decision about rights
-//! and an audit entry does not compile.
+//! [`Handler`]. A handler can only be made from [`Rules`], so a command without a feature level, a decision
+//! about rights and an audit entry does not compile.
 
 use crate::{
     access::{Action, Refusal, User},
@@ -40,12 +40,12 @@ pub(super) struct Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    /// Creates the rules of a command that admins may propose, and the users whom `check` accepts. `audit` gets the
-    /// state before the command.
+    /// Creates the rules of a command that admins may propose, and the users whom `check` accepts. `audit`
+    /// gets the state before the command.
     ///
-    /// `level` is the level that a controller must support to read the command: the newest one for a new command. A new
-    /// field raises it too, unless the field has its default value. The default must not be serialized
-    /// (`skip_serializing_if`) and has to mean what the command did without the field.
+    /// `level` is the level that a controller must support to read the command: the newest one for a new
+    /// command. A new field raises it too, unless the field has its default value. The default must not be
+    /// serialized (`skip_serializing_if`) and has to mean what the command did without the field.
     pub(super) fn for_users(
         level: Level,
         check: impl Fn(User) -> Result<(), Refusal> + 'a,
@@ -65,7 +65,8 @@ impl<'a> Rules<'a> {
         Rules::for_users(level, |user| user.rights.check_anywhere(Action::Manage), audit)
     }
 
-    /// Creates the rules of a command that controllers propose by themselves, or as a step of an admin's request.
+    /// Creates the rules of a command that controllers propose by themselves, or as a step of an admin's
+    /// request.
     pub(super) fn for_controllers(level: Level) -> Self {
         Rules::for_admins(level, |_| AuditEntry::new("cluster.change", ""))
     }
@@ -131,7 +132,8 @@ impl Command {
         (self.find_handler().rules.audit)(state)
     }
 
-    /// Removes keys, tokens, passwords, and the contents of secrets and configs, so that the command can be printed.
+    /// Removes keys, tokens, passwords, and the contents of secrets and configs, so that the command can be
+    /// printed.
     pub fn remove_secrets(&mut self) {
         let redact = self.find_handler().rules.redact;
         redact(self);

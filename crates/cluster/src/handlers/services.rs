@@ -1,5 +1,5 @@
-//! Services and their rollouts. Runs, the services that `wharf run` and `docker run` create for a single task, cannot be
-//! changed.
+//! Services and their rollouts. Runs, the services that `wharf run` and `docker run` create for a single
+//! task, cannot be changed.
 //!
 //! `single_services` creates and changes services without the rest of their stack.
 
@@ -44,8 +44,8 @@ fn find_service<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Serv
     state.service_named(name).ok_or_else(|| Rejection::missing("service", name))
 }
 
-/// Returns the events that increment the versions of `stacks`. A change that a client has planned with an earlier version
-/// is then rejected.
+/// Returns the events that increment the versions of `stacks`. A change that a client has planned with an
+/// earlier version is then rejected.
 fn update_stack_versions(state: &State, stacks: impl IntoIterator<Item = Arc<str>>) -> Vec<Event> {
     let stacks: BTreeSet<Arc<str>> = stacks.into_iter().collect();
     stacks
@@ -66,8 +66,8 @@ fn choose_template_version(service: &Service, template: &TaskTemplate) -> u64 {
     }
 }
 
-/// Returns the event that gives `service` the spec `wanted` of its stack, if that differs from the current spec. A
-/// Compose file does not contain the number of requested restarts, so this number stays.
+/// Returns the event that gives `service` the spec `wanted` of its stack, if that differs from the current
+/// spec. A Compose file does not contain the number of requested restarts, so this number stays.
 pub(super) fn update(service: &Service, wanted: &ServiceSpec) -> Result<Option<Event>, Rejection> {
     let mut wanted = wanted.clone();
     wanted.template.restarted = service.spec.template.restarted;
@@ -115,8 +115,8 @@ pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
     let audit = move |state: &State| AuditEntry::for_service(state, "service.remove", name);
     Rules::for_users(level, check, audit).with_effects(move |state| {
         let service = find_service(state, name)?;
-        // Clients of the Docker Engine API create and remove only services. A stack that exists only for this service is removed
-        // with it.
+        // Clients of the Docker Engine API create and remove only services. A stack that exists only for this
+        // service is removed with it.
         let mut events = if single_services::removes_stack(state, service) {
             vec![Event::StackRemoved { stack: name.stack.clone() }]
         } else {
@@ -222,7 +222,8 @@ pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Ev
             _ => None,
         })
         .collect();
-    // All services of a stack can change at once, so the loop below must not search the events or visit each service.
+    // All services of a stack can change at once, so the loop below must not search the events or visit each
+    // service.
     let mut positions = BTreeMap::new();
     for (position, event) in events.iter().enumerate() {
         if let Event::ServiceUpdated { id, .. } | Event::ServiceRemoving { id, .. } = event {
@@ -290,7 +291,8 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
                  older version: wharf rollout history {name}"
             )));
         }
-        // Without a requested version, the service returns to the one before its last rollout, else to the next older one.
+        // Without a requested version, the service returns to the one before its last rollout, else to the
+        // next older one.
         let previous = service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
         let older = service.templates.keys().rev().find(|version| **version < service.template_version).copied();
         let Some(to) = to.or(previous.filter(|from| *from != service.template_version)).or(older) else {
@@ -305,7 +307,8 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
     })
 }
 
-/// Returns whether the cluster has undone the last update itself. The version before this rollback is the one that failed.
+/// Returns whether the cluster has undone the last update itself. The version before this rollback is the one
+/// that failed.
 fn is_undone(state: &State, service: &Service) -> bool {
     // Below feature level 5, some controllers may have a version that returns to the failed version.
     state.level() >= Level::FIFTH
@@ -325,7 +328,8 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
     })?;
     let mut spec = ServiceSpec { template: (*template.spec).clone(), ..(*service.spec).clone() };
     spec.allowed_sources.clone_from(service.find_allowed_sources(to));
-    // The labels of the template and of the service together declare the routes, and nobody has checked this pair.
+    // The labels of the template and of the service together declare the routes, and nobody has checked this
+    // pair.
     let has_routes = spec.template.container.labels.keys().any(|label| is_route_label(label));
     if has_routes && (template.author.is_some() || spec.author.is_some()) {
         limit_routes(&mut spec);
@@ -374,7 +378,8 @@ fn derive_rollout_state(
     next: RolloutState,
     message: &Arc<str>,
 ) -> Vec<Event> {
-    let (id, now) = (service.id, state.now());
+    let id = service.id;
+    let now = state.now();
     let change = |state, message| {
         vec![Event::RolloutChanged { id, rollout: Rollout { state, since: now, message, ..rollout.clone() } }]
     };
@@ -392,7 +397,8 @@ fn derive_rollout_state(
     }
 }
 
-/// Returns the events that end `rollout` with a return to the template version `to`, for the reason `message`.
+/// Returns the events that end `rollout` with a return to the template version `to`, for the reason
+/// `message`.
 fn derive_automatic_rollback(
     state: &State,
     service: &Service,

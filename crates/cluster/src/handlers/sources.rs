@@ -76,14 +76,16 @@ impl<'a> Draft<'a> {
             None => deployments.push(deployment.clone()),
         }
         if deployments.len() > KEPT_DEPLOYMENTS {
-            // Commits for other parts of a large repository must not displace those that have changed the stack.
+            // Commits for other parts of a large repository must not displace those that have changed the
+            // stack.
             let older = &deployments[..KEPT_DEPLOYMENTS / 2];
             let dropped = older.iter().position(|old| old.applied.is_none() && old.state.is_final());
             let dropped = dropped.or_else(|| older.iter().position(|old| old.state.is_final()));
             deployments.remove(dropped.unwrap_or(0));
         }
         if is_news {
-            let (source, deployment) = (self.source.name.clone(), deployment.clone());
+            let source = self.source.name.clone();
+            let deployment = deployment.clone();
             self.news.push(Event::DeploymentChanged { source, stack: name.into(), deployment });
         }
         deployment
@@ -108,7 +110,9 @@ impl<'a> Draft<'a> {
             known.iter().rfind(|known| known.commit.id == revision.commit).map(|known| known.commit.clone());
         let commit = commit.unwrap_or_else(|| Commit { id: revision.commit.clone(), ..Commit::default() });
         self.supersede(name, &[DeploymentState::Preparing, DeploymentState::Waiting]);
-        let (number, reference, created) = (self.take_number(), revision.reference.clone(), self.state.now());
+        let number = self.take_number();
+        let reference = revision.reference.clone();
+        let created = self.state.now();
         self.store(
             name,
             number,
@@ -152,7 +156,8 @@ pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
     }
 }
 
-/// Creates a source or changes its settings. `wanted` has these settings, and the version that the source must have.
+/// Creates a source or changes its settings. `wanted` has these settings, and the version that the source
+/// must have.
 fn set(wanted: &Source) -> Handler<'_> {
     let name = &*wanted.name;
     let check = move |user: User| {
@@ -219,7 +224,8 @@ fn check_share(state: &State, wanted: &Source) -> Result<(), Refusal> {
 fn clean_up<'a>(name: &'a str, stack: &'a str) -> Handler<'a> {
     Rules::for_controllers(Level::SEVENTH).with_effects(move |state| {
         let known = find_source(state, name)?;
-        let (mut draft, mut events) = (Draft::new(state, known), Vec::new());
+        let mut draft = Draft::new(state, known);
+        let mut events = Vec::new();
         match find_cleanup(state, known, stack, state.now()) {
             None => return Err(Rejection::Conflict(format!("source {name} has changed in the meantime"))),
             Some(Cleanup::Forget) => {
@@ -246,7 +252,8 @@ fn remove(name: &str) -> Handler<'_> {
     })
 }
 
-/// Records a poll of a repository, unless the source has changed meanwhile. So a slow poll cannot bring an old commit back.
+/// Records a poll of a repository, unless the source has changed meanwhile. So a slow poll cannot bring an
+/// old commit back.
 fn record_poll<'a>(name: &'a str, version: u64, look: &'a PollResult) -> Handler<'a> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
         let known = find_source(state, name)?;
@@ -273,7 +280,8 @@ fn record_poll<'a>(name: &'a str, version: u64, look: &'a PollResult) -> Handler
             }
         }
         // Each removal sees the earlier ones, because the stacks may share objects.
-        let (mut events, mut after) = (Vec::new(), state.clone());
+        let mut events = Vec::new();
+        let mut after = state.clone();
         for (stack, preview) in
             known.stacks.iter().filter(|(stack, _)| ***stack != *name && !wanted.contains_key(&***stack))
         {

@@ -2,8 +2,9 @@
 //! state may change between the decision of a leader's loop and the command. The planted bugs are
 //! deliberate: with them, tests prove that the simulation finds such bugs. Released programs have none.
 //!
-//! A task that has started can become lost when its node goes down: it loses its slot to a successor, but may still run.
-//! It stays recoverable until it ends or is asked to stop: if the node returns, an orchestrator keeps one of the two tasks.
+//! A task that has started can become lost when its node goes down: it loses its slot to a successor, but may
+//! still run. It stays recoverable until it ends or is asked to stop: if the node returns, an orchestrator
+//! keeps one of the two tasks.
 //!
 //! `first_use` decides what belongs to a node after a task's first reports. `preemption` stops tasks for more
 //! important ones.
@@ -29,8 +30,8 @@ use std::{
     sync::Arc,
 };
 
-/// Creates tasks, unless their slot already has a wanted task with the same template: one that should be ready or
-/// running, and has not lost its slot. A task waits if another one of its slot may run.
+/// Creates tasks, unless their slot already has a wanted task with the same template: one that should be
+/// ready or running, and has not lost its slot. A task waits if another one of its slot may run.
 pub(crate) fn create(tasks: &[NewTask]) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| derive_creation(state, tasks))
 }
@@ -57,16 +58,15 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
         }
         // The command was created for an older state. If the slot has another task by now, the new one must
         // not run beside it.
-        // Below feature level 4, some controllers may have a version that knows only the older rule, `is_occupied`: every task
-        // of the slot counts that has not ended, unless its node is down. For `find_blocking_task`, tasks that are only
-        // prepared do not count, but a task on a node that is down does if both tasks may write to the same data. With
-        // start-first updates, both rules let a task run beside the one that it replaces.
-        let is_occupied = match state.level() < Level::FOURTH {
-            true => state.is_occupied(task.service, task.slot, None),
-            false => {
-                state.find_blocking_task(task.into()).is_some()
-                    || running.contains(&(task.service, task.slot))
-            }
+        // Below feature level 4, some controllers may have a version that knows only the older rule,
+        // `is_occupied`: every task of the slot counts that has not ended, unless its node is down. For
+        // `find_blocking_task`, tasks that are only prepared do not count, but a task on a node that is down
+        // does if both tasks may write to the same data. With start-first updates, both rules let a task run
+        // beside the one that it replaces.
+        let is_occupied = if state.level() < Level::FOURTH {
+            state.is_occupied(task.service, task.slot, None)
+        } else {
+            state.find_blocking_task(task.into()).is_some() || running.contains(&(task.service, task.slot))
         };
         let desired = if is_occupied { DesiredState::Ready } else { task.desired };
         if desired == DesiredState::Running {
@@ -85,9 +85,9 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
     events
 }
 
-/// Returns whether a task has to leave its node, so that another task of the same template may be created before this one
-/// is stopping: the node no longer meets the rules of the template (since feature level 4), or is drained or shuts down
-/// (since feature level 5).
+/// Returns whether a task has to leave its node, so that another task of the same template may be created
+/// before this one is stopping: the node no longer meets the rules of the template (since feature level 4),
+/// or is drained or shuts down (since feature level 5).
 fn is_leaving_node(state: &State, task: &Task) -> bool {
     let node = task.node.filter(|_| state.level() >= Level::FOURTH).and_then(|node| state.node(node));
     let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
@@ -97,8 +97,8 @@ fn is_leaving_node(state: &State, task: &Task) -> bool {
     check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()
 }
 
-/// Places tasks that still need a node, if the placement is still feasible. If a task's volumes or networks are new on
-/// its node, other events record that before `TaskPlaced`.
+/// Places tasks that still need a node, if the placement is still feasible. If a task's volumes or networks
+/// are new on its node, other events record that before `TaskPlaced`.
 pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| {
         let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();
@@ -108,7 +108,8 @@ pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
         let mut events = Vec::with_capacity(placements.len());
         for (id, node_id) in placements {
             let (Some(task), Some(node)) = (state.task(*id), state.node(*node_id)) else { continue };
-            // If a lost task of the slot has returned with its node, an orchestrator first chooses one of the two.
+            // If a lost task of the slot has returned with its node, an orchestrator first chooses one of the
+            // two.
             if task.node.is_some()
                 || !task.is_wanted()
                 || placed.contains(id)
@@ -148,7 +149,8 @@ pub(crate) fn explain<'a>(
                 explained.insert((*id, *version));
             }
             if service.unplaced.get(version) != reason.as_ref() && service.templates.contains_key(version) {
-                let (reason, is_wait) = (reason.clone(), waits.contains(&(*id, *version)));
+                let reason = reason.clone();
+                let is_wait = waits.contains(&(*id, *version));
                 events.push(Event::UnplacedExplained {
                     id: *id,
                     template_version: *version,
@@ -176,8 +178,9 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
             let from = reached.get(&report.task).copied().unwrap_or(task.status.state);
             // Only controllers set the other states.
             let is_agent_state = report.state > TaskState::Assigned && report.state != TaskState::Orphaned;
-            // `has_status_changes` compares a report with the state before the command. After another report of the same command, a
-            // report that restores that state is news too: for example, a container was paused and then resumed.
+            // `has_status_changes` compares a report with the state before the command. After another report
+            // of the same command, a report that restores that state is news too: for example, a container
+            // was paused and then resumed.
             let repeats_earlier_report = state.level() >= Level::FOURTH
                 && !from.is_final()
                 && reached.get(&report.task) == Some(&report.state);
@@ -190,7 +193,8 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
                 events.push(Event::TaskReported { report: report.clone() });
             }
         }
-        // Below this level, some controllers may have a version that leaves volumes on the node of the first placement.
+        // Below this level, some controllers may have a version that leaves volumes on the node of the first
+        // placement.
         if state.level() >= Level::FIFTH {
             let settled = first_use::settle(state, &events);
             events.extend(settled);
@@ -211,9 +215,9 @@ impl State {
     }
 }
 
-/// Returns whether a report that repeats the state of `task` contains other changes: the progress of preparing, the
-/// reason for waiting, or a running task's pause, addresses or message. Below feature level 3, such reports are
-/// ignored, and below feature level 4 new reasons for waiting are.
+/// Returns whether a report that repeats the state of `task` contains other changes: the progress of
+/// preparing, the reason for waiting, or a running task's pause, addresses or message. Below feature level 3,
+/// such reports are ignored, and below feature level 4 new reasons for waiting are.
 fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
     let has_changes = match report.state {
         TaskState::Preparing => task.status.message != report.message,
@@ -279,8 +283,8 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
     })
 }
 
-/// Returns whether a task may run: no task has to end first, and the same command lets no other task of the slot run.
-/// `running` contains the slots in which it does. The slot of `task` is added.
+/// Returns whether a task may run: no task has to end first, and the same command lets no other task of the
+/// slot run. `running` contains the slots in which it does. The slot of `task` is added.
 fn may_run(state: &State, task: &Task, running: &mut BTreeSet<(ServiceId, Slot)>) -> bool {
     // `create` explains the two rules.
     if state.level() < Level::FOURTH {

@@ -15,8 +15,11 @@ pub(crate) fn set_back(from: Timestamp, to: Timestamp) -> Handler<'static> {
         let detail = format!("back by {} s", from.duration_since(to).as_secs());
         AuditEntry::new("cluster.reset-time", "").with_detail(detail)
     };
-    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| match to < from {
-        true => Ok(vec![Event::TimeSetBack { from: from.max(state.now()), to }]),
-        false => Err(Rejection::Precondition("the cluster's time is not ahead".to_owned())),
+    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| {
+        if to < from {
+            Ok(vec![Event::TimeSetBack { from: from.max(state.now()), to }])
+        } else {
+            Err(Rejection::Precondition("the cluster's time is not ahead".to_owned()))
+        }
     })
 }

@@ -22,8 +22,8 @@ use crate::{
 use std::{collections::BTreeSet, sync::Arc};
 
 impl State {
-    /// Returns whether a node's report of the volumes that it has data of would change the state. `held` is `None` if the
-    /// node's agent does not report them.
+    /// Returns whether a node's report of the volumes that it has data of would change the state. `held` is
+    /// `None` if the node's agent does not report them.
     #[must_use]
     pub fn is_volume_report_new(&self, node: NodeId, held: Option<&[String]>) -> bool {
         !volume_data::derive_report(self, node, held).is_empty()
@@ -66,8 +66,8 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a VolumeSpec, node: Option<NodeI
     })
 }
 
-/// Rejects a volume whose plugin is on no node, or not on `node`. Stacks are not checked, because one of their services may
-/// be the plugin.
+/// Rejects a volume whose plugin is on no node, or not on `node`. Stacks are not checked, because one of
+/// their services may be the plugin.
 fn check_plugin_exists(state: &State, spec: &VolumeSpec, node: Option<NodeId>) -> Result<(), Rejection> {
     let driver = &spec.driver;
     let mut nodes = state.nodes().filter(|known| node.is_none_or(|id| id == known.id));
@@ -82,8 +82,8 @@ fn check_plugin_exists(state: &State, spec: &VolumeSpec, node: Option<NodeId>) -
     )))
 }
 
-/// Rejects a new volume of a plugin while a node has to remove an earlier one of this name. The plugin may have the same data
-/// on all nodes, so that this node would remove the new volume.
+/// Rejects a new volume of a plugin while a node has to remove an earlier one of this name. The plugin may
+/// have the same data on all nodes, so that this node would remove the new volume.
 fn check_no_pending_removal(state: &State, name: &str, spec: &VolumeSpec) -> Result<(), Rejection> {
     if spec.driver.is_empty() {
         return Ok(());
@@ -146,7 +146,8 @@ enum VolumeRecord {
     DeleteWithData,
 }
 
-/// Returns the events for the deletion of a volume's data on every node, including nodes that can delete the data only later.
+/// Returns the events for the deletion of a volume's data on every node, including nodes that can delete the
+/// data only later.
 fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Vec<Event> {
     if volume.csi.is_some() {
         return csi::remove(state, volume, record == VolumeRecord::DeleteNow);
@@ -179,8 +180,8 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
     events
 }
 
-/// Returns the events that remove the anonymous volumes of a service that is deleted now, except those that other
-/// services use.
+/// Returns the events that remove the anonymous volumes of a service that is deleted now, except those that
+/// other services use.
 pub(super) fn derive_anonymous_volume_removal(state: &State, service: &Service) -> Vec<Event> {
     let templates = service.templates.values();
     let names: BTreeSet<&str> =
@@ -216,7 +217,8 @@ pub(crate) fn confirm_deletion(node: NodeId, names: &[String]) -> Handler<'_> {
     })
 }
 
-/// Returns the events that create and change the volumes of the stack `spec`. Volumes that it no longer declares stay.
+/// Returns the events that create and change the volumes of the stack `spec`. Volumes that it no longer
+/// declares stay.
 pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
     let mut events = Vec::new();
     // Below feature level 3, only the agents manage volumes.
@@ -224,8 +226,8 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         return Ok(events);
     }
     let stack: Arc<str> = spec.name.as_str().into();
-    // A volume is `found` if it is known only from a node's report of its data. The first stack that declares it determines
-    // its settings.
+    // A volume is `found` if it is known only from a node's report of its data. The first stack that declares
+    // it determines its settings.
     for (name, wanted) in &spec.volumes {
         if let Some(policy) = &wanted.backup {
             backups::check_policy(state, spec, name, policy)?;
@@ -266,8 +268,8 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
     Ok(events)
 }
 
-/// Returns whether a node has created a volume with its present settings. A plugin keeps its volume even if no task has started
-/// with it.
+/// Returns whether a node has created a volume with its present settings. A plugin keeps its volume even if
+/// no task has started with it.
 fn is_created(state: &State, volume: &Volume) -> bool {
     let is_in_plugin =
         !volume.spec.driver.is_empty() && state.nodes_with_volume_data(&volume.name).next().is_some();
@@ -275,14 +277,15 @@ fn is_created(state: &State, volume: &Volume) -> bool {
     is_in_plugin || is_in_csi || !volume.nodes.is_empty()
 }
 
-/// Returns whether a stack may give a volume another driver, because the volume has no data of its present one.
+/// Returns whether a stack may give a volume another driver, because the volume has no data of its present
+/// one.
 fn is_changeable(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
     volume.found || !is_created(state, volume) && volume.csi.is_none() && volume.stack.as_ref() == Some(stack)
 }
 
-/// Returns whether a volume stays as it is when a stack declares it. The first stack that declares a volume determines its
-/// settings. A stack with backups takes over a volume that no other one declares, such as one that a user has restored. So does a
-/// stack whose directory was uploaded before it was applied.
+/// Returns whether a volume stays as it is when a stack declares it. The first stack that declares a volume
+/// determines its settings. A stack with backups takes over a volume that no other one declares, such as one
+/// that a user has restored. So does a stack whose directory was uploaded before it was applied.
 fn keeps_settings(volume: &Volume, wanted: &VolumeSpec, stack: &Arc<str>) -> bool {
     let is_own = volume.stack.as_ref() == Some(stack);
     !volume.found

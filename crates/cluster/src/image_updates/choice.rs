@@ -1,5 +1,6 @@
-//! Chooses the candidates of a service among the images of its registry. A tag and a digest do not tell whether an image is new: an index
-//! changes with each of its platforms, and old images can have high numbers.
+//! Chooses the candidates of a service among the images of its registry. A tag and a digest do not tell
+//! whether an image is new: an index changes with each of its platforms, and old images can have high
+//! numbers.
 //!
 //! The choice does no I/O. It returns the next question for the registry, and is repeated with the answer.
 
@@ -52,7 +53,8 @@ pub struct RegistryAnswers {
     pub other_form: Option<String>,
     /// Digests by name; `None` if the registry has no such image.
     pub digests: BTreeMap<String, Option<String>>,
-    /// Variants by name with digest; `None` if they cannot be known. Only the digest then tells whether an image is new.
+    /// Variants by name with digest; `None` if they cannot be known. Only the digest then tells whether an
+    /// image is new.
     pub variants: BTreeMap<String, Option<Variants>>,
 }
 
@@ -108,7 +110,8 @@ pub fn choose_images(
     answers: &RegistryAnswers,
 ) -> Result<ImageFindings, Question> {
     let running = &service.spec.template.container.image;
-    let (own, mut tags) = (ImageParts::split(running), answers.tags.clone());
+    let own = ImageParts::split(running);
+    let mut tags = answers.tags.clone();
     let mut excluded = answers.other_form.as_ref().map(|tag| ExcludedImage {
         image: format!("{}:{tag}", own.repository),
         reason: Exclusion::OtherForm,
@@ -139,7 +142,8 @@ pub fn choose_images(
             {
                 reference = answers.find_variants(&image)?;
             }
-            // Without both, only a higher major version is suspect: a registry can have an abandoned line with high numbers.
+            // Without both, only a higher major version is suspect: a registry can have an abandoned line
+            // with high numbers.
             let find_build_time = |platform: &str| match reference {
                 Some(variants) => Some(variants.get(platform)?.created),
                 None => (find_major(tag) != find_major(own.tag)).then_some(service.created),
@@ -175,7 +179,8 @@ pub fn choose_images(
     Ok(ImageFindings { excluded, ..findings })
 }
 
-/// Adds an image. If an earlier candidate differs only in other platforms, the image gets its age, or is skipped like it.
+/// Adds an image. If an earlier candidate differs only in other platforms, the image gets its age, or is
+/// skipped like it.
 fn add_candidate(
     findings: &mut ImageFindings,
     service: &Service,
@@ -183,7 +188,8 @@ fn add_candidate(
     image: String,
     variants: &Variants,
 ) -> Result<(), Question> {
-    let (history, tag) = (&service.image_history, ImageParts::split(&image).tag);
+    let history = &service.image_history;
+    let tag = ImageParts::split(&image).tag;
     let mut known = history.candidates.iter().map(|known| &known.image);
     if let Some(earlier) = known.find(|known| **known != image && ImageParts::split(known).tag == tag)
         && answers.find_variants(earlier)?.is_some_and(|earlier| is_same(earlier, variants))

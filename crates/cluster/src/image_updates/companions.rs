@@ -1,4 +1,5 @@
-//! Finds the services that get a new image in the same change as the service that follows it, as they would with `apply`.
+//! Finds the services that get a new image in the same change as the service that follows it, as they would
+//! with `apply`.
 
 use super::find_policy;
 use crate::{
@@ -7,8 +8,8 @@ use crate::{
     state::{State, dependency::is_one_shot},
 };
 
-/// Returns the services that change together with `service`: those with the same image and the same conditions for new
-/// images, and the jobs that have to run first.
+/// Returns the services that change together with `service`: those with the same image and the same
+/// conditions for new images, and the jobs that have to run first.
 pub(super) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
     let Some(policy) = find_policy(state, &service.spec).filter(|_| state.level() >= Level::SEVENTH) else {
         return Vec::new();
@@ -31,7 +32,8 @@ pub(super) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec
     companions
 }
 
-/// Returns the jobs that a service depends on, also through others, and that run the same program, such as its migration.
+/// Returns the jobs that a service depends on, also through others, and that run the same program, such as
+/// its migration.
 pub(crate) fn list_preceding_jobs<'a>(state: &'a State, service: &Service) -> Vec<&'a Service> {
     let own = ImageParts::split(&service.spec.template.container.image);
     let needed = state.list_needed_services(service).into_iter().filter_map(|id| state.service(id));
@@ -48,9 +50,10 @@ pub(crate) fn list_preceding_jobs<'a>(state: &'a State, service: &Service) -> Ve
 
 fn has_same_conditions(state: &State, service: &Service, policy: &ImagePolicy) -> bool {
     // By itself, a job with a schedule only gets reports, because nothing would check its image.
-    let own = match service.spec.has_runs() {
-        true => service.spec.image_policy.as_deref().cloned(),
-        false => find_policy(state, &service.spec),
+    let own = if service.spec.has_runs() {
+        service.spec.image_policy.as_deref().cloned()
+    } else {
+        find_policy(state, &service.spec)
     };
     own.is_some_and(|own| {
         ImagePolicy { interval: policy.interval, file_tag: policy.file_tag.clone(), ..own } == *policy

@@ -1,7 +1,8 @@
-//! Keeps a file that is applied again from undoing the updates of the cluster, and from getting around their conditions.
+//! Keeps a file that is applied again from undoing the updates of the cluster, and from getting around their
+//! conditions.
 //!
-//! Clients pin each tag to its present digest. So the same file can name an older version than the service has, an image that has
-//! failed, or one that still waits for its age.
+//! Clients pin each tag to its present digest. So the same file can name an older version than the service
+//! has, an image that has failed, or one that still waits for its age.
 
 use super::{companions::list_companions, find_policy, list_volumes_to_back_up};
 use crate::{
@@ -10,10 +11,11 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Gives the services of a whole stack that follow new images their present ones, where those of `spec` would be a step back or
-/// come too early. The names must have their registries. Returns notes for the plan.
+/// Gives the services of a whole stack that follow new images their present ones, where those of `spec` would
+/// be a step back or come too early. The names must have their registries. Returns notes for the plan.
 pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
-    let (mut notes, jobs) = (Vec::new(), list_following_jobs(state, spec));
+    let mut notes = Vec::new();
+    let jobs = list_following_jobs(state, spec);
     // Services that keep their image, by this image and by that of the file.
     let mut wake_reasons: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
     for (name, wanted) in &mut spec.services {
@@ -25,7 +27,8 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
         }
         let found = state.service_named(&ServiceName::new(&spec.name, name));
         let Some(service) = found.filter(|_| !jobs.contains_key(name)) else { continue };
-        let (current, image) = (&service.spec.template.container.image, &mut wanted.template.container.image);
+        let current = &service.spec.template.container.image;
+        let image = &mut wanted.template.container.image;
         let Some(reason) = find_reason(state, service, &policy, image) else { continue };
         let name = &service.name;
         let note = format!(
@@ -38,7 +41,8 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
     for (name, wanted) in spec.services.iter_mut().filter(|(name, _)| !jobs.contains_key(*name)) {
         let found = state.service_named(&ServiceName::new(&spec.name, name));
         let Some(service) = found.filter(|_| find_policy(state, wanted).is_some()) else { continue };
-        let (current, image) = (&service.spec.template.container.image, &mut wanted.template.container.image);
+        let current = &service.spec.template.container.image;
+        let image = &mut wanted.template.container.image;
         let Some(wake_reasons) = wake_reasons.get(&(current.clone(), image.clone())) else { continue };
         let is_leader = |wake_reason: &&&Service| {
             list_companions(state, wake_reason).iter().any(|other| other.id == service.id)
@@ -59,8 +63,8 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
     notes
 }
 
-/// Returns the jobs that have to keep the image of a service that waits for them, each with this service. They have the same
-/// image in `spec`.
+/// Returns the jobs that have to keep the image of a service that waits for them, each with this service.
+/// They have the same image in `spec`.
 fn list_following_jobs(state: &State, spec: &StackSpec) -> BTreeMap<String, String> {
     let mut jobs = BTreeMap::new();
     for (name, wanted) in spec.services.iter().filter(|(_, wanted)| find_policy(state, wanted).is_some()) {
@@ -80,8 +84,8 @@ fn list_following_jobs(state: &State, spec: &StackSpec) -> BTreeMap<String, Stri
 /// Returns why a service does not get the image of its file.
 fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &str) -> Option<&'static str> {
     let history = &service.image_history;
-    let (current, wanted) =
-        (ImageParts::split(&service.spec.template.container.image), ImageParts::split(image));
+    let current = ImageParts::split(&service.spec.template.container.image);
+    let wanted = ImageParts::split(image);
     if current == wanted || current.repository != wanted.repository || undoes_failed_change(service, image) {
         return None;
     }

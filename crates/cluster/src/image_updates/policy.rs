@@ -42,7 +42,8 @@ fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy
         Some((name, wanted)) => find(name).is_some_and(|value| value == wanted),
         None => !settings.filter.is_empty() && find(&settings.filter).is_some(),
     };
-    let (enable, is_monitored) = (read_flag("enable"), read_flag("monitor-only") == Some(true));
+    let enable = read_flag("enable");
+    let is_monitored = read_flag("monitor-only") == Some(true);
     let is_wanted = is_selected || settings.reads_watchtower && (enable == Some(true) || is_monitored);
     if !is_wanted || enable == Some(false) || read_flag("no-pull") == Some(true) {
         return None;
@@ -57,7 +58,8 @@ fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy
     Some(ImagePolicy { report_only, min_age: min_age.unwrap_or_default(), ..settings.policy.clone() })
 }
 
-/// Returns a label of Watchtower in an image that forbids an update without a person. The labels of the service take precedence.
+/// Returns a label of Watchtower in an image that forbids an update without a person. The labels of the
+/// service take precedence.
 pub(super) fn find_restraining_label<'a>(
     spec: &ServiceSpec,
     of_image: &'a BTreeMap<String, String>,

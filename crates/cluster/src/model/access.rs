@@ -1,4 +1,5 @@
-//! Records that decide who may do what: accounts, groups, permits, quotas and providers of logins. (Since feature level 5.)
+//! Records that decide who may do what: accounts, groups, permits, quotas and providers of logins. (Since
+//! feature level 5.)
 
 use super::{Provider, is_default};
 use crate::ids::Timestamp;
@@ -101,7 +102,8 @@ impl AccessValue {
 /// Person or program with roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// Random id in the account's certificates. A later account of the same name has another one, so it does not accept them.
+    /// Random id in the account's certificates. A later account of the same name has another one, so it does
+    /// not accept them.
     pub id: Arc<str>,
     /// Way in which the holder proves its identity.
     pub kind: AccountKind,
@@ -111,8 +113,8 @@ pub struct Account {
     pub groups: BTreeSet<String>,
     /// End of its access; `None` if there is none.
     pub expires: Option<Timestamp>,
-    /// Secret for which the holder gets a certificate: a user's one-time code, or the token. A login has the hash of
-    /// the subject that its identity tokens must name.
+    /// Secret for which the holder gets a certificate: a user's one-time code, or the token. A login has the
+    /// hash of the subject that its identity tokens must name.
     pub secret: Option<AccountSecret>,
     /// Name of the provider of a login; empty for other kinds.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -137,7 +139,8 @@ pub struct AccountSecret {
     pub hash: String,
     /// Time after which the secret is refused; `None` if it lasts as long as its account.
     pub expires: Option<Timestamp>,
-    /// Time at which the identity token of a person's latest login was issued. Older ones are refused. (Since feature level 6.)
+    /// Time at which the identity token of a person's latest login was issued. Older ones are refused. (Since
+    /// feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub issued: Option<Timestamp>,
 }

@@ -129,8 +129,8 @@ impl SourceRule {
     pub const ALL_PORTS: PortRange = PortRange { first: 1, last: u16::MAX };
 }
 
-/// Rules for the published ports of a service. Without any rule, the ports are open to everybody. Otherwise, a port is closed
-/// unless a rule opens it, so that a port which is added without its rule is not exposed.
+/// Rules for the published ports of a service. Without any rule, the ports are open to everybody. Otherwise,
+/// a port is closed unless a rule opens it, so that a port which is added without its rule is not exposed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowedSources(Vec<SourceRule>);
@@ -159,8 +159,8 @@ impl AllowedSources {
         self.0.is_empty()
     }
 
-    /// Returns the ranges that may connect to a port of the container, sorted and without overlaps. Returns `None` if the port
-    /// has no limit.
+    /// Returns the ranges that may connect to a port of the container, sorted and without overlaps. Returns
+    /// `None` if the port has no limit.
     #[must_use]
     pub fn find_limit(&self, target: u16) -> Option<Vec<AddressRange>> {
         let rules = self.0.iter().filter(|rule| rule.targets.numbers().contains(&target));
@@ -178,8 +178,8 @@ impl AllowedSources {
 }
 
 impl Service {
-    /// Returns the rules for the tasks of a template version. If an update removes the rules, as together with the ports, older
-    /// versions keep the rules that they had.
+    /// Returns the rules for the tasks of a template version. If an update removes the rules, as together
+    /// with the ports, older versions keep the rules that they had.
     #[must_use]
     pub fn find_allowed_sources(&self, version: u64) -> &AllowedSources {
         let current = &self.spec.allowed_sources;

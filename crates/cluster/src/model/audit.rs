@@ -4,8 +4,9 @@ use super::{Blob, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Something that a caller has done or tried. It contains names, but never values: no secret, environment value, argument of a
-/// command or text of an error. The fields have short stored names, because each change in Raft's log has an entry.
+/// Something that a caller has done or tried. It contains names, but never values: no secret, environment
+/// value, argument of a command or text of an error. The fields have short stored names, because each change
+/// in Raft's log has an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AuditEntry {

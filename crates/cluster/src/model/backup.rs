@@ -84,8 +84,8 @@ pub struct BackupHistory {
     pub handled_until: Timestamp,
     /// Number of failed attempts for the times after `handled_until`.
     pub attempts: u32,
-    /// True if the data was replaced by something other than a backup. New backups would then push out the good ones, so none
-    /// is made until a user decides. (Since feature level 6.)
+    /// True if the data was replaced by something other than a backup. New backups would then push out the
+    /// good ones, so none is made until a user decides. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub paused: bool,
     /// Locations that have got a backup, the latest first. (Since feature level 6.)

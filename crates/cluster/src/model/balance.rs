@@ -1,4 +1,5 @@
-//! Rebalancing: the moves that even out the load of the nodes, and what the cluster does by itself. (Since feature level 6.)
+//! Rebalancing: the moves that even out the load of the nodes, and what the cluster does by itself. (Since
+//! feature level 6.)
 
 use super::is_default;
 use crate::ids::{NodeId, TaskId};
@@ -9,8 +10,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BalanceSettings {
-    /// Milliseconds for which a node has to be stable until the leader moves tasks to it or from it; `None` if only users
-    /// rebalance.
+    /// Milliseconds for which a node has to be stable until the leader moves tasks to it or from it; `None`
+    /// if only users rebalance.
     #[serde(skip_serializing_if = "is_default")]
     pub stable_time: Option<u64>,
     /// True if it is a problem that the tasks of a node would find no place after its loss.
@@ -23,7 +24,8 @@ pub struct BalanceSettings {
 pub struct RebalanceMove {
     /// Running task.
     pub task: TaskId,
-    /// Newest task of its slot at the time of the plan. A move is only made while there is no newer one, and so only once.
+    /// Newest task of its slot at the time of the plan. A move is only made while there is no newer one, and
+    /// so only once.
     pub newest: TaskId,
     /// Node of the successor.
     pub to: NodeId,

@@ -1,6 +1,7 @@
 //! Names of the stacks and hosts of branch previews.
 
-/// Text between the names of a source and of a branch. Other stacks, whose volumes may be left, rarely have it.
+/// Text between the names of a source and of a branch. Other stacks, whose volumes may be left, rarely have
+/// it.
 pub const PREVIEW_MARK: &str = "-preview-";
 
 /// Returns the part of a preview's name that stands for its branch, or `None` for the main stack.

@@ -54,8 +54,8 @@ impl Canary {
         Err(InvalidValue(reason.to_owned()))
     }
 
-    /// Returns the number of canaries for a service with this number of replicas. A canary that writes data takes the place of
-    /// an old task, and one of these has to remain.
+    /// Returns the number of canaries for a service with this number of replicas. A canary that writes data
+    /// takes the place of an old task, and one of these has to remain.
     #[must_use]
     pub fn count_tasks(&self, replicas: u32, writes_data: bool) -> u32 {
         let percent = if self.blue_green { 100 } else { self.share };
@@ -88,7 +88,8 @@ impl Service {
         })
     }
 
-    /// Returns whether a task has a version that was not promoted. It does not get the requests of an ordinary task.
+    /// Returns whether a task has a version that was not promoted. It does not get the requests of an
+    /// ordinary task.
     #[must_use]
     pub fn is_canary(&self, task: &Task) -> bool {
         self.is_canary_version(task.template_version)
@@ -98,7 +99,8 @@ impl Service {
         self.rollout.as_ref().is_some_and(|rollout| rollout.canary_versions.contains(&version))
     }
 
-    /// Returns the percentage of the requests for the canaries with the version of `task`. Canaries of a failed or replaced update get no requests.
+    /// Returns the percentage of the requests for the canaries with the version of `task`. Canaries of a
+    /// failed or replaced update get no requests.
     #[must_use]
     pub fn find_canary_share(&self, task: &Task) -> u32 {
         let is_current = self.runs_canary()

@@ -20,15 +20,16 @@ pub enum HolderRole {
 }
 
 impl HolderRole {
-    /// Returns whether identities of this role can be revoked. The others end with their controller, node or account.
+    /// Returns whether identities of this role can be revoked. The others end with their controller, node or
+    /// account.
     #[must_use]
     pub fn is_revocable(self) -> bool {
         matches!(self, HolderRole::Registry | HolderRole::Admin)
     }
 }
 
-/// Identity that has certificates. All renewals and all copies of a certificate have the same identity. Roles that cannot be
-/// revoked have a record only during a rotation.
+/// Identity that has certificates. All renewals and all copies of a certificate have the same identity. Roles
+/// that cannot be revoked have a record only during a rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateHolder {
     /// Role.

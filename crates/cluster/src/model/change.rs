@@ -1,5 +1,5 @@
-//! Record of the last change of a service's template. A change is one command, such as an `apply` or a new image, and can
-//! update several services of a stack. (Since feature level 7.)
+//! Record of the last change of a service's template. A change is one command, such as an `apply` or a new
+//! image, and can update several services of a stack. (Since feature level 7.)
 
 use super::{Node, RolloutState, Service};
 use crate::ids::Timestamp;
@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ChangeRecord {
-    /// Numbers of the changes since the baseline, oldest first. The number of a change is the version that it gave the stack.
-    /// Empty after a rollback.
+    /// Numbers of the changes since the baseline, oldest first. The number of a change is the version that it
+    /// gave the stack. Empty after a rollback.
     pub numbers: Vec<u64>,
     /// State of the service before these changes.
     pub baseline: Baseline,
@@ -69,7 +69,8 @@ impl Service {
         self.change.skipped_since.is_some()
     }
 
-    /// Returns whether a global job skips its run on a node. It still runs on nodes that join after the rollback.
+    /// Returns whether a global job skips its run on a node. It still runs on nodes that join after the
+    /// rollback.
     pub(crate) fn skips_run_on(&self, node: &Node) -> bool {
         self.change.skipped_since.is_some_and(|since| node.joined <= since)
     }

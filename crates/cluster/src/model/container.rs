@@ -114,34 +114,35 @@ pub struct ContainerSpec {
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "shares", skip_serializing_if = "is_default")]
     pub shared_namespaces: SharedNamespaces,
-    /// Service of the same stack in one of whose containers `command` runs. The task then has no container of its own and
-    /// no image. It only uses `command`, `user`, `working_dir` and `environment`. (Since feature level 5.)
+    /// Service of the same stack in one of whose containers `command` runs. The task then has no container of
+    /// its own and no image. It only uses `command`, `user`, `working_dir` and `environment`. (Since feature
+    /// level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub exec_in: Option<String>,
-    /// Settings of a standalone container, which exists until it is removed and can be started several times; `None`
-    /// for tasks of services and of `wharf run`. (Since feature level 4.)
+    /// Settings of a standalone container, which exists until it is removed and can be started several times;
+    /// `None` for tasks of services and of `wharf run`. (Since feature level 4.)
     #[serde(skip_serializing_if = "is_default")]
     pub lifecycle: Option<Lifecycle>,
     /// CSI driver of which the container is a plugin. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub csi_driver: Option<CsiDriver>,
-    /// Id of the account whose rights the container has through Docker's socket; `None` for an admin's. Only controllers set
-    /// it. (Since feature level 5.)
+    /// Id of the account whose rights the container has through Docker's socket; `None` for an admin's. Only
+    /// controllers set it. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub socket_account: Option<String>,
-    /// True if the container is in the network `ingress` also without published ports, because proxies of other nodes have no
-    /// other way to it. The leader sets this. (Since feature level 5.)
+    /// True if the container is in the network `ingress` also without published ports, because proxies of
+    /// other nodes have no other way to it. The leader sets this. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub joins_ingress: bool,
-    /// Versions of the project's files with which the sources of bind mounts begin if a node does not have them, by the target of
-    /// the mount. (Since feature level 6.)
+    /// Versions of the project's files with which the sources of bind mounts begin if a node does not have
+    /// them, by the target of the mount. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub initial_files: BTreeMap<String, String>,
 }
 
 impl ContainerSpec {
-    /// Returns whether this is a standalone container, as created by `docker run`: it exists until it is removed, and
-    /// its node starts and stops its program.
+    /// Returns whether this is a standalone container, as created by `docker run`: it exists until it is
+    /// removed, and its node starts and stops its program.
     #[must_use]
     pub fn is_standalone(&self) -> bool {
         self.lifecycle.is_some()
@@ -175,8 +176,8 @@ impl ContainerSpec {
         self.mounts.iter().filter_map(Mount::volume_name)
     }
 
-    /// Returns whether the possible nodes of a task depend on its slot: each slot has its own volumes (a name such as
-    /// `data-{{.Task.Slot}}`), or has to be on the node of another service's task with the same slot.
+    /// Returns whether the possible nodes of a task depend on its slot: each slot has its own volumes (a name
+    /// such as `data-{{.Task.Slot}}`), or has to be on the node of another service's task with the same slot.
     #[must_use]
     pub fn is_bound_by_slot(&self) -> bool {
         !self.shared_namespaces.is_empty() || self.volume_names().any(has_placeholder)
@@ -344,8 +345,8 @@ pub enum MountKind {
         #[serde(default, skip_serializing_if = "is_default")]
         options: Vec<String>,
     },
-    /// File or directory of the stack's project, which each node gets from the cluster. It is always read-only. (Since feature
-    /// level 6.)
+    /// File or directory of the stack's project, which each node gets from the cluster. It is always
+    /// read-only. (Since feature level 6.)
     Project {
         /// Path relative to the project's directory, for users.
         source: String,
@@ -479,8 +480,8 @@ pub enum HealthTest {
 }
 
 impl HealthTest {
-    /// Returns the command as Docker writes it: `NONE`, or `CMD` or `CMD-SHELL` with its words. It is empty for the image's
-    /// command.
+    /// Returns the command as Docker writes it: `NONE`, or `CMD` or `CMD-SHELL` with its words. It is empty
+    /// for the image's command.
     #[must_use]
     pub fn to_words(&self) -> Vec<String> {
         match self {

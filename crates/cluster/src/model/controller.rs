@@ -50,7 +50,8 @@ pub struct ClusterInfo {
     /// Running rotation of the authority. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub rotation: Option<Box<Rotation>>,
-    /// Hash of the first authority, once it was replaced. Docker's API derives the cluster's id from it. (Since feature level 5.)
+    /// Hash of the first authority, once it was replaced. Docker's API derives the cluster's id from it.
+    /// (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub first_authority: String,
     /// Times at which the state was restored from a backup, the oldest first. (Since feature level 6.)
@@ -65,8 +66,8 @@ pub struct ClusterInfo {
     /// Range from which networks get their subnets, unless it is the default. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub subnet_pool: Option<super::Subnet>,
-    /// Identities without which the last rotation has ended, by role and id, each with the time at which it had got its
-    /// credentials. (Since feature level 6.)
+    /// Identities without which the last rotation has ended, by role and id, each with the time at which it
+    /// had got its credentials. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub locked_out: BTreeMap<HolderRole, BTreeMap<String, Timestamp>>,
 }

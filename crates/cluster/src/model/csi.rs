@@ -1,4 +1,5 @@
-//! CSI drivers, which run as services, and what the cluster knows about their volumes. (Since feature level 5.)
+//! CSI drivers, which run as services, and what the cluster knows about their volumes. (Since feature level
+//! 5.)
 
 use super::is_default;
 use crate::ids::{NodeId, TaskId, Timestamp};
@@ -87,7 +88,8 @@ pub struct CsiSpec {
     pub preferred: Vec<Topology>,
     /// Names of secrets, by the key under which the driver gets them.
     pub secrets: BTreeMap<String, String>,
-    /// The driver's id of a volume that exists already. The cluster neither creates nor deletes such a volume.
+    /// The driver's id of a volume that exists already. The cluster neither creates nor deletes such a
+    /// volume.
     pub existing_id: String,
     /// The driver's parameters for snapshots. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
@@ -126,8 +128,8 @@ impl CsiSpec {
     }
 }
 
-/// Progress of a driver's volume. Each call that changes something is recorded here before it is made. So a new leader
-/// knows what it may have to undo.
+/// Progress of a driver's volume. Each call that changes something is recorded here before it is made. So a
+/// new leader knows what it may have to undo.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsiVolume {
     /// Distinguishes the volume from earlier and later ones with its name.
@@ -193,7 +195,8 @@ pub struct CsiHandle {
     pub bytes: u64,
     /// True while the driver still processes a snapshot.
     pub is_incomplete: bool,
-    /// Default file system with which a volume was created; empty if the choice was left to the driver. (Since feature level 6.)
+    /// Default file system with which a volume was created; empty if the choice was left to the driver.
+    /// (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub fs_type: String,
 }
@@ -205,7 +208,8 @@ pub struct CsiAttachment {
     pub node_name: String,
     /// The driver's id of the node.
     pub node_id: String,
-    /// Key of the attached volume. A restore gives the volume another storage while a lost node still has the previous one.
+    /// Key of the attached volume. A restore gives the volume another storage while a lost node still has the
+    /// previous one.
     pub key: String,
     /// The driver's id of this volume.
     pub volume_id: String,

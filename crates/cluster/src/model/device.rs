@@ -1,5 +1,5 @@
-//! Devices that tasks reserve, such as GPUs, named as in the CDI specifications of the nodes. Chooses devices for a
-//! task.
+//! Devices that tasks reserve, such as GPUs, named as in the CDI specifications of the nodes. Chooses devices
+//! for a task.
 
 use super::is_default;
 use crate::error::Obstacle;
@@ -141,8 +141,8 @@ impl fmt::Display for DeviceRequest {
     }
 }
 
-/// Chooses devices for a task. Returns their positions in `devices`, each with the thousandths that the task gets.
-/// `find_free_part` returns the thousandths that are left of the device at a position.
+/// Chooses devices for a task. Returns their positions in `devices`, each with the thousandths that the task
+/// gets. `find_free_part` returns the thousandths that are left of the device at a position.
 ///
 /// # Errors
 /// Returns what is missing on the node.
@@ -152,13 +152,15 @@ pub fn choose_devices(
     find_free_part: impl Fn(usize) -> u64,
 ) -> Result<Vec<(usize, u16)>, Obstacle> {
     let mut chosen: Vec<(usize, u16)> = Vec::new();
-    // Requests for one device, and then those for one vendor, come first, because other devices cannot satisfy them.
+    // Requests for one device, and then those for one vendor, come first, because other devices cannot
+    // satisfy them.
     let mut requests = requests.to_vec();
     requests.sort_by_key(
         |request| if request.is_named() { 0 } else { 2 - u8::from(request.devices().contains('/')) },
     );
     for request in requests {
-        let (name, share) = (request.devices(), request.share());
+        let name = request.devices();
+        let share = request.share();
         let mut matching: Vec<usize> =
             (0..devices.len()).filter(|position| request.accepts(&devices[*position])).collect();
         let Some(&first) = matching.first() else { return Err(Obstacle(format!("no device {name}"))) };

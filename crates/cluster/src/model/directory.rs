@@ -32,8 +32,8 @@ impl DirectoryKey {
     }
 }
 
-/// Directory that is the source of a slot's bind mount, and the node that has its data. It outlives the service. (Since
-/// feature level 5.)
+/// Directory that is the source of a slot's bind mount, and the node that has its data. It outlives the
+/// service. (Since feature level 5.)
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotDirectory {
     /// Bind mount.
@@ -64,8 +64,9 @@ impl fmt::Display for SlotDirectory {
 }
 
 impl Mount {
-    /// Returns the source of a bind mount that may contain data of the task: the task may write to it, and it is not a
-    /// directory that every node has. Only the node knows whether it is a directory, and on its own disk.
+    /// Returns the source of a bind mount that may contain data of the task: the task may write to it, and it
+    /// is not a directory that every node has. Only the node knows whether it is a directory, and on its own
+    /// disk.
     #[must_use]
     pub fn data_directory(&self) -> Option<&str> {
         self.find_possible_data().filter(|_| self.holds_writable_data())

@@ -1,11 +1,12 @@
-//! Values of the environment that must stay secret. A spec has only marks for them, such as `<encrypted:PASSWORD>`. A secret
-//! of the service has the values, and the agent inserts them when it prepares a container.
+//! Values of the environment that must stay secret. A spec has only marks for them, such as
+//! `<encrypted:PASSWORD>`. A secret of the service has the values, and the agent inserts them when it
+//! prepares a container.
 
 use super::file::{FileKind, FileUse};
 use std::collections::BTreeMap;
 
-/// Target of the secret that has the values for the marks. It is not a path, so agents that do not know it reject the task
-/// instead of starting it with the marks.
+/// Target of the secret that has the values for the marks. It is not a path, so agents that do not know it
+/// reject the task instead of starting it with the marks.
 pub const ENVIRONMENT_TARGET: &str = "environment";
 
 pub(super) const MARK_START: &str = "<encrypted:";
@@ -24,7 +25,8 @@ pub fn format_mark(name: &str) -> String {
     format!("{MARK_START}{name}>")
 }
 
-/// Replaces the marks in a text. `find` gets the name of each one. A mark stays if `find` has no replacement for it.
+/// Replaces the marks in a text. `find` gets the name of each one. A mark stays if `find` has no replacement
+/// for it.
 pub fn replace_marks(text: &str, mut find: impl FnMut(&str) -> Option<String>) -> String {
     let mut parts = text.split(MARK_START);
     let mut result = parts.next().unwrap_or_default().to_owned();
@@ -37,8 +39,8 @@ pub fn replace_marks(text: &str, mut find: impl FnMut(&str) -> Option<String>) -
     result
 }
 
-/// Replaces the marks in a text by their values, and subtracts the sizes of these from `budget`. Returns `None` if it is used up:
-/// a short text can repeat a long value very often.
+/// Replaces the marks in a text by their values, and subtracts the sizes of these from `budget`. Returns
+/// `None` if it is used up: a short text can repeat a long value very often.
 pub fn insert_marked_values(
     text: &str,
     values: &BTreeMap<String, String>,

@@ -209,13 +209,15 @@ pub fn expand_volume_names<'a>(
     })
 }
 
-/// Returns whether a volume name with placeholders can expand to `volume`. Only with `allow_empty` can placeholders
-/// expand to nothing, such as that of an empty label. Below feature level 4, this case is ignored.
+/// Returns whether a volume name with placeholders can expand to `volume`. Only with `allow_empty` can
+/// placeholders expand to nothing, such as that of an empty label. Below feature level 4, this case is
+/// ignored.
 #[must_use]
 pub fn may_expand_to(name: &str, volume: &str, allow_empty: bool) -> bool {
     let (Some(first), Some(last)) = (name.find(OPEN), name.rfind(CLOSE)) else { return name == volume };
     // `max` prevents an overlap if closing braces come before the first opening ones.
-    let (before, mut after) = (&name[..first], &name[(last + CLOSE.len()).max(first)..]);
+    let before = &name[..first];
+    let mut after = &name[(last + CLOSE.len()).max(first)..];
     if allow_empty && before.is_empty() {
         // `expand_volume_name` removes these characters at the start of a name.
         after = after.trim_start_matches(|c: char| !c.is_ascii_alphanumeric());

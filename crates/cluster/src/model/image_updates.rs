@@ -72,7 +72,8 @@ pub struct ImageHistory {
     pub unanswered: Option<ImageSetback>,
     /// Set while the backup before an update fails.
     pub postponed: Option<ImageSetback>,
-    /// Images that a rollback or a user has taken away, oldest first. The cluster does not install them again.
+    /// Images that a rollback or a user has taken away, oldest first. The cluster does not install them
+    /// again.
     pub skipped: Vec<String>,
     /// Image that a user has chosen last; may be empty if the service still has it.
     pub declared: String,
@@ -81,7 +82,8 @@ pub struct ImageHistory {
     /// Higher tag or new image that is not a candidate. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub excluded: Option<ExcludedImage>,
-    /// Label of an image because of which candidates are only reported; may be empty. (Since feature level 7.)
+    /// Label of an image because of which candidates are only reported; may be empty. (Since feature level
+    /// 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub restraining_label: String,
 }

@@ -1,5 +1,5 @@
-//! Kernel settings of containers that are not part of [`super::Resources`], such as CPU shares and limits of block
-//! devices.
+//! Kernel settings of containers that are not part of [`super::Resources`], such as CPU shares and limits of
+//! block devices.
 
 use super::is_default;
 use crate::level::Level;
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// Kernel settings of a container besides [`super::Resources`]. `None` and 0 leave the kernel's default.
 ///
-/// New settings of containers belong here. The client, the controllers and the preview pass this struct on as a whole.
+/// New settings of containers belong here. The client, the controllers and the preview pass this struct on as
+/// a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KernelSettings {
@@ -36,8 +37,9 @@ pub struct KernelSettings {
 }
 
 impl KernelSettings {
-    /// Returns the level that a controller must support to read these settings. All fields are listed, so that the compiler
-    /// reports each new one. It needs `#[serde(skip_serializing_if = "is_default")]`, and the newest level if it is set.
+    /// Returns the level that a controller must support to read these settings. All fields are listed, so
+    /// that the compiler reports each new one. It needs `#[serde(skip_serializing_if = "is_default")]`, and
+    /// the newest level if it is set.
     #[must_use]
     pub fn level(&self) -> Level {
         let KernelSettings {

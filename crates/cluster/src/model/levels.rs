@@ -1,6 +1,6 @@
-//! Feature levels of specs, descriptions and reports, which a controller must support to read them. All fields
-//! are listed, so that the compiler reports each new one. A new field requires the newest level, unless it has its
-//! default value.
+//! Feature levels of specs, descriptions and reports, which a controller must support to read them. All
+//! fields are listed, so that the compiler reports each new one. A new field requires the newest level,
+//! unless it has its default value.
 
 use super::{
     ContainerSpec, HealthCheck, HealthTest, LogConfig, Mount, MountKind, NetworkSpec, NodeDescription, Run,
@@ -146,7 +146,8 @@ impl NodeDescription {
             lowered.limitations.clear();
         }
         if level < Level::SIXTH {
-            (lowered.taken_ports, lowered.address_lost) = (Vec::new(), false);
+            lowered.taken_ports = Vec::new();
+            lowered.address_lost = false;
             lowered.translated_address.clear();
             lowered.unreached_nodes.clear();
             lowered.has_project_files = false;
@@ -158,11 +159,13 @@ impl NodeDescription {
             lowered.csi_plugins.clear();
         }
         if level < Level::FOURTH {
-            (lowered.trouble, lowered.addresses) = (String::new(), Vec::new());
+            lowered.trouble = String::new();
+            lowered.addresses = Vec::new();
             lowered.devices = Vec::new();
         }
         if level < Level::THIRD {
-            (lowered.wireguard_key, lowered.conf_lists) = (String::new(), Vec::new());
+            lowered.wireguard_key = String::new();
+            lowered.conf_lists = Vec::new();
         }
         lowered
     }

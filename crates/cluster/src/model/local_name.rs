@@ -1,11 +1,12 @@
 //! Names of containers, networks and volumes that users create at the Docker socket of a node.
 //!
-//! Names are unique in the cluster. But each node's socket must accept every name that is free on its own node, like a
-//! local Docker daemon, so that the same Compose project can run on several nodes. So what a user of node `a1` calls
-//! `web` has the name `web@a1` in the cluster. Names that users choose cannot contain `@`.
+//! Names are unique in the cluster. But each node's socket must accept every name that is free on its own
+//! node, like a local Docker daemon, so that the same Compose project can run on several nodes. So what a
+//! user of node `a1` calls `web` has the name `web@a1` in the cluster. Names that users choose cannot contain
+//! `@`.
 //!
-//! The name contains the node's name and not its id: a machine that replaces another one takes over its name, and with it
-//! these objects.
+//! The name contains the node's name and not its id: a machine that replaces another one takes over its name,
+//! and with it these objects.
 
 use super::ServiceName;
 use std::borrow::Cow;
@@ -19,7 +20,8 @@ pub fn stored_name(name: &str, node: &str) -> String {
     format!("{name}{SEPARATOR}{}", clean_node_name(node))
 }
 
-/// Replaces characters of a host name that names of volumes cannot contain. They are also names of directories.
+/// Replaces characters of a host name that names of volumes cannot contain. They are also names of
+/// directories.
 fn clean_node_name(node: &str) -> Cow<'_, str> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if node.chars().all(is_valid) { node.into() } else { node.replace(|c| !is_valid(c), "-").into() }
@@ -49,17 +51,17 @@ pub fn shown_name<'a>(name: &'a str, node: &str) -> &'a str {
     if is_created_on(name, node) { local_name(name) } else { name }
 }
 
-/// Returns the stack whose services the containers of a service find first when they look up a name. The containers that
-/// users of one node have created are like a stack of their own: in a network that connects nodes, `db` is the container
-/// `db` of the same node, if there is one.
+/// Returns the stack whose services the containers of a service find first when they look up a name. The
+/// containers that users of one node have created are like a stack of their own: in a network that connects
+/// nodes, `db` is the container `db` of the same node, if there is one.
 #[must_use]
 pub fn find_naming_stack(service: &ServiceName) -> String {
     let node = creating_node(&service.service);
     node.map_or_else(|| service.stack.to_string(), |node| stored_name(&service.stack, node))
 }
 
-/// Returns whether a service may be in a network. The networks that users of a node have created are only for their own
-/// containers, so the networks of several nodes can have the same subnet.
+/// Returns whether a service may be in a network. The networks that users of a node have created are only for
+/// their own containers, so the networks of several nodes can have the same subnet.
 #[must_use]
 pub fn may_join(service: &ServiceName, network: &str) -> bool {
     creating_node(network).is_none_or(|node| creating_node(&service.service) == Some(node))

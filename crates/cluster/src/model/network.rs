@@ -11,7 +11,8 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 /// task. It includes every node as soon as a service publishes a port on all nodes.
 pub const INGRESS_NETWORK: &str = "ingress";
 
-/// Beginning of a running task's message if its node cannot connect it to one of its networks. Clients recognize it.
+/// Beginning of a running task's message if its node cannot connect it to one of its networks. Clients
+/// recognize it.
 pub const NETWORK_PROBLEM: &str = "cannot connect it to all of its networks";
 
 /// Declared settings of a network.
@@ -37,7 +38,8 @@ pub struct NetworkSpec {
     /// Name of the CNI plugin list that creates the network; if empty, the list with the network's name.
     #[serde(skip_serializing_if = "is_default")]
     pub conf_list: String,
-    /// Largest MTU of its containers; `None` for the largest that fits between the nodes. (Since feature level 6.)
+    /// Largest MTU of its containers; `None` for the largest that fits between the nodes. (Since feature
+    /// level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub mtu: Option<u16>,
 }

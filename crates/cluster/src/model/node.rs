@@ -29,13 +29,14 @@ pub struct Node {
     /// Volume data on the node. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub volumes: NodeVolumes,
-    /// True if its traffic is encrypted wherever it leaves a private network. Nodes that have joined below feature level 6 do
-    /// not ask for that.
+    /// True if its traffic is encrypted wherever it leaves a private network. Nodes that have joined below
+    /// feature level 6 do not ask for that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encrypts_outside_site: bool,
 }
 
-/// Node that was removed from the cluster. A node without this record may have joined after the backup of a restored cluster.
+/// Node that was removed from the cluster. A node without this record may have joined after the backup of a
+/// restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedNode {
     /// Id, as in the node's certificate.
@@ -154,12 +155,12 @@ pub struct NodeDescription {
     /// Devices that tasks can reserve. (Since feature level 4.)
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<NodeDevice>,
-    /// True if the node has no network for containers, so that it runs only those with the network mode `host` or `none`.
-    /// (Since feature level 5.)
+    /// True if the node has no network for containers, so that it runs only those with the network mode
+    /// `host` or `none`. (Since feature level 5.)
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_network_only: bool,
-    /// True while the machine shuts down, and until its agent has a session again. `trouble` then contains the reason
-    /// for users. (Since feature level 5.)
+    /// True while the machine shuts down, and until its agent has a session again. `trouble` then contains
+    /// the reason for users. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub shutting_down: bool,
     /// Volume plugins that have answered, by name. (Since feature level 5.)
@@ -168,14 +169,16 @@ pub struct NodeDescription {
     /// Running containers of CSI drivers. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub csi_plugins: Vec<CsiPlugin>,
-    /// Ports that every node should publish, but that programs of this node keep: `22/tcp`. (Since feature level 6.)
+    /// Ports that every node should publish, but that programs of this node keep: `22/tcp`. (Since feature
+    /// level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub taken_ports: Vec<String>,
-    /// True if the machine no longer has `address`, so that other nodes cannot reach it. (Since feature level 6.)
+    /// True if the machine no longer has `address`, so that other nodes cannot reach it. (Since feature level
+    /// 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub address_lost: bool,
-    /// Address that a router gives the node's connections to the controllers, if it differs from `address`. Nodes
-    /// beyond this router are in another site. (Since feature level 6.)
+    /// Address that a router gives the node's connections to the controllers, if it differs from `address`.
+    /// Nodes beyond this router are in another site. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub translated_address: String,
     /// Some of the ready nodes whose containers this node does not reach. (Since feature level 6.)
@@ -193,14 +196,16 @@ pub struct NodeDescription {
     /// True if the node can be the writer or the standby of volumes with a standby. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_standbys: bool,
-    /// Id that the kernel has chosen at its start. A client with the same id runs on this machine. (Since feature level 7.)
+    /// Id that the kernel has chosen at its start. A client with the same id runs on this machine. (Since
+    /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub boot_id: String,
-    /// Subnets that the machine routes elsewhere than to containers. New networks avoid them. (Since feature level 7.)
+    /// Subnets that the machine routes elsewhere than to containers. New networks avoid them. (Since feature
+    /// level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub routed_subnets: Vec<super::Subnet>,
-    /// Things that do not work on the node although it runs tasks, by topic. Each text names cause and remedy. (Since
-    /// feature level 7.)
+    /// Things that do not work on the node although it runs tasks, by topic. Each text names cause and
+    /// remedy. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub limitations: BTreeMap<String, String>,
 }

@@ -25,7 +25,8 @@ pub struct TargetSpec {
     pub ca_pem: String,
     /// Id of the account whose rights limit it; `None` if an admin has added it.
     pub owner: Option<Arc<str>>,
-    /// Name of the admin who has added it, because it stays when that admin is removed. (Since feature level 7.)
+    /// Name of the admin who has added it, because it stays when that admin is removed. (Since feature level
+    /// 7.)
     #[serde(skip_serializing_if = "String::is_empty")]
     pub added_by: String,
     /// Stacks about which it gets messages. Empty for all, and for the cluster itself.
@@ -229,7 +230,8 @@ pub enum NotifyChange {
         /// Id of the account that must own it; `None` for an admin.
         owner: Option<Arc<str>>,
     },
-    /// Records a decision of the leader, together with its message. So a new leader neither repeats nor misses it.
+    /// Records a decision of the leader, together with its message. So a new leader neither repeats nor
+    /// misses it.
     Update {
         /// Name of the target.
         name: String,
@@ -245,7 +247,8 @@ pub enum NotifyChange {
         /// Number of the message, or reason of the failure. A call and a test have the number 0.
         result: Result<u64, String>,
     },
-    /// Records that a message needs no repetition, although some recipients of a target refuse it. (Since feature level 7.)
+    /// Records that a message needs no repetition, although some recipients of a target refuse it. (Since
+    /// feature level 7.)
     PartialDelivery {
         /// Name of the target.
         name: String,

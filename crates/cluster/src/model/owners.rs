@@ -1,5 +1,5 @@
-//! Finds the stack whose roles apply to an object. Objects that no stack declares name it in a label. The rest belongs to
-//! [`RUN_STACK`].
+//! Finds the stack whose roles apply to an object. Objects that no stack declares name it in a label. The
+//! rest belongs to [`RUN_STACK`].
 
 use super::{
     Network, RUN_STACK, ServiceName, ServiceSpec, StoredFile, Volume, is_declared, local_name::creating_node,

@@ -1,5 +1,5 @@
-//! Files of a stack's project, as the cluster stores them. Their names and contents are encrypted, so the state only knows
-//! which content needs which other.
+//! Files of a stack's project, as the cluster stores them. Their names and contents are encrypted, so the
+//! state only knows which content needs which other.
 
 use super::{Blob, ContainerSpec, MountKind, is_default};
 use crate::ids::Timestamp;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 /// Memory that the state needs for a content or a reference beside the data, in bytes.
 const OVERHEAD_BYTES: u64 = 64;
 
-/// Chunk of a file, or listing of files. Its id is a keyed digest, and the id of a listing is the version of its files. (Since
-/// feature level 6.)
+/// Chunk of a file, or listing of files. Its id is a keyed digest, and the id of a listing is the version of
+/// its files. (Since feature level 6.)
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectContent {
     /// Encrypted bytes.
@@ -30,8 +30,8 @@ impl ProjectContent {
     }
 }
 
-/// Record of a stack that has contents. Uploads come before the stack exists, and its tasks end after it. (Since feature
-/// level 6.)
+/// Record of a stack that has contents. Uploads come before the stack exists, and its tasks end after it.
+/// (Since feature level 6.)
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectRecord {
     /// Version of the project as it was last applied; empty if there is none.

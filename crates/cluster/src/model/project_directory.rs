@@ -11,10 +11,12 @@ pub struct DirectorySpec {
     pub path: String,
     /// Time at which the volume gets its node.
     pub binding: Binding,
-    /// Volumes of a stack with the same group begin on the same node, because services need several of them. Empty for none.
+    /// Volumes of a stack with the same group begin on the same node, because services need several of them.
+    /// Empty for none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: String,
-    /// Node that has had the directory before the stack. The volume's options mount it in place, and it gets no files of the project.
+    /// Node that has had the directory before the stack. The volume's options mount it in place, and it gets
+    /// no files of the project.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node: Option<NodeId>,
 }
@@ -41,11 +43,12 @@ pub struct DirectoryMount {
     /// Path of the source within the volume's own path; empty if they are the same.
     #[serde(default, skip_serializing_if = "is_default")]
     pub subpath: String,
-    /// Version of the project's files, which the node merges into the volume at the start; empty if the project has none.
+    /// Version of the project's files, which the node merges into the volume at the start; empty if the
+    /// project has none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub version: String,
-    /// Id that versions share if one replaces the other. A version removes only the files of its own lineage, because a
-    /// project from another place may lack files that are data.
+    /// Id that versions share if one replaces the other. A version removes only the files of its own lineage,
+    /// because a project from another place may lack files that are data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lineage: String,
     /// True if the volume is a directory that its node has had before, see [`DirectorySpec::node`].

@@ -8,8 +8,8 @@ use std::{
     net::IpAddr,
 };
 
-/// Claims with the number of a job's repository or of its owner, at GitHub and at GitLab. Unlike a name, a number never passes
-/// to somebody else.
+/// Claims with the number of a job's repository or of its owner, at GitHub and at GitLab. Unlike a name, a
+/// number never passes to somebody else.
 pub const JOB_OWNER_CLAIMS: [&str; 4] =
     ["repository_id", "repository_owner_id", "project_id", "namespace_id"];
 /// Issuer of the tokens of all jobs on github.com.
@@ -74,8 +74,8 @@ impl Provider {
         self.rules.iter().try_for_each(|rule| rule.check(self.is_for_jobs))
     }
 
-    /// Returns whether the change to `next` ends a login of this provider. The claims of a login are not stored, so it ends if
-    /// one of its roles or groups may come from a rule that is gone.
+    /// Returns whether the change to `next` ends a login of this provider. The claims of a login are not
+    /// stored, so it ends if one of its roles or groups may come from a rule that is gone.
     #[must_use]
     pub fn ends_login(&self, next: &Provider, login: &Account) -> bool {
         let trusts_the_same = (&self.issuer, &self.client_id, &self.ca_pem, self.is_for_jobs)

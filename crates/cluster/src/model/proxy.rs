@@ -43,7 +43,8 @@ pub struct ProxySettings {
     pub options: Options,
     /// True if only the short form declares routes, because Traefik itself reads its labels.
     pub ignores_traefik_labels: bool,
-    /// True if Traefik's routers inherit TLS and a redirect, or the options of a Traefik in their stack. (Since feature level 6.)
+    /// True if Traefik's routers inherit TLS and a redirect, or the options of a Traefik in their stack.
+    /// (Since feature level 6.)
     #[serde(skip_serializing_if = "super::is_default")]
     pub prefers_https: bool,
     /// Settings of Traefik's files, in the form of labels. (Since feature level 6.)
@@ -125,7 +126,8 @@ impl fmt::Display for RecordStatus {
 pub struct AcmeSettings {
     /// URL of the authority's directory; empty if the cluster issues all certificates itself.
     pub directory: String,
-    /// Certificate for the connection to a private authority, as PEM. Such an authority also gets internal names.
+    /// Certificate for the connection to a private authority, as PEM. Such an authority also gets internal
+    /// names.
     pub ca_pem: String,
     /// Contact for the account.
     pub email: String,
@@ -133,7 +135,8 @@ pub struct AcmeSettings {
     pub challenges: Vec<ChallengeKind>,
     /// Service that creates the records for DNS-01.
     pub dns: Option<DnsProvider>,
-    /// Name servers that are asked for the aliases of these records; empty for those of the leader. (Since feature level 6.)
+    /// Name servers that are asked for the aliases of these records; empty for those of the leader. (Since
+    /// feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub resolvers: Vec<SocketAddr>,
     /// Customer account to which the authority binds the ACME account. (Since feature level 6.)
@@ -210,7 +213,8 @@ pub enum DnsApi {
 }
 
 impl DnsApi {
-    /// Returns the time for which resolvers may keep an A or AAAA record. Cloudflare accepts less only from enterprises.
+    /// Returns the time for which resolvers may keep an A or AAAA record. Cloudflare accepts less only from
+    /// enterprises.
     #[must_use]
     pub fn address_ttl(self) -> Duration {
         Duration::from_secs(if self == DnsApi::Cloudflare { 60 } else { 30 })
@@ -241,7 +245,8 @@ pub struct SiteCertificate {
     pub due: Timestamp,
     /// Number of failed attempts since the last success.
     pub failures: u32,
-    /// Number of these attempts that the authority has put off, because it was busy or a limit was reached. (Since feature level 6.)
+    /// Number of these attempts that the authority has put off, because it was busy or a limit was reached.
+    /// (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub postponements: u32,
     /// Reason for the last failure.

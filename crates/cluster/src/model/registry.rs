@@ -119,8 +119,8 @@ impl Registry {
     }
 }
 
-/// Returns the registry that an image comes from. [`qualify_image_name`] must have added the cluster's default registry
-/// to the name, otherwise a name without a registry means Docker Hub.
+/// Returns the registry that an image comes from. [`qualify_image_name`] must have added the cluster's
+/// default registry to the name, otherwise a name without a registry means Docker Hub.
 #[must_use]
 pub fn image_registry(image: &str) -> &str {
     match explicit_registry(image) {

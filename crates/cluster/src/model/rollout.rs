@@ -1,4 +1,5 @@
-//! Rollouts: replacement of a service's tasks after a change of its template, with the settings and the state.
+//! Rollouts: replacement of a service's tasks after a change of its template, with the settings and the
+//! state.
 
 use super::is_default;
 use crate::{
@@ -26,8 +27,8 @@ pub struct UpdateConfig {
     pub max_failure_ppm: u32,
     /// Order of stopping the old task and starting the new one.
     pub order: Order,
-    /// True if a user has chosen the default time for `monitor`. Every other time has been chosen. (Since feature
-    /// level 5.)
+    /// True if a user has chosen the default time for `monitor`. Every other time has been chosen. (Since
+    /// feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub chose_default_monitor: bool,
 }
@@ -45,8 +46,8 @@ impl UpdateConfig {
         self.chose_default_monitor || self.monitor != DEFAULT_MONITOR
     }
 
-    /// Returns how long the new tasks of a batch have to run before the next batch starts. The default monitoring time
-    /// does not delay it, so that updates are fast unless a user wants them to be careful.
+    /// Returns how long the new tasks of a batch have to run before the next batch starts. The default
+    /// monitoring time does not delay it, so that updates are fast unless a user wants them to be careful.
     #[must_use]
     pub fn batch_time(&self) -> u64 {
         let waits_for_monitor = self.has_chosen_monitor() && !planted_bugs::is_active(Bug::MonitorIgnored);
@@ -106,15 +107,15 @@ pub struct Rollout {
     /// True if the cluster has started this rollback, because an update failed. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_automatic: bool,
-    /// Template versions that have run as canaries, and were not promoted. They include `to` until its promotion. (Since
-    /// feature level 6.)
+    /// Template versions that have run as canaries, and were not promoted. They include `to` until its
+    /// promotion. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub canary_versions: Vec<u64>,
     /// Cause of a rollback, if it is known. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub cause: Option<RollbackCause>,
-    /// True if the stack was applied after an automatic rollback, with the version to which the service has returned.
-    /// (Since feature level 7.)
+    /// True if the stack was applied after an automatic rollback, with the version to which the service has
+    /// returned. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_accepted: bool,
 }
@@ -138,8 +139,8 @@ impl Rollout {
         }
     }
 
-    /// Returns whether the cluster rolls back a failed update, or has done so. A rollback that a user requested is not
-    /// automatic.
+    /// Returns whether the cluster rolls back a failed update, or has done so. A rollback that a user
+    /// requested is not automatic.
     #[must_use]
     pub fn is_automatic_rollback(&self) -> bool {
         // Below feature level 5, only the reason shows that a completed rollback was automatic.

@@ -52,8 +52,8 @@ pub struct Execution {
     pub state: ExecutionState,
     /// Reason for the state, for users.
     pub message: Arc<str>,
-    /// First task; `None` if there is none. All later tasks of the job or of `slot` belong to this execution, until the
-    /// next one starts there.
+    /// First task; `None` if there is none. All later tasks of the job or of `slot` belong to this execution,
+    /// until the next one starts there.
     pub first_task: Option<TaskId>,
     /// The only slot of an execution with parameters, from its start. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]

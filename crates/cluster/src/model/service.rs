@@ -90,8 +90,8 @@ pub struct ServiceSpec {
     /// accepted the connection, if that node has a task of the service.
     #[serde(skip_serializing_if = "is_default")]
     pub local_traffic: bool,
-    /// Addresses that may connect to its published ports. They are not in the template, so that a change replaces no task and a
-    /// rollback does not remove them. (Since feature level 7.)
+    /// Addresses that may connect to its published ports. They are not in the template, so that a change
+    /// replaces no task and a rollback does not remove them. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub allowed_sources: AllowedSources,
     /// Set if the service is a run.
@@ -100,19 +100,22 @@ pub struct ServiceSpec {
     /// Services of the same stack that this service waits for, by their name within the stack.
     #[serde(skip_serializing_if = "is_default")]
     pub depends_on: BTreeMap<String, Dependency>,
-    /// Settings that a client of Docker's API wrote in another form than Wharf returns them (JSON), so that the client
-    /// reads what it wrote. Empty unless such a client manages the service. (Since feature level 4.)
+    /// Settings that a client of Docker's API wrote in another form than Wharf returns them (JSON), so that
+    /// the client reads what it wrote. Empty unless such a client manages the service. (Since feature level
+    /// 4.)
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "posted", skip_serializing_if = "is_default")]
     pub docker_settings: String,
-    /// Times at which a job is executed; `None` if it is executed when it is created or changed. (Since feature level 5.)
+    /// Times at which a job is executed; `None` if it is executed when it is created or changed. (Since
+    /// feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub schedule: Option<Schedule>,
-    /// Service of the same stack whose labels declare this job. The job is removed with it. (Since feature level 5.)
+    /// Service of the same stack whose labels declare this job. The job is removed with it. (Since feature
+    /// level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub declared_by: Option<String>,
-    /// Environment variables that a user sets for each run of a job. Such a job runs only on request, with one slot for each
-    /// run. (Since feature level 6.)
+    /// Environment variables that a user sets for each run of a job. Such a job runs only on request, with
+    /// one slot for each run. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub parameters: BTreeSet<String>,
     /// Set if the service follows new images. (Since feature level 6.)
@@ -124,7 +127,8 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// Returns whether this is a job that runs by a schedule or on request, instead of when it is created or changed.
+    /// Returns whether this is a job that runs by a schedule or on request, instead of when it is created or
+    /// changed.
     #[must_use]
     pub fn has_runs(&self) -> bool {
         self.schedule.is_some() || !self.parameters.is_empty()
@@ -138,25 +142,26 @@ impl ServiceSpec {
     }
 }
 
-/// Name of the stack that contains all runs. Users can no longer create a stack with this name, but may have one from
-/// an older version.
+/// Name of the stack that contains all runs. Users can no longer create a stack with this name, but may have
+/// one from an older version.
 pub const RUN_STACK: &str = "run";
 
-/// Returns whether a Compose file has declared a volume or network with this stack. [`RUN_STACK`], for which volumes of runs
-/// may be recorded, has no such file.
+/// Returns whether a Compose file has declared a volume or network with this stack. [`RUN_STACK`], for which
+/// volumes of runs may be recorded, has no such file.
 #[must_use]
 pub fn is_declared(stack: Option<&str>) -> bool {
     stack.is_some_and(|stack| stack != RUN_STACK)
 }
 
-/// Settings of a run: a service with a single task, which gets no successor. `wharf run` and Docker's API create runs.
+/// Settings of a run: a service with a single task, which gets no successor. `wharf run` and Docker's API
+/// create runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Run {
     /// True if the service is removed when its task has ended, or its container has exited.
     pub remove: bool,
-    /// True if it was created at the Docker socket of its node instead of by a client of the cluster. The node gets no
-    /// credentials of the cluster for it. (Since feature level 4.)
+    /// True if it was created at the Docker socket of its node instead of by a client of the cluster. The
+    /// node gets no credentials of the cluster for it. (Since feature level 4.)
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "local", skip_serializing_if = "is_default")]
     pub created_by_node_user: bool,
@@ -258,8 +263,8 @@ pub struct Service {
     /// Latest executions of a job with a schedule or with parameters, oldest first. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub executions: Vec<Execution>,
-    /// Time up to which the schedule is handled. An execution that was due by then does not start any more, so none starts
-    /// twice. (Since feature level 5.)
+    /// Time up to which the schedule is handled. An execution that was due by then does not start any more,
+    /// so none starts twice. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub handled_until: Timestamp,
 }
@@ -325,9 +330,9 @@ impl Service {
             }
     }
 
-    /// Returns whether a task of the template version `old` keeps running while its successor of version `new` starts:
-    /// the update's order is start-first or one of them is a canary, and at most one of the two writes data. Two tasks of
-    /// a slot never write at the same time.
+    /// Returns whether a task of the template version `old` keeps running while its successor of version
+    /// `new` starts: the update's order is start-first or one of them is a canary, and at most one of the two
+    /// writes data. Two tasks of a slot never write at the same time.
     #[must_use]
     pub fn starts_successor_first(&self, old: u64, new: u64) -> bool {
         let has_canary = self.is_canary_version(old) || self.is_canary_version(new);
@@ -343,15 +348,15 @@ impl Service {
         self.spec.template.placement.priority
     }
 
-    /// Returns whether the service is a run. Runs are not part of a stack's file, so they stay when a stack that has
-    /// the same name as theirs is updated or removed.
+    /// Returns whether the service is a run. Runs are not part of a stack's file, so they stay when a stack
+    /// that has the same name as theirs is updated or removed.
     #[must_use]
     pub fn is_run(&self) -> bool {
         self.spec.run.is_some()
     }
 
-    /// Returns whether the service is a standalone container: a run that Docker's API has created, and whose program can
-    /// be started again.
+    /// Returns whether the service is a standalone container: a run that Docker's API has created, and whose
+    /// program can be started again.
     #[must_use]
     pub fn is_standalone(&self) -> bool {
         self.spec.template.container.is_standalone()

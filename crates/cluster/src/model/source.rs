@@ -1,4 +1,5 @@
-//! Sources: Git repositories that stacks follow, and the deployments of their commits. (Since feature level 6.)
+//! Sources: Git repositories that stacks follow, and the deployments of their commits. (Since feature level
+//! 6.)
 
 use super::{Blob, Delegate, ServiceSpec, StackSpec, is_default};
 use crate::{
@@ -93,7 +94,8 @@ pub enum SourceSecret {
 pub struct Source {
     /// Name, which is also that of its main stack.
     pub name: Arc<str>,
-    /// Number of the last change of its settings or of its wanted commits. No number is used twice, also not after a removal.
+    /// Number of the last change of its settings or of its wanted commits. No number is used twice, also not
+    /// after a removal.
     pub version: u64,
     /// Settings.
     pub spec: SourceSpec,
@@ -116,7 +118,8 @@ pub struct Source {
     /// Certificates of the authorities of the repository's server and of the forge. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub ca_pem: String,
-    /// Time in milliseconds for which the data of a preview outlasts its stack; `None` for ever. (Since feature level 7.)
+    /// Time in milliseconds for which the data of a preview outlasts its stack; `None` for ever. (Since
+    /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub keep_preview_data: Option<u64>,
     /// Previews whose stacks were removed, by name. (Since feature level 7.)
@@ -157,7 +160,8 @@ pub struct SourceStack {
     pub running: Option<Arc<Deployment>>,
     /// Services as the source has left them; `None` if it has not changed the stack yet.
     pub services: Option<ServiceSpecs>,
-    /// Creation time of the stack that the source has last changed. A later stack of this name may be somebody else's.
+    /// Creation time of the stack that the source has last changed. A later stack of this name may be
+    /// somebody else's.
     pub stack_created: Option<Timestamp>,
     /// Set while a deployment is applied, and not known to work.
     pub trial: Option<Trial>,
@@ -305,7 +309,8 @@ impl SourceStack {
         self.deployments.iter().rfind(|deployment| deployment.state == state)
     }
 
-    /// Returns whether a deployment with this fingerprint leaves the stack alone, with the changes that people have made by hand.
+    /// Returns whether a deployment with this fingerprint leaves the stack alone, with the changes that
+    /// people have made by hand.
     #[must_use]
     pub fn is_unchanged_by(&self, deployment: &Deployment, fingerprint: &str) -> bool {
         !deployment.is_requested

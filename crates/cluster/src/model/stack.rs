@@ -29,7 +29,8 @@ pub struct StackSpec {
     /// Configs, by full name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub configs: BTreeMap<String, FileSpec>,
-    /// Version of the stored project from which this spec was loaded; empty if there is none. (Since feature level 6.)
+    /// Version of the stored project from which this spec was loaded; empty if there is none. (Since feature
+    /// level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub project: String,
 }

@@ -1,12 +1,12 @@
-//! Standalone containers: settings and state of containers that are created through Docker's API. They exist until they
-//! are removed, and can be started several times. (Since feature level 4.)
+//! Standalone containers: settings and state of containers that are created through Docker's API. They exist
+//! until they are removed, and can be started several times. (Since feature level 4.)
 
 use super::{Blob, is_default, keywords::Keyword};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Settings of a standalone container that other containers do not have. Its node starts and stops its program, and
-/// applies the restart policy.
+/// Settings of a standalone container that other containers do not have. Its node starts and stops its
+/// program, and applies the restart policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lifecycle {
@@ -24,8 +24,8 @@ pub struct Lifecycle {
     pub summary: Blob,
 }
 
-/// Restart policy of a container, as in Docker. After a user has stopped the container, no policy restarts it before the
-/// next start of its node.
+/// Restart policy of a container, as in Docker. After a user has stopped the container, no policy restarts it
+/// before the next start of its node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerRestart {
     /// Never restart.

@@ -23,7 +23,8 @@ impl Default for StandbyPolicy {
     }
 }
 
-/// Roles of the nodes of a unit. A unit is a set of volumes that are copied at one moment, and fail over together.
+/// Roles of the nodes of a unit. A unit is a set of volumes that are copied at one moment, and fail over
+/// together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyOrder {
     /// Id of the unit. It is never used again.
@@ -61,11 +62,13 @@ pub struct Standby {
     pub since: Timestamp,
     /// True if the standby has a complete copy of this epoch.
     pub has_copy: bool,
-    /// True if a standby has ever had a copy of these volumes. From then on, a writer without their data must not create them.
+    /// True if a standby has ever had a copy of these volumes. From then on, a writer without their data must
+    /// not create them.
     pub was_copied: bool,
     /// True if a user has accepted any loss for the present takeover.
     pub is_forced: bool,
-    /// Present while the copy is too old. The age of a healthy copy is not replicated, because it changes with each round.
+    /// Present while the copy is too old. The age of a healthy copy is not replicated, because it changes
+    /// with each round.
     pub delay: Option<StandbyDelay>,
 }
 
@@ -76,7 +79,8 @@ pub struct StandbyDelay {
     pub recorded: Timestamp,
     /// Time of the copy's data, if the leader knows it.
     pub copied: Option<Timestamp>,
-    /// Milliseconds of writes that a failover would lose, if the writer is lost and that is more than `max_loss`.
+    /// Milliseconds of writes that a failover would lose, if the writer is lost and that is more than
+    /// `max_loss`.
     pub loss: Option<u64>,
     /// Cause, for users.
     pub reason: String,
@@ -109,7 +113,8 @@ pub struct StandbyHistory {
     /// Former writers and abandoned standbys. They may have snapshots, which are deleted with the volume.
     #[serde(skip_serializing_if = "is_default")]
     pub former_nodes: BTreeSet<NodeId>,
-    /// True if a recovery has ended the volume's unit, and the volume has got no node or unit since. It must not start empty.
+    /// True if a recovery has ended the volume's unit, and the volume has got no node or unit since. It must
+    /// not start empty.
     #[serde(skip_serializing_if = "is_default")]
     pub expects_data: bool,
     /// The volume has left its writer without a promotion, so copies of earlier epochs may have data that no

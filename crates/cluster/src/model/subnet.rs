@@ -1,5 +1,5 @@
-//! IPv4 subnets of networks, and of the parts of a network that its nodes get; the IPv6 addresses that belong to their
-//! addresses.
+//! IPv4 subnets of networks, and of the parts of a network that its nodes get; the IPv6 addresses that belong
+//! to their addresses.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -71,7 +71,8 @@ impl Subnet {
     /// than the prefix of this subnet.
     pub fn split(self, prefix: u8) -> impl Iterator<Item = Subnet> {
         let size = 1u64 << (32 - u32::from(prefix.min(32)));
-        let (first, last) = (u64::from(self.network), u64::from(self.last_address().to_bits()));
+        let first = u64::from(self.network);
+        let last = u64::from(self.last_address().to_bits());
         let count = if prefix < self.prefix { 0 } else { (last + 1 - first) / size };
         // The sum is an address of the subnet, so it fits in 32 bits.
         (0..count).map(move |n| Subnet { network: (first + n * size) as u32, prefix })
@@ -99,13 +100,14 @@ impl fmt::Display for Subnet {
     }
 }
 
-/// Number of bits that all IPv6 addresses of containers and services have in common. The remaining 32 bits are the IPv4
-/// address.
+/// Number of bits that all IPv6 addresses of containers and services have in common. The remaining 32 bits
+/// are the IPv4 address.
 pub const IPV6_PREFIX_LENGTH: u8 = 96;
 
-/// Returns the IPv6 address that belongs to an IPv4 address. IPv4 addresses are unique among the cluster's networks, so
-/// the IPv6 addresses are unique as well and need no allocation (docs/adr/0014-ipv6-addresses-follow-ipv4.md). They are in
-/// a unique local range (RFC 4193), which consists of `fd` and "wharf" in ASCII.
+/// Returns the IPv6 address that belongs to an IPv4 address. IPv4 addresses are unique among the cluster's
+/// networks, so the IPv6 addresses are unique as well and need no allocation
+/// (docs/adr/0014-ipv6-addresses-follow-ipv4.md). They are in a unique local range (RFC 4193), which consists
+/// of `fd` and "wharf" in ASCII.
 #[must_use]
 pub fn ipv6_of(address: Ipv4Addr) -> Ipv6Addr {
     let [a, b, c, d] = address.octets();

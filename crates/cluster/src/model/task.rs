@@ -11,8 +11,8 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::Ipv4Addr, str::FromStr, sync::Arc};
 
-/// Attempt to run a service's container. The template of a task never changes. Once the task has a node, that changes
-/// only if the container is moved with its memory.
+/// Attempt to run a service's container. The template of a task never changes. Once the task has a node, that
+/// changes only if the container is moved with its memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     /// Id.
@@ -43,7 +43,8 @@ pub struct Task {
     /// its agent does not stop it. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub lost: bool,
-    /// Node on which tasks were preempted for this task. Cleared when this task is placed. (Since feature level 6.)
+    /// Node on which tasks were preempted for this task. Cleared when this task is placed. (Since feature
+    /// level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub claimed_node: Option<NodeId>,
     /// Devices and shared namespaces that the task got on its node. (Since feature level 4.)
@@ -58,14 +59,16 @@ pub struct Task {
     /// same template and ended by itself. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u32,
-    /// True if a rebalancing has created the task on a better node. The previous task of the slot continues until this one
-    /// can take over. (Since feature level 6.)
+    /// True if a rebalancing has created the task on a better node. The previous task of the slot continues
+    /// until this one can take over. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub rebalances: bool,
-    /// Fixed addresses in the networks that the task joined while it ran, by full name. (Since feature level 4.)
+    /// Fixed addresses in the networks that the task joined while it ran, by full name. (Since feature level
+    /// 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub fixed_addresses: OrdMap<Arc<str>, Ipv4Addr>,
-    /// Why the cluster has stopped the task; `None` if it was not stopped, or ended before. (Since feature level 5.)
+    /// Why the cluster has stopped the task; `None` if it was not stopped, or ended before. (Since feature
+    /// level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop_reason: Option<StopReason>,
     /// Move to another node that has not ended. (Since feature level 5.)
@@ -129,8 +132,8 @@ pub enum StopReason {
     RunEnded,
 }
 
-/// Changes to a task's networks since its creation, by full name: for a network that it joined, the names that only
-/// this task has there; `None` for a network of its template that it left.
+/// Changes to a task's networks since its creation, by full name: for a network that it joined, the names
+/// that only this task has there; `None` for a network of its template that it left.
 pub type Connections = OrdMap<Arc<str>, Option<Vec<String>>>;
 
 impl Task {
@@ -167,8 +170,8 @@ impl Task {
         container.network_names().filter(is_unchanged).chain(joined.map(|(name, _)| &**name))
     }
 
-    /// Returns the address that a user chose for the task in a network. `container` is the container spec of the task's
-    /// template.
+    /// Returns the address that a user chose for the task in a network. `container` is the container spec of
+    /// the task's template.
     #[must_use]
     pub fn fixed_address(&self, container: &ContainerSpec, network: &str) -> Option<Ipv4Addr> {
         if self.connections.contains_key(network) {
@@ -224,19 +227,21 @@ pub struct TaskStatus {
     /// True if the container's processes are paused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
-    /// State of a standalone container (of `docker run` or `docker create`), whose program can be started again. The task
-    /// is then `running` from the container's preparation until its removal, and `exit`, `started`, `pid`, `ports` and
-    /// `addresses` belong to the current or last start. (Since feature level 4.)
+    /// State of a standalone container (of `docker run` or `docker create`), whose program can be started
+    /// again. The task is then `running` from the container's preparation until its removal, and `exit`,
+    /// `started`, `pid`, `ports` and `addresses` belong to the current or last start. (Since feature level
+    /// 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: Option<Arc<ContainerState>>,
-    /// True if the task failed because its node was in trouble: its disk was full, or its machine shut down. Such a
-    /// failure says nothing about the service. (Since feature level 5.)
+    /// True if the task failed because its node was in trouble: its disk was full, or its machine shut down.
+    /// Such a failure says nothing about the service. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_trouble: bool,
     /// True if the agent stopped the task because it failed its health check. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unhealthy: bool,
-    /// True if the node has reported that the task ended before its program was started. (Since feature level 6.)
+    /// True if the node has reported that the task ended before its program was started. (Since feature level
+    /// 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub never_started: bool,
     /// Lowest TCP port that the image exposes, for routes that name no port. (Since feature level 5.)
@@ -245,8 +250,8 @@ pub struct TaskStatus {
 }
 
 impl TaskStatus {
-    /// Returns whether the container's program was started, now or earlier. The agent may report only the end of a program
-    /// that ends at once, so `started` can be missing.
+    /// Returns whether the container's program was started, now or earlier. The agent may report only the end
+    /// of a program that ends at once, so `started` can be missing.
     #[must_use]
     pub fn has_started(&self) -> bool {
         self.started.is_some() || self.exit.is_some()
@@ -304,7 +309,8 @@ pub enum TaskState {
     Complete,
     /// The container ended by itself with another exit code, or could not be prepared or started.
     Failed,
-    /// Rejected by the agent, because its node cannot run the task: a setting is invalid, or the disk rejects writes.
+    /// Rejected by the agent, because its node cannot run the task: a setting is invalid, or the disk rejects
+    /// writes.
     Rejected,
     /// Stopped on request.
     Shutdown,

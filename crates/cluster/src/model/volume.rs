@@ -15,8 +15,8 @@ pub struct VolumeSpec {
     pub labels: BTreeMap<String, String>,
     /// True if the stack neither creates nor removes the volume.
     pub external: bool,
-    /// Options of the plugin. Without a plugin, the mount options `type`, `o` and `device`, as for Docker's `local` driver.
-    /// A plain directory has none, or only its limit `size`. (`size` since feature level 5.)
+    /// Options of the plugin. Without a plugin, the mount options `type`, `o` and `device`, as for Docker's
+    /// `local` driver. A plain directory has none, or only its limit `size`. (`size` since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: BTreeMap<String, String>,
     /// Name of the volume plugin; empty for the driver `local`. (Since feature level 5.)
@@ -64,7 +64,8 @@ impl VolumeSpec {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
 
-    /// Returns whether the data is in a directory of the node's agent, and not on another file system or in a plugin.
+    /// Returns whether the data is in a directory of the node's agent, and not on another file system or in a
+    /// plugin.
     #[must_use]
     pub fn is_directory(&self) -> bool {
         super::is_directory_volume(&self.driver, &self.options)
@@ -88,7 +89,8 @@ pub const MASK: &str = "********";
 pub fn mask_mount_options(list: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
     // Set while the parts of a password are omitted: in a value, two commas in a row stand for one.
-    let (mut is_secret, mut is_continued) = (false, false);
+    let mut is_secret = false;
+    let mut is_continued = false;
     for part in list.split(',') {
         if is_secret && (is_continued || part.is_empty()) {
             is_continued = part.is_empty() && !is_continued;
@@ -154,8 +156,8 @@ pub struct Volume {
     /// Move to another node. No task may use the volume until the move has ended. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub moving: Option<VolumeMove>,
-    /// Nodes that got the volume with a task, and on which no task has started with it yet. If the task ends before it
-    /// starts, the volume leaves the node. (Since feature level 5.)
+    /// Nodes that got the volume with a task, and on which no task has started with it yet. If the task ends
+    /// before it starts, the volume leaves the node. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unused_on: BTreeSet<NodeId>,
     /// True if the volume's plugin has the global scope. (Since feature level 5.)
@@ -215,7 +217,8 @@ pub struct NodeVolumes {
     /// may have volumes that the restored state does not contain. Stored as `unheard`.
     #[serde(rename = "unheard", skip_serializing_if = "is_default")]
     pub awaits_report: bool,
-    /// Files that both the project and a container have changed, by the volume of their directory. (Since feature level 7.)
+    /// Files that both the project and a container have changed, by the volume of their directory. (Since
+    /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub conflicts: BTreeMap<Arc<str>, Vec<String>>,
 }

@@ -16,20 +16,23 @@ impl VolumeSpec {
         find_size_limit(&self.driver, &self.options)
     }
 
-    /// Returns whether an existing volume can get the options of `wanted`: they are the same, or only change its limit.
+    /// Returns whether an existing volume can get the options of `wanted`: they are the same, or only change
+    /// its limit.
     #[must_use]
     pub fn can_get_options_of(&self, wanted: &VolumeSpec) -> bool {
         self.options == wanted.options || self.size_limit().is_some() && wanted.size_limit().is_some()
     }
 }
 
-/// Returns the limit in bytes of a volume with this plugin and these options. A plugin interprets its options itself.
+/// Returns the limit in bytes of a volume with this plugin and these options. A plugin interprets its options
+/// itself.
 #[must_use]
 pub fn find_size_limit(driver: &str, options: &BTreeMap<String, String>) -> Option<u64> {
     parse_size(options.get(SIZE_OPTION).filter(|_| driver.is_empty())?)
 }
 
-/// Returns whether the data of a volume with this plugin and these options is in a directory of its node's agent.
+/// Returns whether the data of a volume with this plugin and these options is in a directory of its node's
+/// agent.
 #[must_use]
 pub fn is_directory_volume(driver: &str, options: &BTreeMap<String, String>) -> bool {
     driver.is_empty() && options.keys().all(|name| name == SIZE_OPTION)

@@ -1,5 +1,5 @@
-//! Delay before the next task of a slot, after a task has ended by itself. The delay doubles with each failure. After a
-//! task has run for [`STABLE_TIME`], only the delay of the restart policy applies.
+//! Delay before the next task of a slot, after a task has ended by itself. The delay doubles with each
+//! failure. After a task has run for [`STABLE_TIME`], only the delay of the restart policy applies.
 
 use super::{context::SlotTasks, restart::ended_by_itself};
 use crate::{ids::Timestamp, model::Task};
@@ -12,8 +12,9 @@ const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Running time after which earlier failures no longer count.
 const STABLE_TIME: Duration = Duration::from_secs(60);
 
-/// Returns the time between the end of a program that ran for `run_time`, and its next start. `previous_delay` is the
-/// delay before its last start, if that was a restart after a failure too, and `policy_delay` that of the restart policy.
+/// Returns the time between the end of a program that ran for `run_time`, and its next start.
+/// `previous_delay` is the delay before its last start, if that was a restart after a failure too, and
+/// `policy_delay` that of the restart policy.
 #[must_use]
 pub fn calculate_restart_delay(
     policy_delay: Duration,
@@ -44,9 +45,9 @@ pub(super) fn find_restart_delay(slot: &SlotTasks<'_>, ended: &Task, policy_dela
     calculate_restart_delay(policy_delay, find_run_time(ended), previous_delay)
 }
 
-/// Returns the earliest time for preparing a successor of `ended`; `None` if it can be prepared at once. Usually a
-/// successor is prepared while it waits for its start. But if `ended` failed during its own preparation, because of its
-/// image or its node, the successor would fail at once as well.
+/// Returns the earliest time for preparing a successor of `ended`; `None` if it can be prepared at once.
+/// Usually a successor is prepared while it waits for its start. But if `ended` failed during its own
+/// preparation, because of its image or its node, the successor would fail at once as well.
 pub(super) fn find_next_preparation_time(slot: &SlotTasks<'_>, ended: &Task) -> Option<Timestamp> {
     // The delay of the restart policy applies to starts, not to preparations.
     const NO_POLICY_DELAY: Duration = Duration::ZERO;
@@ -62,8 +63,8 @@ fn find_run_time(task: &Task) -> Duration {
     task.status.running.map_or(Duration::ZERO, |running| task.status.since.duration_since(running))
 }
 
-/// Returns the end of the delay before the step of `task` that failed. The preparation begins when the task is created;
-/// only the start of the container waits until `hold_until`.
+/// Returns the end of the delay before the step of `task` that failed. The preparation begins when the task
+/// is created; only the start of the container waits until `hold_until`.
 fn find_attempt_start(task: &Task) -> Timestamp {
     match task.hold_until {
         Some(until) if task.status.has_started() => task.created.max(until),

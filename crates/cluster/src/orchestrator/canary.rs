@@ -1,5 +1,6 @@
-//! Tasks of a service whose update has yet to be promoted. Some slots have a canary beside their old task, so that a return
-//! starts no container. A canary that writes data takes the place of the old task instead, because a slot has one writer.
+//! Tasks of a service whose update has yet to be promoted. Some slots have a canary beside their old task, so
+//! that a return starts no container. A canary that writes data takes the place of the old task instead,
+//! because a slot has one writer.
 //!
 //! The old tasks are restarted and moved as if there was no update. [`crate::canary`] judges the canaries.
 
@@ -39,11 +40,13 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
     let must_wait = slots.iter().all(|slot| slot.usable.is_none())
         && dependency::find_unmet(context.state, service).is_some();
     let writes_data = service.writes_data(service.template_version);
-    let count = match context.is_paused() || must_wait {
-        true => 0,
-        false => settings.count_tasks(u32::try_from(slots.len()).unwrap_or(u32::MAX), writes_data) as usize,
+    let count = if context.is_paused() || must_wait {
+        0
+    } else {
+        settings.count_tasks(u32::try_from(slots.len()).unwrap_or(u32::MAX), writes_data) as usize
     };
-    // In a slot without a running old task, a canary interrupts nothing. There, it may also have changed the data already.
+    // In a slot without a running old task, a canary interrupts nothing. There, it may also have changed the
+    // data already.
     slots.sort_by_cached_key(|slot| {
         (slot.usable.is_none(), slot.old.wanted().any(|task| task.status.state == TaskState::Running))
     });

@@ -1,5 +1,5 @@
-//! Queries about a service that all orchestrators need: those of replicated and global services, of jobs, and of runs. A run
-//! is the single task of a `wharf run` or a standalone container. It gets no successor.
+//! Queries about a service that all orchestrators need: those of replicated and global services, of jobs, and
+//! of runs. A run is the single task of a `wharf run` or a standalone container. It gets no successor.
 
 use super::{Limits, reconciliation::Start};
 use crate::{
@@ -39,8 +39,8 @@ impl<'a> SlotTasks<'a> {
         self.tasks.iter().copied().filter(|task| task.is_wanted())
     }
 
-    /// Returns the tasks that ended by themselves and have not been replaced. A task that was replaced has the desired
-    /// state `Shutdown`.
+    /// Returns the tasks that ended by themselves and have not been replaced. A task that was replaced has
+    /// the desired state `Shutdown`.
     pub(super) fn unreplaced(&self) -> impl Iterator<Item = &'a Arc<Task>> {
         let is_stopped = |task: &Task| task.desired > DesiredState::Running || task.lost;
         self.tasks.iter().copied().filter(move |task| task.is_final() && !is_stopped(task))
@@ -99,8 +99,8 @@ impl<'a> Context<'a> {
         self.service.is_paused()
     }
 
-    /// Returns when the first task of a slot may run. It has to wait while a task of a removed service with the same
-    /// name may still write to the same data.
+    /// Returns when the first task of a slot may run. It has to wait while a task of a removed service with
+    /// the same name may still write to the same data.
     pub(super) fn choose_first_start(&self, slot: Slot) -> Start {
         let claim = SlotClaim::new(self.service.id, slot, self.service.template_version);
         if self.state.find_blocking_task(claim).is_some() {
@@ -110,8 +110,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns the start of the current rollout, if it is one to this template version, else 0. Older tasks of the
-    /// version belong to an earlier use of the same template.
+    /// Returns the start of the current rollout, if it is one to this template version, else 0. Older tasks
+    /// of the version belong to an earlier use of the same template.
     pub(super) fn rollout_start(&self, version: u64) -> Timestamp {
         match &self.service.rollout {
             Some(rollout) if rollout.to == version => rollout.started,
@@ -129,15 +129,15 @@ impl<'a> Context<'a> {
         !task.is_final() && task.node.is_some_and(|node| self.is_reachable(node))
     }
 
-    /// Returns whether `task` has to leave its node sooner or later, because the node is drained, shuts down or no
-    /// longer meets the placement rules.
+    /// Returns whether `task` has to leave its node sooner or later, because the node is drained, shuts down
+    /// or no longer meets the placement rules.
     pub(super) fn must_leave_node(&self, task: &Task) -> bool {
         let Some(node) = task.node.and_then(|node| self.state.node(node)) else { return false };
         node.must_release_tasks() || self.is_misplaced(task, node)
     }
 
-    /// Returns whether `node` no longer meets the placement rules of `task`. If the node meets the rules of the current
-    /// template, the rules of the task's older template do not matter.
+    /// Returns whether `node` no longer meets the placement rules of `task`. If the node meets the rules of
+    /// the current template, the rules of the task's older template do not matter.
     fn is_misplaced(&self, task: &Task, node: &Node) -> bool {
         let is_unsuitable = self.template(task.template_version).is_some_and(|template| {
             let candidate = Candidate { template, service: self.service.id, slot: task.slot };
@@ -146,9 +146,9 @@ impl<'a> Context<'a> {
         is_unsuitable && !self.current.contains(task)
     }
 
-    /// Returns whether `task` has to give up its slot now, even if there is no node for its successor: its node is lost,
-    /// drained or shuts down, or another task whose namespaces it uses has stopped. On a node that no longer meets the placement
-    /// rules, most tasks can stay until their successor has a node.
+    /// Returns whether `task` has to give up its slot now, even if there is no node for its successor: its
+    /// node is lost, drained or shuts down, or another task whose namespaces it uses has stopped. On a node
+    /// that no longer meets the placement rules, most tasks can stay until their successor has a node.
     pub(super) fn cannot_stay(&self, task: &Task) -> bool {
         let Some(id) = task.node else { return false };
         if self.has_lost_namespaces(task) || self.lacks_directory(task, id) {
@@ -158,32 +158,33 @@ impl<'a> Context<'a> {
         node.must_release_tasks() || self.is_misplaced(task, node) && !self.keeps_misplaced_tasks()
     }
 
-    /// Returns whether another node than `node` has got a directory of `task`, which would only see a copy there.
+    /// Returns whether another node than `node` has got a directory of `task`, which would only see a copy
+    /// there.
     pub(super) fn lacks_directory(&self, task: &Task, node: NodeId) -> bool {
         let template = self.template(task.template_version);
         template
             .is_some_and(|template| self.state.find_directory_elsewhere(&template.container, node).is_some())
     }
 
-    /// Returns whether `task` shares namespaces that belong to another task, and that task has ended or is stopping.
-    /// `task` is then of no use and has to be replaced too.
+    /// Returns whether `task` shares namespaces that belong to another task, and that task has ended or is
+    /// stopping. `task` is then of no use and has to be replaced too.
     pub(super) fn has_lost_namespaces(&self, task: &Task) -> bool {
         let is_continuing = |owner: &Task| owner.is_wanted() || owner.is_recoverable();
         let mut owners = task.allocation.iter().flat_map(|allocation| allocation.namespace_owners.values());
         owners.any(|owner| !self.state.task(*owner).is_some_and(|owner| is_continuing(owner)))
     }
 
-    /// Returns whether tasks keep running on nodes that no longer meet the placement rules. Tasks of a job run until
-    /// they complete, others until the rollout has found new nodes, which a paused rollout does not do. Below feature
-    /// level 4, the state machine accepts no second task of the same template in a slot.
+    /// Returns whether tasks keep running on nodes that no longer meet the placement rules. Tasks of a job
+    /// run until they complete, others until the rollout has found new nodes, which a paused rollout does not
+    /// do. Below feature level 4, the state machine accepts no second task of the same template in a slot.
     fn keeps_misplaced_tasks(&self) -> bool {
         matches!(self.service.spec.mode, Mode::Replicated { .. } | Mode::ReplicatedJob { .. })
             && self.state.level() >= Level::FOURTH
             && !self.is_paused()
     }
 
-    /// Returns how many tasks may still move away from lost and drained nodes now: `limits.max_moves`, minus the moves
-    /// within the last `limits.move_interval`.
+    /// Returns how many tasks may still move away from lost and drained nodes now: `limits.max_moves`, minus
+    /// the moves within the last `limits.move_interval`.
     pub(super) fn count_remaining_moves(&self) -> usize {
         let is_unavailable = |node: NodeId| {
             self.state
@@ -202,7 +203,8 @@ impl<'a> Context<'a> {
                     && previous.node.is_some_and(is_unavailable)
             })
         });
-        // Each call examines all services with tasks on these nodes, so a large cluster must not need more calls.
+        // Each call examines all services with tasks on these nodes, so a large cluster must not need more
+        // calls.
         let factor = self.state.task_count().div_ceil(TASKS_PER_LIMIT).max(1);
         self.limits.max_moves.saturating_mul(factor).saturating_sub(moved.count())
     }

@@ -1,5 +1,5 @@
-//! Follows the tasks of a job's running execution, and finds its result. A program that may have started is only
-//! started again if the restart policy says so, whatever happens to its node.
+//! Follows the tasks of a job's running execution, and finds its result. A program that may have started is
+//! only started again if the restart policy says so, whatever happens to its node.
 
 use super::{
     context::{Context, SlotTasks},
@@ -60,7 +60,8 @@ fn reconcile_slot(
         Slot::Replica(_) => true,
         Slot::Node(node) => context.state.node(node).is_some_and(|node| global::can_get_task(context, node)),
     };
-    // Such a task may never get a node, and would block all later executions. The new template may be the user's correction.
+    // Such a task may never get a node, and would block all later executions. The new template may be the
+    // user's correction.
     let is_outdated = |task: &Task| task.template_version != service.template_version || !can_get_task;
     if let Some(task) = slot.wanted().find(|task| task.node.is_none() && is_outdated(task)) {
         changes.set_desired(task, DesiredState::Shutdown);

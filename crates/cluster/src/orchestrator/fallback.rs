@@ -1,5 +1,5 @@
-//! Starts the previous version in a slot where nothing runs, while the update is held up. Usually the old task would still
-//! be there, but the service has slept, or the task was lost.
+//! Starts the previous version in a slot where nothing runs, while the update is held up. Usually the old
+//! task would still be there, but the service has slept, or the task was lost.
 
 use super::{
     context::{Context, SlotTasks},
@@ -21,7 +21,8 @@ fn find_rollout<'a>(context: &Context<'a>, state: RolloutState) -> Option<&'a Ro
 
 /// Returns the template version for the first task of a slot.
 pub(super) fn choose_version(context: &Context<'_>) -> u64 {
-    let (state, service) = (context.state, context.service);
+    let state = context.state;
+    let service = context.service;
     let find_earlier_version = |rollout: &Rollout| {
         let is_serving = |task: &Task| task.is_wanted() && task.node.is_some() && !service.is_canary(task);
         // Slots that a user adds wait for the update. The load needs its slots now.
@@ -39,7 +40,8 @@ pub(super) fn choose_version(context: &Context<'_>) -> u64 {
     earlier.unwrap_or_else(|| service.find_proven_version())
 }
 
-/// Gives a slot a task of the previous version, if nothing runs there and the update is held up. Returns whether it did.
+/// Gives a slot a task of the previous version, if nothing runs there and the update is held up. Returns
+/// whether it did.
 pub(super) fn restore_slot(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -55,10 +57,11 @@ pub(super) fn restore_slot(
     true
 }
 
-/// Returns the last good version, if a slot only has a task of an update that was replaced before it began. That task
-/// waits for the dependencies of the newer update, which may never be met.
+/// Returns the last good version, if a slot only has a task of an update that was replaced before it began.
+/// That task waits for the dependencies of the newer update, which may never be met.
 fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
-    let (state, service) = (context.state, context.service);
+    let state = context.state;
+    let service = context.service;
     let good = service.change.baseline.version().filter(|version| service.templates.contains_key(version))?;
     let is_held_up = |task: &Task| {
         task.node.is_none()
@@ -71,7 +74,8 @@ fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> O
     is_stranded.then_some(good)
 }
 
-/// Returns the previous version, if the update of a service that has slept is paused, and a slot has no working task.
+/// Returns the previous version, if the update of a service that has slept is paused, and a slot has no
+/// working task.
 fn find_version_during_pause(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
     let rollout =
         find_rollout(context, RolloutState::Paused).filter(|_| context.service.scaling.has_slept)?;

@@ -51,8 +51,8 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
     rollout::continue_rollout(context, &reconciled_slots, has_all_tasks, changes);
 }
 
-/// Returns whether `node` can get a new task of the current template: it is ready and active, and meets the placement
-/// rules.
+/// Returns whether `node` can get a new task of the current template: it is ready and active, and meets the
+/// placement rules.
 pub(super) fn can_get_task(context: &Context<'_>, node: &Node) -> bool {
     let slot = Slot::Node(node.id);
     context.template(context.service.template_version).is_some_and(|template| {
@@ -61,7 +61,8 @@ pub(super) fn can_get_task(context: &Context<'_>, node: &Node) -> bool {
     })
 }
 
-/// Reconciles the slot of one node. `can_get_task` is true if the node can get a new task of the current template.
+/// Reconciles the slot of one node. `can_get_task` is true if the node can get a new task of the current
+/// template.
 pub(super) fn reconcile_node(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -72,7 +73,8 @@ pub(super) fn reconcile_node(
     let mut keeps_task = false;
     let mut stops_task = false;
     for task in slot.wanted() {
-        // The task uses namespaces of another task, which has ended or is stopping. Or its directory is elsewhere.
+        // The task uses namespaces of another task, which has ended or is stopping. Or its directory is
+        // elsewhere.
         if context.has_lost_namespaces(task) || context.lacks_directory(task, node.id) {
             stops_task = true;
             changes.set_desired(task, DesiredState::Shutdown);
@@ -91,15 +93,17 @@ pub(super) fn reconcile_node(
         restart::run_waiting_tasks(context, slot, changes);
         SlotResult::HasTask
     } else if stops_task || !can_get_task {
-        // This call creates no task. If it stops one, that change causes the next reconciliation, which creates the successor.
+        // This call creates no task. If it stops one, that change causes the next reconciliation, which
+        // creates the successor.
         SlotResult::Finished
     } else {
         restart::replace_ended_task(context, slot, changes)
     }
 }
 
-/// Returns whether `node` must not keep a task of the service: it is drained or shuts down, or does not meet the placement rules of
-/// the current template. During a paused rollout, these rules stop no task, because the current template may be faulty.
+/// Returns whether `node` must not keep a task of the service: it is drained or shuts down, or does not meet
+/// the placement rules of the current template. During a paused rollout, these rules stop no task, because
+/// the current template may be faulty.
 ///
 /// A node that is down or cordoned keeps its task, although it cannot get a new one ([`can_get_task`]).
 fn must_lose_task(context: &Context<'_>, node: &Node) -> bool {

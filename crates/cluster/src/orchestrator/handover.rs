@@ -1,5 +1,5 @@
-//! Order `start-first` on nodes that have to release their tasks, because they are drained or shut down: a task continues
-//! there until its successor runs on another node.
+//! Order `start-first` on nodes that have to release their tasks, because they are drained or shut down: a
+//! task continues there until its successor runs on another node.
 
 use super::{
     context::{Context, SlotTasks},
@@ -13,9 +13,10 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Continues to replace a task that stays until its successor runs. Returns `None` if the slot has no such task, or if it has
-/// to stop now: its successor runs, or cannot run on any node, or has failed as often as the restart policy allows.
-/// `leaving` are the tasks of the slot that have to leave their nodes, and `remaining` the others.
+/// Continues to replace a task that stays until its successor runs. Returns `None` if the slot has no such
+/// task, or if it has to stop now: its successor runs, or cannot run on any node, or has failed as often as
+/// the restart policy allows. `leaving` are the tasks of the slot that have to leave their nodes, and
+/// `remaining` the others.
 pub(super) fn replace_successor_first(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,

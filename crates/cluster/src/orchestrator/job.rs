@@ -1,5 +1,5 @@
-//! Jobs: services whose tasks run until a number of them has completed, on any nodes or once on every node. When its
-//! template changes, a job is executed again: each slot needs another completed task.
+//! Jobs: services whose tasks run until a number of them has completed, on any nodes or once on every node.
+//! When its template changes, a job is executed again: each slot needs another completed task.
 
 use super::{
     context::{Context, SlotTasks},
@@ -10,8 +10,8 @@ use super::{
 use crate::model::{DesiredState, RolloutState, Service, Slot, Task, TaskState};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Reconciles a job with `completions` slots, of which at most `concurrent` have a task at a time (0: all). Slots whose
-/// task has failed come before slots that have not had a task yet.
+/// Reconciles a job with `completions` slots, of which at most `concurrent` have a task at a time (0: all).
+/// Slots whose task has failed come before slots that have not had a task yet.
 pub(super) fn reconcile_replicated(
     context: &Context<'_>,
     completions: u32,
@@ -134,24 +134,26 @@ fn has_only_new_rules(service: &Service) -> bool {
     })
 }
 
-/// Returns whether a task belongs to the current execution of the job. A change of the placement rules alone does not
-/// execute the job again.
+/// Returns whether a task belongs to the current execution of the job. A change of the placement rules alone
+/// does not execute the job again.
 fn is_in_current_execution(context: &Context<'_>, task: &Task) -> bool {
     let service = context.service;
     let version = service.template_version;
     let is_current = match has_only_new_rules(service) {
         true => {
-            // With each version that is not equivalent, the job was executed again. Tasks that were created before such a
-            // version belong to a previous execution. Later ones do not: the job has returned to an equivalent version.
+            // With each version that is not equivalent, the job was executed again. Tasks that were created
+            // before such a version belong to a previous execution. Later ones do not: the job has returned
+            // to an equivalent version.
             let mut other_versions =
                 service.templates.iter().filter(|(other, _)| !context.current.is_equivalent_version(**other));
-            // A task that has not ended must also meet the new rules. Otherwise, it is replaced, unless it is the only
-            // attempt.
+            // A task that has not ended must also meet the new rules. Otherwise, it is replaced, unless it is
+            // the only attempt.
             context.current.is_equivalent_version(task.template_version)
                 && other_versions.all(|(_, template)| template.created <= task.created)
                 && (task.is_final() || context.current.contains(task) || context.state.is_last_attempt(task))
         }
-        // A rollback uses an old version number again. Earlier tasks of this version belong to a previous execution.
+        // A rollback uses an old version number again. Earlier tasks of this version belong to a previous
+        // execution.
         false => task.template_version == version && task.created >= context.rollout_start(version),
     };
     is_current && task.desired != DesiredState::Remove
@@ -164,8 +166,9 @@ pub(super) fn stop_remaining_tasks(slot: &SlotTasks<'_>, changes: &mut Reconcili
     }
 }
 
-/// Removes the tasks of previous executions from a slot. A running task usually continues until its successor has a
-/// node. `has_job_started` is true if any slot of the job has a task of the current execution with a node.
+/// Removes the tasks of previous executions from a slot. A running task usually continues until its successor
+/// has a node. `has_job_started` is true if any slot of the job has a task of the current execution with a
+/// node.
 fn remove_previous_executions(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -176,9 +179,10 @@ fn remove_previous_executions(
     let (current, previous): (Tasks<'_>, Tasks<'_>) =
         slot.tasks.iter().copied().partition(|task| is_in_current_execution(context, task));
     let has_successor = current.iter().any(|task| task.node.is_some());
-    // A previous task may continue while no slot has started the current execution, or while its own successor waits for
-    // a node. If only other slots have started, the successor may come much later (`concurrent`), so the previous task is
-    // removed now and does not run beside them. A task of an equivalent version does the same work, so it can stay.
+    // A previous task may continue while no slot has started the current execution, or while its own
+    // successor waits for a node. If only other slots have started, the successor may come much later
+    // (`concurrent`), so the previous task is removed now and does not run beside them. A task of an
+    // equivalent version does the same work, so it can stay.
     let may_continue = |task: &Task| {
         !has_job_started
             || !current.is_empty()
@@ -197,8 +201,8 @@ fn has_current_execution_started(context: &Context<'_>) -> bool {
     tasks.any(|task| task.node.is_some() && is_in_current_execution(context, task))
 }
 
-/// Creates the first task of the current execution in a slot. `existing` contains the tasks of previous executions, if
-/// there are any.
+/// Creates the first task of the current execution in a slot. `existing` contains the tasks of previous
+/// executions, if there are any.
 fn create_first_task(
     context: &Context<'_>,
     slot_id: Slot,
@@ -210,7 +214,8 @@ fn create_first_task(
     changes.create_task(context.service.id, slot_id, context.service.template_version, start);
 }
 
-/// Completes the rollout of a job. Jobs need no gradual update, because all slots start again with the new template.
+/// Completes the rollout of a job. Jobs need no gradual update, because all slots start again with the new
+/// template.
 pub(super) fn finish_rollout(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let Some(rollout) = &context.service.rollout else { return };
     let state = match rollout.state {

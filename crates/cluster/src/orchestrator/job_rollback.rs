@@ -1,5 +1,6 @@
-//! Jobs in rollbacks. A job whose template a rollback has restored does not run again, and a job that fails with a new image
-//! starts the rollback of that image. These jobs include services whose completion others wait for.
+//! Jobs in rollbacks. A job whose template a rollback has restored does not run again, and a job that fails
+//! with a new image starts the rollback of that image. These jobs include services whose completion others
+//! wait for.
 
 use super::{
     context::{Context, SlotTasks},
@@ -22,8 +23,8 @@ pub(super) fn reconcile_skipped(context: &Context<'_>, changes: &mut Reconciliat
     job::finish_rollout(context, changes);
 }
 
-/// Ends a slot whose run is skipped. A program that may have started finishes its work, because half a migration is the worst
-/// result.
+/// Ends a slot whose run is skipped. A program that may have started finishes its work, because half a
+/// migration is the worst result.
 pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let is_job_mode = context.service.spec.mode.is_job();
     for task in &slot.tasks {
@@ -46,10 +47,11 @@ pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: 
     }
 }
 
-/// Rolls back a job that has failed with an image that the cluster has chosen, while other services wait to get this image.
-/// Nobody watches such an update. Returns whether the rollback begins.
+/// Rolls back a job that has failed with an image that the cluster has chosen, while other services wait to
+/// get this image. Nobody watches such an update. Returns whether the rollback begins.
 pub(super) fn roll_back_failed_image(context: &Context<'_>, changes: &mut ReconciliationBuilder) -> bool {
-    let (state, job) = (context.state, context.service);
+    let state = context.state;
+    let job = context.service;
     let (Some(rollout), Some(installed)) = (&job.rollout, &job.image_history.installed) else { return false };
     let is_awaited = rollout.state == RolloutState::Completed
         && (rollout.to, rollout.started) == (installed.template_version, installed.at)

@@ -1,5 +1,5 @@
-//! Tasks on nodes that are down. Such a node may still run its tasks, and may return with them. Until then, a successor
-//! fills the slot of each lost task. When the node is ready again, one of the two is kept.
+//! Tasks on nodes that are down. Such a node may still run its tasks, and may return with them. Until then, a
+//! successor fills the slot of each lost task. When the node is ready again, one of the two is kept.
 
 use super::{
     context::{Context, SlotTasks},
@@ -11,9 +11,10 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Takes the slot from a task that cannot stay on its node. If the node is down and may return with the task, the task
-/// is marked as lost. Otherwise it is stopped. That includes tasks that had not started: their agent would start them
-/// later, beside their successors. The last attempt of a slot gets no successor, so it may still start.
+/// Takes the slot from a task that cannot stay on its node. If the node is down and may return with the task,
+/// the task is marked as lost. Otherwise it is stopped. That includes tasks that had not started: their agent
+/// would start them later, beside their successors. The last attempt of a slot gets no successor, so it may
+/// still start.
 pub(super) fn release_slot(context: &Context<'_>, task: &Task, changes: &mut ReconciliationBuilder) {
     let is_on_lost_node = task.node.is_some_and(|node| !context.is_reachable(node));
     let may_return = is_on_lost_node && may_have_started(context, task) && !context.must_leave_node(task);
@@ -28,12 +29,13 @@ pub(super) fn release_slot(context: &Context<'_>, task: &Task, changes: &mut Rec
     }
 }
 
-/// Decides which task keeps the slot when the nodes of its lost tasks are ready again: the best of the returned tasks
-/// and their successors. The others are stopped. Returns false if no lost task of the slot has returned, so that the caller
-/// reconciles the slot as usual.
+/// Decides which task keeps the slot when the nodes of its lost tasks are ready again: the best of the
+/// returned tasks and their successors. The others are stopped. Returns false if no lost task of the slot has
+/// returned, so that the caller reconciles the slot as usual.
 ///
-/// Only tasks with the same settings compete, so that an update that continued during the loss is not undone: if all
-/// tasks that now fill the slot have other settings than a returned task, the returned task is stopped.
+/// Only tasks with the same settings compete, so that an update that continued during the loss is not undone:
+/// if all tasks that now fill the slot have other settings than a returned task, the returned task is
+/// stopped.
 pub(super) fn resolve_returned_tasks(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,

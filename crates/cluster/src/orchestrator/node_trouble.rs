@@ -4,8 +4,8 @@ use super::context::Context;
 use crate::model::{Slot, Task, TaskState};
 
 /// Returns whether `task` cannot be prepared on its node and may move. Tasks of global services, and tasks
-/// with a volume on the node, have to wait until the trouble has ended. A task with a single attempt may start at any
-/// moment, so it is replaced only after its node has reported a failure.
+/// with a volume on the node, have to wait until the trouble has ended. A task with a single attempt may
+/// start at any moment, so it is replaced only after its node has reported a failure.
 pub(super) fn is_stuck(context: &Context<'_>, task: &Task) -> bool {
     task.status.state < TaskState::Ready
         && matches!(task.slot, Slot::Replica(_))
@@ -14,9 +14,9 @@ pub(super) fn is_stuck(context: &Context<'_>, task: &Task) -> bool {
         && !context.state.is_last_attempt(task)
 }
 
-/// Returns whether a task failed because of its node: the agent says so, or the task failed before its start and the node
-/// is still in trouble. Such a failure does not count as one of the attempts that the restart policy allows, nor as a
-/// failure of an update.
+/// Returns whether a task failed because of its node: the agent says so, or the task failed before its start
+/// and the node is still in trouble. Such a failure does not count as one of the attempts that the restart
+/// policy allows, nor as a failure of an update.
 pub(super) fn has_caused_end(context: &Context<'_>, ended: &Task) -> bool {
     let has_prevented_start = || !ended.status.has_started() && has_trouble(context, ended);
     matches!(ended.status.state, TaskState::Failed | TaskState::Rejected)
@@ -28,7 +28,8 @@ fn has_trouble(context: &Context<'_>, task: &Task) -> bool {
     node.is_some_and(|node| !node.description.trouble.is_empty())
 }
 
-/// Returns whether a volume binds the task to its node. Network file systems have the same data on every node.
+/// Returns whether a volume binds the task to its node. Network file systems have the same data on every
+/// node.
 fn is_bound_to_node(context: &Context<'_>, task: &Task) -> bool {
     let names = context.state.volumes_of(task);
     let mut volumes = names.iter().filter_map(|name| context.state.volume(name));

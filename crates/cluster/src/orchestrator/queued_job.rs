@@ -23,7 +23,8 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
             // The program may still run on a lost node, so it keeps its slot.
             Progress::Active | Progress::Lost(_) => continue,
         };
-        let (service, number) = (job.id, run.number);
+        let service = job.id;
+        let number = run.number;
         changes.change_execution(Command::EndExecution { service, number, state, message: message.into() });
     }
     for task in context.state.tasks_of(job.id).filter(|task| !task.is_final()) {

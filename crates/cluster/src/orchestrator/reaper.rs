@@ -1,5 +1,6 @@
-//! Deletes the records of ended tasks that users no longer need, and of removed services without tasks. Marks tasks as
-//! orphaned whose nodes have been down for too long: they count as ended, so that they can be replaced or deleted.
+//! Deletes the records of ended tasks that users no longer need, and of removed services without tasks. Marks
+//! tasks as orphaned whose nodes have been down for too long: they count as ended, so that they can be
+//! replaced or deleted.
 
 use super::{
     context::Context, reconciliation::ReconciliationBuilder, restart::MAX_COUNTED_RESTARTS, stop_order,
@@ -8,8 +9,8 @@ use crate::ids::TaskId;
 use crate::model::{DesiredState, NodeState, Service, Task};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Deletes ended tasks of a service: all that are to be removed, and the oldest of the remaining ones. Also marks lost
-/// tasks as orphaned.
+/// Deletes ended tasks of a service: all that are to be removed, and the oldest of the remaining ones. Also
+/// marks lost tasks as orphaned.
 pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let max_kept = find_max_kept_tasks(context);
     for slot in context.slots() {
@@ -29,8 +30,8 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
     }
 }
 
-/// Returns the first and the last attempt of each execution that users see, among the ended tasks of a slot. Logs are kept as long
-/// as their tasks.
+/// Returns the first and the last attempt of each execution that users see, among the ended tasks of a slot.
+/// Logs are kept as long as their tasks.
 fn select_tasks_of_executions(service: &Service, ended: &[&Arc<Task>]) -> Vec<TaskId> {
     let mut attempts: BTreeMap<u64, [TaskId; 2]> = BTreeMap::new();
     for task in ended {
@@ -82,9 +83,10 @@ fn find_max_kept_tasks(context: &Context<'_>) -> usize {
     context.limits.max_ended_tasks.max(counted_tasks).max(2)
 }
 
-/// Returns whether `task` must not be marked as orphaned, however long its node is down: the task may still run there
-/// and write to the same data as its successor. Only users can know that the machine is off. Data on a network file
-/// system is protected even without a successor, because the service may be scaled up or created again later.
+/// Returns whether `task` must not be marked as orphaned, however long its node is down: the task may still
+/// run there and write to the same data as its successor. Only users can know that the machine is off. Data
+/// on a network file system is protected even without a successor, because the service may be scaled up or
+/// created again later.
 fn must_wait_for_node(context: &Context<'_>, task: &Task) -> bool {
     let mut live_tasks = context.state.slot_tasks(task.service, task.slot).filter(|other| !other.is_final());
     let was_scaled_down = task.desired == DesiredState::Remove && live_tasks.all(|other| other.id == task.id);

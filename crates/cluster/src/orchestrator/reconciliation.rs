@@ -1,5 +1,5 @@
-//! Collects the changes of a reconciliation, and creates commands from them. The order of the commands is safe even if only
-//! the first of them are applied.
+//! Collects the changes of a reconciliation, and creates commands from them. The order of the commands is
+//! safe even if only the first of them are applied.
 
 use super::{Limits, ReconcileQueue, Reconciliation};
 use crate::{
@@ -23,13 +23,13 @@ pub(super) struct ReconciliationBuilder {
     removed_services: Vec<(ServiceName, AnonymousVolumes)>,
     forgotten_services: Vec<ServiceId>,
     later_reconciliations: BTreeMap<ServiceId, Timestamp>,
-    /// Number of tasks that may still be moved from lost and drained nodes to others now ([`Limits::max_moves`]);
-    /// `None` until the first move is needed.
+    /// Number of tasks that may still be moved from lost and drained nodes to others now
+    /// ([`Limits::max_moves`]); `None` until the first move is needed.
     remaining_moves: Option<usize>,
     /// Number of the service's tasks that may still be created now.
     remaining_creations: usize,
-    /// Number of the service's tasks that will leave each node. When lost nodes return, the tasks to keep are chosen
-    /// so that the remaining ones are spread evenly.
+    /// Number of the service's tasks that will leave each node. When lost nodes return, the tasks to keep are
+    /// chosen so that the remaining ones are spread evenly.
     leaving_tasks: BTreeMap<NodeId, u32>,
 }
 
@@ -99,8 +99,8 @@ impl ReconciliationBuilder {
         self.remaining_creations = self.remaining_creations.saturating_sub(1);
     }
 
-    /// Adds a new desired state. Desired states only advance, towards the end of the task, so an earlier one is
-    /// ignored.
+    /// Adds a new desired state. Desired states only advance, towards the end of the task, so an earlier one
+    /// is ignored.
     pub(super) fn set_desired(&mut self, task: &Task, desired: DesiredState) {
         if desired > task.desired {
             self.desired_states.push((task.id, desired));

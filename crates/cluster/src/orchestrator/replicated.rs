@@ -1,4 +1,5 @@
-//! Replicated services: a fixed number of slots, each with a task. Adds and removes slots when the service is scaled.
+//! Replicated services: a fixed number of slots, each with a task. Adds and removes slots when the service is
+//! scaled.
 
 use super::{
     canary,
@@ -51,8 +52,8 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
     rollout::continue_rollout(context, &reconciled_slots, has_all_tasks, changes);
 }
 
-/// Creates tasks in `missing` slots, those with the lowest free numbers. In a slot that is `leaving`, the new task may
-/// have to wait until the removed one has ended.
+/// Creates tasks in `missing` slots, those with the lowest free numbers. In a slot that is `leaving`, the new
+/// task may have to wait until the removed one has ended.
 fn add_slots(
     context: &Context<'_>,
     missing: usize,
@@ -63,7 +64,8 @@ fn add_slots(
     let free = (1..=u32::MAX).map(Slot::Replica).filter(|slot| !taken.contains(slot));
     let version = fallback::choose_version(context);
     for slot in free.take(missing) {
-        // One reconciliation creates a limited number of tasks. The next one, which follows at once, creates more.
+        // One reconciliation creates a limited number of tasks. The next one, which follows at once, creates
+        // more.
         if !changes.can_create_task() {
             changes.reconcile_at(context.service.id, context.now);
             break;
@@ -86,8 +88,9 @@ fn add_slots(
 /// * group 2: slots whose task is not running yet
 /// * group 3: the others
 ///
-/// In groups 2 and 3, slots on nodes with many tasks of the service come first: the key counts the tasks on the node up to
-/// this slot, so that the remaining tasks are spread evenly. Among equal slots, the latest comes first.
+/// In groups 2 and 3, slots on nodes with many tasks of the service come first: the key counts the tasks on
+/// the node up to this slot, so that the remaining tasks are spread evenly. Among equal slots, the latest
+/// comes first.
 fn sort_for_removal(context: &Context<'_>, slots: &mut [SlotTasks<'_>]) {
     let mut tasks_per_node: BTreeMap<NodeId, usize> = BTreeMap::new();
     slots.sort_by_cached_key(|slot| {

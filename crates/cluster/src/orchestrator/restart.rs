@@ -1,6 +1,6 @@
-//! Ensures that slots have a task: replaces tasks that cannot stay on their node, restarts ended tasks by the restart
-//! policy, and lets prepared tasks (desired state `Ready`) run when their turn has come. A lost task is one whose
-//! slot was taken away because its node is down. It may still run there.
+//! Ensures that slots have a task: replaces tasks that cannot stay on their node, restarts ended tasks by the
+//! restart policy, and lets prepared tasks (desired state `Ready`) run when their turn has come. A lost task
+//! is one whose slot was taken away because its node is down. It may still run there.
 
 use super::{
     backoff,
@@ -15,8 +15,8 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Largest number of restarts that are counted. Counting needs the records of all ended tasks, which are kept for this
-/// purpose. A higher `max_attempts` means unlimited.
+/// Largest number of restarts that are counted. Counting needs the records of all ended tasks, which are kept
+/// for this purpose. A higher `max_attempts` means unlimited.
 pub(super) const MAX_COUNTED_RESTARTS: u32 = 1_000;
 
 /// Result of reconciling a slot.

@@ -1,8 +1,8 @@
 //! Rollouts: moves a limited number of slots at a time from the old template to the new one, watches the new
 //! tasks, and pauses or rolls back when too many of them fail.
 //!
-//! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by themselves. The desired
-//! state `Shutdown` stops a task, or marks an ended one as replaced.
+//! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by
+//! themselves. The desired state `Shutdown` stops a task, or marks an ended one as replaced.
 //!
 //! # States
 //!
@@ -49,13 +49,14 @@ use std::sync::Arc;
 pub(super) struct ReconciledSlot<'a> {
     pub(super) slot: SlotTasks<'a>,
     pub(super) result: SlotResult,
-    /// False if no task of the new template could run in the slot now, because its node is down or cordoned, for
-    /// example. The rollout completes without such slots.
+    /// False if no task of the new template could run in the slot now, because its node is down or cordoned,
+    /// for example. The rollout completes without such slots.
     pub(super) can_update: bool,
 }
 
-/// Continues the service's rollout, and starts to update slots whose tasks have an older template. `has_all_tasks` is
-/// false while the service has too few slots, or slots that wait for a task: the rollout does not complete then.
+/// Continues the service's rollout, and starts to update slots whose tasks have an older template.
+/// `has_all_tasks` is false while the service has too few slots, or slots that wait for a task: the rollout
+/// does not complete then.
 pub(super) fn continue_rollout(
     context: &Context<'_>,
     slots: &[ReconciledSlot<'_>],
@@ -99,7 +100,8 @@ pub(super) fn continue_rollout(
     let mut is_complete = has_all_tasks;
     for (slot_progress, reconciled) in &slots_progress {
         match slot_progress {
-            // `Exhausted`: the old task continues, because new ones failed as often as the restart policy allows.
+            // `Exhausted`: the old task continues, because new ones failed as often as the restart policy
+            // allows.
             SlotProgress::Updated | SlotProgress::Exhausted => {}
             SlotProgress::InProgress { until } => {
                 is_complete = false;
@@ -108,7 +110,8 @@ pub(super) fn continue_rollout(
                     changes.reconcile_at(context.service.id, *until);
                 }
             }
-            // A task is being replaced, for example after a failure, or waits for a node. Other slots are updated meanwhile.
+            // A task is being replaced, for example after a failure, or waits for a node. Other slots are
+            // updated meanwhile.
             SlotProgress::Retrying | SlotProgress::AwaitingNode => is_complete = false,
             SlotProgress::CanRetry { at } => {
                 is_complete = false;
@@ -127,7 +130,8 @@ pub(super) fn continue_rollout(
         (*slot_progress == SlotProgress::Outdated { is_running: true }, reconciled.slot.slot)
     });
     for (_, reconciled) in slots_progress.iter().take(parallelism.saturating_sub(slots_in_progress)) {
-        // The number of tasks that are created at a time is limited. The next reconciliation creates the rest.
+        // The number of tasks that are created at a time is limited. The next reconciliation creates the
+        // rest.
         if !changes.can_create_task() {
             changes.reconcile_at(context.service.id, context.now);
             break;
@@ -139,10 +143,10 @@ pub(super) fn continue_rollout(
     }
 }
 
-/// Stops the tasks of a slot that are no longer needed, so that one remains. During an update, a slot has a task with
-/// the old template and one with the new template. If the service is changed again during the update, it can have
-/// several of each. Only the most advanced new task is kept, and the old tasks stop when it can take over. Without a
-/// new task, the most advanced old task is kept.
+/// Stops the tasks of a slot that are no longer needed, so that one remains. During an update, a slot has a
+/// task with the old template and one with the new template. If the service is changed again during the
+/// update, it can have several of each. Only the most advanced new task is kept, and the old tasks stop when
+/// it can take over. Without a new task, the most advanced old task is kept.
 pub(super) fn stop_replaced_tasks(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -193,7 +197,8 @@ pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bo
     old.node.is_none() || new.status.state >= TaskState::Ready
 }
 
-/// Splits off the most advanced task, the latest among equals. Canaries come last, because they get few requests or none.
+/// Splits off the most advanced task, the latest among equals. Canaries come last, because they get few
+/// requests or none.
 fn split_most_advanced<'a>(
     context: &Context<'_>,
     mut tasks: Vec<&'a Arc<Task>>,
@@ -202,13 +207,13 @@ fn split_most_advanced<'a>(
     (tasks.pop(), tasks)
 }
 
-/// Creates the task that moves a slot to the new template. The most advanced existing task continues until the new one
-/// can take over.
+/// Creates the task that moves a slot to the new template. The most advanced existing task continues until
+/// the new one can take over.
 fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let service = context.service;
     let (old, others) = split_most_advanced(context, slot.wanted().collect());
-    // A task that starts first waits only for tasks of a removed service with the same name. Others also wait for the end of
-    // the slot's old task.
+    // A task that starts first waits only for tasks of a removed service with the same name. Others also wait
+    // for the end of the slot's old task.
     let start = match old {
         Some(old) if service.starts_successor_first(old.template_version, service.template_version) => {
             context.choose_first_start(slot.slot)
@@ -218,7 +223,8 @@ fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut 
     // Below feature level 4, two waiting tasks of a slot would wait for each other for ever.
     let must_stop_now =
         |old: &&Arc<Task>| old.desired == DesiredState::Ready && context.state.level() < Level::FOURTH;
-    // A lost task that returned after the new one has ended would be updated again, and the new program would run twice.
+    // A lost task that returned after the new one has ended would be updated again, and the new program would
+    // run twice.
     let interrupted = slot.tasks.iter().copied().filter(|task| context.state.is_interrupted(task));
     for task in
         others.into_iter().chain(old.filter(must_stop_now)).chain(slot.unreplaced()).chain(interrupted)
@@ -228,8 +234,8 @@ fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut 
     changes.create_task(service.id, slot.slot, service.template_version, start);
 }
 
-/// Creates another new task in a slot whose old task continues because the last new one failed. `start_time` is the
-/// earliest start that the restart policy allows.
+/// Creates another new task in a slot whose old task continues because the last new one failed. `start_time`
+/// is the earliest start that the restart policy allows.
 fn retry_replacement(
     context: &Context<'_>,
     slot: &SlotTasks<'_>,
@@ -254,8 +260,8 @@ fn retry_replacement(
     changes.create_task(context.service.id, slot.slot, target, start);
 }
 
-/// Reacts to too many failed tasks: pauses the rollout, rolls it back, or ignores them. Returns whether the rollout
-/// stops.
+/// Reacts to too many failed tasks: pauses the rollout, rolls it back, or ignores them. Returns whether the
+/// rollout stops.
 pub(super) fn handle_failure(
     context: &Context<'_>,
     rollout: &Rollout,
@@ -264,9 +270,10 @@ pub(super) fn handle_failure(
 ) -> bool {
     let can_roll_back = rollout.from != rollout.to && context.service.templates.contains_key(&rollout.from);
     // Nobody watches an update that the cluster has begun by itself. A canary exists to be given up.
-    let action = match context.service.is_installing_image() || context.service.runs_canary() {
-        true => FailureAction::Rollback,
-        false => context.update_config().failure_action,
+    let action = if context.service.is_installing_image() || context.service.runs_canary() {
+        FailureAction::Rollback
+    } else {
+        context.update_config().failure_action
     };
     let next = match (rollout.state, action) {
         (_, FailureAction::Continue) => return false,
@@ -285,8 +292,8 @@ pub(super) fn handle_failure(
     true
 }
 
-/// Completes a rollout whose slots are all updated, once the latest new task has run for the `monitor` time of
-/// the update settings.
+/// Completes a rollout whose slots are all updated, once the latest new task has run for the `monitor` time
+/// of the update settings.
 fn complete_rollout(
     context: &Context<'_>,
     rollout: &Rollout,

@@ -1,5 +1,6 @@
-//! Runs: services with a single task that gets no successor, whatever happens to it or its node. There are two kinds:
-//! tasks of `wharf run`, and standalone containers, which Docker's API creates and their node starts and restarts.
+//! Runs: services with a single task that gets no successor, whatever happens to it or its node. There are
+//! two kinds: tasks of `wharf run`, and standalone containers, which Docker's API creates and their node
+//! starts and restarts.
 
 use super::{
     context::Context,
@@ -29,8 +30,8 @@ pub(super) fn reconcile(context: &Context<'_>, run: Run, changes: &mut Reconcili
         restart::run_waiting_tasks(context, &slot, changes);
     }
     if run.remove && context.state.tasks_of(context.service.id).all(|task| task.is_final()) {
-        // Below feature level 4, some controllers cannot remove the volumes. Standalone containers exist only from this
-        // level on.
+        // Below feature level 4, some controllers cannot remove the volumes. Standalone containers exist only
+        // from this level on.
         changes.remove_service(&context.service.name, AnonymousVolumes::Keep);
     }
 }

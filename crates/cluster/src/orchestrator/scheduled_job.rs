@@ -76,11 +76,13 @@ fn reconcile_running(
             }
         },
     };
-    let (service, number) = (context.service.id, running.number);
+    let service = context.service.id;
+    let number = running.number;
     changes.change_execution(Command::EndExecution { service, number, state, message: message.into() });
 }
 
-/// Starts the execution of the last due time. Earlier ones are skipped, so that missed executions do not pile up.
+/// Starts the execution of the last due time. Earlier ones are skipped, so that missed executions do not pile
+/// up.
 fn start(context: &Context<'_>, due: Due<'_>, changes: &mut ReconciliationBuilder) {
     if is_too_late(context, due) {
         return skip(context, due.last, "it could not start within start_deadline", changes);

@@ -1,6 +1,7 @@
-//! Order of stopping tasks whose services depend on each other (`depends_on`). The dependents stop first, so that they
-//! can still use their dependencies during their shutdown. A dependent that does not stop delays its dependencies only
-//! for its grace period. The plugins of a CSI driver stop after its volumes were unmounted.
+//! Order of stopping tasks whose services depend on each other (`depends_on`). The dependents stop first, so
+//! that they can still use their dependencies during their shutdown. A dependent that does not stop delays
+//! its dependencies only for its grace period. The plugins of a CSI driver stop after its volumes were
+//! unmounted.
 
 use super::{context::Context, reconciliation::ReconciliationBuilder};
 use crate::{
@@ -19,13 +20,14 @@ const MAX_DRIVER_DELAY: Duration = Duration::from_secs(2 * 60);
 /// Delay before a task is stopped on which other tasks depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StopDelay {
-    /// Latest end of the delay; `None` if it is not known yet, because a dependent has not been asked to stop.
+    /// Latest end of the delay; `None` if it is not known yet, because a dependent has not been asked to
+    /// stop.
     until: Option<Timestamp>,
 }
 
 impl StopDelay {
-    /// Requests a reconciliation when the delay is over. If the dependents end earlier, the events about their end
-    /// request one.
+    /// Requests a reconciliation when the delay is over. If the dependents end earlier, the events about
+    /// their end request one.
     pub(super) fn reconcile_afterwards(self, context: &Context<'_>, changes: &mut ReconciliationBuilder) {
         if let Some(until) = self.until {
             changes.reconcile_at(context.service.id, until);
@@ -33,8 +35,8 @@ impl StopDelay {
     }
 }
 
-/// Returns the delay for the tasks of a service that is being removed; `None` if they may stop now. Services that
-/// depend on this one, and were removed at the same time or before, stop first.
+/// Returns the delay for the tasks of a service that is being removed; `None` if they may stop now. Services
+/// that depend on this one, and were removed at the same time or before, stop first.
 pub(super) fn find_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
     let service = context.service;
     let dependents = context.state.removing_services_in(&service.name.stack).filter(|other| {
@@ -46,7 +48,8 @@ pub(super) fn find_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
 
 /// Returns the delay for a removed CSI driver with volumes whose tasks have ended, or are being removed too.
 fn find_driver_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
-    let (state, until) = (context.state, context.service.updated.plus(MAX_DRIVER_DELAY));
+    let state = context.state;
+    let until = context.service.updated.plus(MAX_DRIVER_DELAY);
     let driver = context.service.spec.template.container.csi_driver.as_ref()?;
     let is_ending = |attachment: &CsiAttachment| {
         let mut services = attachment.tasks.iter().filter_map(|id| state.service(state.task(*id)?.service));
@@ -66,8 +69,8 @@ fn has_csi_volumes(context: &Context<'_>, task: &Task) -> bool {
         && volumes.any(|csi| csi.attachments.get(&node).is_some_and(CsiAttachment::is_active))
 }
 
-/// Returns the delay for `task` on a node that is being drained or shuts down; `None` if it may stop now. Tasks on the node whose
-/// services depend on that of `task` stop first.
+/// Returns the delay for `task` on a node that is being drained or shuts down; `None` if it may stop now.
+/// Tasks on the node whose services depend on that of `task` stop first.
 pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<StopDelay> {
     let node = context.state.node(task.node?).filter(|node| node.must_release_tasks())?;
     // A task that uses the namespaces of an ended task is of no use to others.
@@ -79,8 +82,8 @@ pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<Sto
     }
     let dependents = context.state.dependents_of(&context.service.name);
     let tasks = dependents.flat_map(|dependent| {
-        // After an update, the task of a job's old template may continue until there is a node for the new one. Such a
-        // task causes no delay.
+        // After an update, the task of a job's old template may continue until there is a node for the new
+        // one. Such a task causes no delay.
         let will_stop = |task: &&Arc<Task>| {
             !dependent.spec.mode.is_job() || task.template_version == dependent.template_version
         };
@@ -92,8 +95,8 @@ pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<Sto
     find_delay(context, tasks)
 }
 
-/// Returns whether tasks that depend on `task` may still need it: its container runs, as far as the state shows, and
-/// the task was not asked to stop.
+/// Returns whether tasks that depend on `task` may still need it: its container runs, as far as the state
+/// shows, and the task was not asked to stop.
 pub(super) fn is_needed_by_dependents(context: &Context<'_>, task: &Task) -> bool {
     task.is_wanted() && is_running(context, task)
 }
@@ -102,8 +105,8 @@ fn is_running(context: &Context<'_>, task: &Task) -> bool {
     context.is_live(task) && task.status.state >= TaskState::Starting
 }
 
-/// Returns the delay that the tasks in `dependents` cause, because they stop first. Returns `None` if all of them have
-/// ended or have had enough time to end, and below feature level 4.
+/// Returns the delay that the tasks in `dependents` cause, because they stop first. Returns `None` if all of
+/// them have ended or have had enough time to end, and below feature level 4.
 fn find_delay<'a>(
     context: &Context<'_>,
     dependents: impl Iterator<Item = &'a Arc<Task>>,

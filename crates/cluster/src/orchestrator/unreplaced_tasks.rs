@@ -1,5 +1,5 @@
-//! Finds the slots that stay empty because their tasks failed as often as the restart policy allows, so that users can
-//! be told.
+//! Finds the slots that stay empty because their tasks failed as often as the restart policy allows, so that
+//! users can be told.
 
 use super::{
     Limits,
@@ -41,11 +41,12 @@ pub(crate) fn explain_lasting_failure(state: &State, service: &Service) -> Optio
     Some(format!("{} {}: {reason}", state.task_name(task), task.status.state))
 }
 
-/// Returns the failed and interrupted tasks that are not replaced although the service wants a task in their slot.
+/// Returns the failed and interrupted tasks that are not replaced although the service wants a task in their
+/// slot.
 #[must_use]
 pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
-    // A run (`wharf run`, `docker run`) has a single task, which never gets a successor. Failures of a job with a
-    // schedule are the results of its executions.
+    // A run (`wharf run`, `docker run`) has a single task, which never gets a successor. Failures of a job
+    // with a schedule are the results of its executions.
     if service.removing || service.is_run() || service.spec.has_runs() || service.skips_run() {
         return Vec::new();
     }

@@ -29,8 +29,8 @@ pub struct DrainImpact {
     pub reason: String,
 }
 
-/// Returns the services with tasks on `node` that no other node can run, if every agent does what it is asked. A global
-/// service always loses its task on `node`, so it counts only if it has no running task left.
+/// Returns the services with tasks on `node` that no other node can run, if every agent does what it is
+/// asked. A global service always loses its task on `node`, so it counts only if it has no running task left.
 ///
 /// # Errors
 /// When the node does not exist.
@@ -40,7 +40,8 @@ pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Re
     let preempted = super::list_preempted(state, &after).into_iter().filter(|task| task.new_node.is_none());
     services.extend(preempted.filter_map(|task| Some(after.service_named(&task.service)?.id)));
     let impacts = services.iter().filter_map(|id| {
-        // A run is a service whose only task is never replaced. It may have been removed after the end of this task.
+        // A run is a service whose only task is never replaced. It may have been removed after the end of
+        // this task.
         let service = after.service(*id).or_else(|| state.service(*id))?;
         find_impact(&after, service, node)
     });

@@ -1,5 +1,5 @@
-//! Plans a drain that leaves no service down: chooses new nodes for the volumes of the node, and finds out what happens to
-//! each of its tasks.
+//! Plans a drain that leaves no service down: chooses new nodes for the volumes of the node, and finds out
+//! what happens to each of its tasks.
 
 use super::{
     drain::{NO_SECOND_START, simulate_drain},
@@ -191,7 +191,8 @@ fn choose_node(
         let has_part = set.names.iter().any(|name| is_bound_to(state, name, *node));
         (!has_part, state.find_load(*node).map_or(0, NodeLoad::count_all_wanted_tasks))
     });
-    let (mut first_reason, mut simulated) = (None, 0);
+    let mut first_reason = None;
+    let mut simulated = 0;
     for node in nodes {
         let moved = simulate_moves(state, volumes, node).map_err(|rejection| Obstacle(rejection.to_string()));
         simulated += usize::from(moved.is_ok());
@@ -207,7 +208,8 @@ fn choose_node(
 }
 
 fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State, Rejection> {
-    let (mut after, now) = (state.clone(), state.now());
+    let mut after = state.clone();
+    let now = state.now();
     for name in volumes {
         execute(&mut after, now, Command::MoveVolume { name: name.clone(), to })?;
         if let Some(moving) = after.volume(name).and_then(|volume| volume.moving) {
@@ -235,7 +237,8 @@ fn start_users(mut after: State, set: &VolumeSet, node: NodeId) -> Result<State,
     if let Some(task) =
         set.services.iter().flat_map(|service| awake.tasks_of(*service)).find(|task| is_left_out(task))
     {
-        let (name, node) = (awake.task_name(task), awake.node_name(node));
+        let name = awake.task_name(task);
+        let node = awake.node_name(node);
         return Err(Obstacle(format!("{name} could not run on {node} ({})", explain_unplaced(&awake, task))));
     }
     Ok(after)

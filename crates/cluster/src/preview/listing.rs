@@ -6,15 +6,16 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Settings whose entries users name. They are listed as `KEY=VALUE`, also with a value that looks like a default.
+/// Settings whose entries users name. They are listed as `KEY=VALUE`, also with a value that looks like a
+/// default.
 const MAPS: [&str; 5] = ["environment", "labels", "deploy.labels", "sysctls", "logging.options"];
 
 /// Returns the values of all settings that differ from their defaults.
 #[must_use]
 pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     // Without a stack, volumes, networks and secrets keep their full names, which other commands need.
-    let (mut settings, defaults) =
-        (collect_settings("", spec), collect_settings("", &ServiceSpec::default()));
+    let mut settings = collect_settings("", spec);
+    let defaults = collect_settings("", &ServiceSpec::default());
     let container = &spec.template.container;
     for (name, words) in [("command", &container.command), ("entrypoint", &container.entrypoint)] {
         settings.extend(words.as_ref().map(|words| (name.to_owned(), Setting::Text(join_words(words)))));

@@ -14,8 +14,8 @@ use std::{collections::BTreeSet, sync::Arc};
 /// Largest number of mounts that a note names.
 const MAX_NAMED_MOUNTS: usize = 3;
 
-/// Returns the notes about `service`. `before` is the current state, and `after` the predicted one, from which
-/// `service` is taken. `has_placements` is true if new tasks of the service find a node.
+/// Returns the notes about `service`. `before` is the current state, and `after` the predicted one, from
+/// which `service` is taken. `has_placements` is true if new tasks of the service find a node.
 pub(super) fn write_notes(
     before: &State,
     after: &State,
@@ -36,8 +36,8 @@ pub(super) fn write_notes(
     let mut notes = Vec::from_iter(explain_canary(before, service));
     notes.extend(explain_jobs(before, after, service));
     let has_node = |task: &&Arc<Task>| task.is_wanted() && task.node.is_some();
-    // A task of an older template keeps running if its successor has no node, or if the templates differ only in the
-    // placement rules and the node meets the new ones.
+    // A task of an older template keeps running if its successor has no node, or if the templates differ only
+    // in the placement rules and the node meets the new ones.
     let remaining_tasks = before.tasks_of(service.id).filter(has_node).filter(|task| {
         task.template_version != service.template_version
             && after.task(task.id).is_some_and(|task| has_node(&task))
@@ -72,7 +72,8 @@ fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<Stri
     if service.skips_run() && !known.skips_run() {
         return Some("it does not run again, because this takes an unfinished update back".to_owned());
     }
-    let (old, new) = (&known.spec.template.container.image, &service.spec.template.container.image);
+    let old = &known.spec.template.container.image;
+    let new = &service.spec.template.container.image;
     let mut jobs = list_preceding_jobs(before, known).into_iter().filter_map(|job| after.service(job.id));
     let job = jobs.find(|job| old != new && job.spec.template.container.image == *old)?;
     Some(format!(
@@ -95,7 +96,8 @@ fn explain_sleepers(after: &State, job: &Service) -> Option<String> {
 
 /// Returns a note on how the update of a service with canaries begins.
 fn explain_canary(before: &State, service: &Service) -> Option<String> {
-    let (settings, known) = (service.spec.canary?, before.service(service.id)?);
+    let settings = service.spec.canary?;
+    let known = before.service(service.id)?;
     if known.template_version == service.template_version {
         if !known.runs_canary() {
             return None;
@@ -156,8 +158,8 @@ fn explain_data_stop(service: &Service) -> Option<String> {
     ))
 }
 
-/// Returns a note that tasks stop before their successors start although the update's order is start-first, because
-/// both cannot run on the same node.
+/// Returns a note that tasks stop before their successors start although the update's order is start-first,
+/// because both cannot run on the same node.
 fn explain_resource_stop(before: &State, after: &State, service: &Service) -> Option<String> {
     let template = &service.templates.get(&service.template_version)?.spec;
     if service.active_update_config().order != Order::StartFirst {

@@ -1,5 +1,5 @@
-//! Simulates the cluster on a copy of the state, to predict the effects of a change. The simulated agents do at once what
-//! they are asked.
+//! Simulates the cluster on a copy of the state, to predict the effects of a change. The simulated agents do
+//! at once what they are asked.
 
 use crate::{
     command::{Command, Envelope, TaskReport},
@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 /// Largest number of simulated batches of a rollout. Longer rollouts are simulated with larger batches.
 const MAX_BATCHES: u32 = 64;
 /// Largest number of simulated rounds for each service. Each batch of a rollout needs a few rounds, and
-/// services are updated only after those that they depend on. A preview that needs more shows the state that was
-/// reached.
+/// services are updated only after those that they depend on. A preview that needs more shows the state that
+/// was reached.
 const MAX_ROUNDS: usize = 1_000;
 /// Largest number of services for which [`MAX_ROUNDS`] is counted.
 const MAX_COUNTED_SERVICES: usize = 10;
@@ -61,8 +61,8 @@ pub(super) struct SimulatedServices<'a> {
     pub(super) awaited: &'a BTreeSet<ServiceId>,
 }
 
-/// Runs orchestrators, scheduler and agents until nothing changes. If they are idle, but an awaited service is still
-/// being updated, the time advances.
+/// Runs orchestrators, scheduler and agents until nothing changes. If they are idle, but an awaited service
+/// is still being updated, the time advances.
 ///
 /// # Errors
 /// When a following command is rejected.
@@ -113,7 +113,8 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
     Ok(())
 }
 
-/// Wakes the sleeping services that others need, and adds them to `reconciled`. Returns false if there are none.
+/// Wakes the sleeping services that others need, and adds them to `reconciled`. Returns false if there are
+/// none.
 fn wake_needed(
     copy: &mut State,
     now: Timestamp,

@@ -25,7 +25,8 @@ pub struct Sleeper {
 
 /// Returns the state after the start of all sleeping services. Each needs room for one task.
 pub(super) fn wake_all(state: &State) -> Result<State, Rejection> {
-    let (mut awake, mut services) = (state.clone(), BTreeSet::new());
+    let mut awake = state.clone();
+    let mut services = BTreeSet::new();
     for service in state.services().filter(|service| !service.removing) {
         if let Some(wake) = create_wake(service) {
             execute(&mut awake, state.now(), wake)?;
@@ -38,14 +39,15 @@ pub(super) fn wake_all(state: &State) -> Result<State, Rejection> {
     Ok(awake)
 }
 
-/// Returns the services that sleep in `before`, and that could no longer wake in `after`, or whose data would leave `nodes`.
-/// Other sleeping services have no node to lose.
+/// Returns the services that sleep in `before`, and that could no longer wake in `after`, or whose data would
+/// leave `nodes`. Other sleeping services have no node to lose.
 pub(super) fn list_sleepers(
     before: &State,
     after: &State,
     nodes: &BTreeSet<NodeId>,
 ) -> Result<Vec<Sleeper>, Rejection> {
-    let (awake_before, awake_after) = (wake_all(before)?, wake_all(after)?);
+    let awake_before = wake_all(before)?;
+    let awake_after = wake_all(after)?;
     let find_node = |state: &State, id: ServiceId| {
         state.tasks_of(id).filter(|task| task.is_wanted()).find_map(|task| task.node)
     };

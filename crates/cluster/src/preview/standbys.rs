@@ -9,7 +9,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Promotes the standbys that would take over from the nodes that are `leaving`, and those that are taking over.
+/// Promotes the standbys that would take over from the nodes that are `leaving`, and those that are taking
+/// over.
 pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> bool) -> Result<(), Rejection> {
     let units = copy.list_standby_units().into_iter().filter(|unit| {
         let is_due = unit.record.order.phase != StandbyPhase::Steady || leaving(unit.record.order.writer);

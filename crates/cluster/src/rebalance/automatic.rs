@@ -16,9 +16,11 @@ const MIN_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of these intervals for which a node has to be short of memory.
 const SHORTAGE_INTERVALS: u32 = 2;
-/// Time for which a node gets no tasks after it was short of memory. They may only have been small because they were new.
+/// Time for which a node gets no tasks after it was short of memory. They may only have been small because
+/// they were new.
 const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(3600);
-/// Time for which a node gets no task of a service after one has failed there within [`EARLY_FAILURE`] of its start.
+/// Time for which a node gets no task of a service after one has failed there within [`EARLY_FAILURE`] of its
+/// start.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(24 * 3600);
 const EARLY_FAILURE: Duration = Duration::from_secs(60);
 

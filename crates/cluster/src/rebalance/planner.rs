@@ -1,6 +1,6 @@
-//! Chooses moves on a copy of the state. Memory comes first, then the spread of each service, then the number of tasks on each node.
-//! The last two are the order of the scheduler. Each move improves one of them and harms no more important one, so the search ends,
-//! and no later plan undoes a move.
+//! Chooses moves on a copy of the state. Memory comes first, then the spread of each service, then the number
+//! of tasks on each node. The last two are the order of the scheduler. Each move improves one of them and
+//! harms no more important one, so the search ends, and no later plan undoes a move.
 
 use super::{NodeReport, report::find_volume_obstacle};
 use crate::{
@@ -23,8 +23,8 @@ use std::{
 
 /// Nodes count as even if their numbers of tasks differ by at most this fraction.
 const LOAD_TOLERANCE: usize = 10;
-/// Largest number of old and of new nodes whose pairs are compared. Each stands for all nodes with the same values of the
-/// service's placement preferences.
+/// Largest number of old and of new nodes whose pairs are compared. Each stands for all nodes with the same
+/// values of the service's placement preferences.
 const MAX_COMPARED: usize = 256;
 
 /// Service whose tasks may move.
@@ -52,8 +52,8 @@ impl Movable {
     }
 }
 
-/// Moves that a pass over all services looks for. Tasks first go from nodes above the mean to nodes below it, because other moves
-/// can be undone by later ones.
+/// Moves that a pass over all services looks for. Tasks first go from nodes above the mean to nodes below it,
+/// because other moves can be undone by later ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     Spread,
@@ -70,8 +70,8 @@ enum Pass {
 /// Node as one service sees it.
 struct Standing {
     node: NodeId,
-    /// For each placement preference and then for the node itself: the number of the service's tasks in the node's group, and the
-    /// first node of this group.
+    /// For each placement preference and then for the node itself: the number of the service's tasks in the
+    /// node's group, and the first node of this group.
     groups: Vec<(usize, NodeId)>,
     /// Tasks of all services.
     load: usize,
@@ -121,8 +121,9 @@ impl Planner {
         max_moves: usize,
         is_live: bool,
     ) -> Self {
-        let (locations, mut services, mut obstacles) =
-            (Locations::new(state), BTreeMap::new(), BTreeMap::new());
+        let locations = Locations::new(state);
+        let mut services = BTreeMap::new();
+        let mut obstacles = BTreeMap::new();
         for service in state.services().filter(|service| is_replicated(service)) {
             let mut obstacle =
                 find_service_obstacle(&locations, service).or_else(|| find_unrest(state, service));
@@ -140,7 +141,8 @@ impl Planner {
             sources.iter().copied().partition(is_short);
         list_claimed_nodes(state).for_each(|node| _ = targets.remove(&node));
         let reserved_capacity = list_reserved_capacity(state);
-        let (state, reports) = (state.clone(), reports.clone());
+        let state = state.clone();
+        let reports = reports.clone();
         Planner {
             state,
             reports,
@@ -215,7 +217,8 @@ impl Planner {
         self.moves.iter().filter(move |(step, _)| is_own(step.task))
     }
 
-    /// Returns a task that leaves a node that is short of memory: the smallest one that is enough, or else the largest.
+    /// Returns a task that leaves a node that is short of memory: the smallest one that is enough, or else
+    /// the largest.
     fn find_relief(&self, node: NodeId) -> Option<(ServiceId, TaskId, NodeId)> {
         let memory = self.reports.get(&node).filter(|memory| memory.excess() > 0)?;
         let mut tasks: Vec<(TaskId, u64)> =
@@ -251,7 +254,8 @@ impl Planner {
             _ => movable.tasks.keys().any(|node| is_uneven(count_load(&self.state, *node), lowest_load)),
         };
         let any_task = *movable.tasks.values().flatten().next().filter(|_| may_gain)?;
-        let (locations, nodes) = (Locations::new(&self.state), self.rank_nodes(movable));
+        let locations = Locations::new(&self.state);
+        let nodes = self.rank_nodes(movable);
         let is_source =
             |from: &&Standing| self.sources.contains(&from.node) && movable.tasks.contains_key(&from.node);
         let mut sources: Vec<&Standing> = nodes.iter().filter(is_source).collect();
@@ -267,8 +271,10 @@ impl Planner {
         }
         let loads: BTreeMap<NodeId, usize> =
             sources.iter().chain(&targets).map(|node| (node.node, node.load)).collect();
-        let (total, count) = (loads.values().sum::<usize>(), loads.len().max(1));
-        let (below, above) = (total / count, total.div_ceil(count));
+        let total = loads.values().sum::<usize>();
+        let count = loads.len().max(1);
+        let below = total / count;
+        let above = total.div_ceil(count);
         let is_gain = |from: &Standing, to: &Standing| {
             let is_wanted = match pass {
                 Pass::Spread => return from.compare_spread(to).is_lt(),

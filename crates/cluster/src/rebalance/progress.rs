@@ -32,8 +32,10 @@ pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> V
     let has_failed = |(_, progress): &&(ServiceId, MoveProgress)| matches!(progress, MoveProgress::Failed(_));
     let failed: BTreeSet<ServiceId> =
         started.iter().flatten().filter(has_failed).map(|(id, _)| *id).collect();
-    let (locations, mut turns) = (Locations::new(state), BTreeMap::<ServiceId, usize>::new());
-    let (mut all, mut blocked) = (Vec::with_capacity(moves.len()), Vec::new());
+    let locations = Locations::new(state);
+    let mut turns = BTreeMap::<ServiceId, usize>::new();
+    let mut all = Vec::with_capacity(moves.len());
+    let mut blocked = Vec::new();
     for (step, started) in moves.iter().zip(started) {
         if let Some((_, progress)) = started {
             all.push(progress);

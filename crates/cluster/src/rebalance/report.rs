@@ -1,4 +1,5 @@
-//! Report of a node: the memory that it really uses, and which tasks have volumes that only their image declares.
+//! Report of a node: the memory that it really uses, and which tasks have volumes that only their image
+//! declares.
 
 use crate::{ids::TaskId, model::Task};
 use std::{collections::BTreeMap, sync::Arc};

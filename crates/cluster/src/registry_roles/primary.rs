@@ -55,7 +55,8 @@ impl Primary {
             self.proposed.clear();
         }
         self.copied.retain(|standby, _| roles.standbys.contains(standby));
-        (self.roles, self.confirmed) = (roles, Some(asked));
+        self.roles = roles;
+        self.confirmed = Some(asked);
     }
 
     /// Records that a standby has everything up to `position`, which the primary has sent at `sent`.

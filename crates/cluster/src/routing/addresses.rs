@@ -1,6 +1,7 @@
 //! Decides which A and AAAA records the host names of routes get (docs/dns.md).
 //!
-//! Each record carries the id of the cluster that has made it, so ownership is stored in the zone and not in a leader.
+//! Each record carries the id of the cluster that has made it, so ownership is stored in the zone and not in
+//! a leader.
 
 use super::Routing;
 use crate::{
@@ -15,9 +16,11 @@ use std::{
 };
 use wharf_routes::host::is_within;
 
-/// Label of nodes with the addresses at which visitors reach them, separated by commas. Any other value means none.
+/// Label of nodes with the addresses at which visitors reach them, separated by commas. Any other value means
+/// none.
 pub const PUBLIC_ADDRESS_LABEL: &str = "wharf.public-address";
-/// Largest number of A records of a name, and of its AAAA records. An answer with more may not fit into a packet.
+/// Largest number of A records of a name, and of its AAAA records. An answer with more may not fit into a
+/// packet.
 const MAX_RECORDS: usize = 8;
 
 /// Host name whose records the leader checks.
@@ -46,7 +49,8 @@ pub struct ProxyReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeAddresses {
     serving: BTreeSet<IpAddr>,
-    /// Addresses of nodes that have not reported yet, as after a change of leader. They are neither added nor removed.
+    /// Addresses of nodes that have not reported yet, as after a change of leader. They are neither added nor
+    /// removed.
     uncertain: BTreeSet<IpAddr>,
     all: BTreeSet<IpAddr>,
     /// True if nodes run a proxy, and none of them has a public address.
@@ -104,7 +108,8 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
         .collect()
 }
 
-/// Returns the addresses at which visitors reach a node. That of a NAT gateway is left out, because it may forward no port.
+/// Returns the addresses at which visitors reach a node. That of a NAT gateway is left out, because it may
+/// forward no port.
 #[must_use]
 pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
     if let Some(label) = node.labels.get(PUBLIC_ADDRESS_LABEL) {
@@ -154,7 +159,8 @@ impl NodeAddresses {
         result
     }
 
-    /// Returns the addresses for a host name. Its `present` addresses are kept as long as they serve requests.
+    /// Returns the addresses for a host name. Its `present` addresses are kept as long as they serve
+    /// requests.
     ///
     /// # Errors
     /// Returns the reason if there is no address.
@@ -191,7 +197,8 @@ pub fn plan_records(
     found: &FoundRecords,
 ) -> RecordPlan {
     let stored = state.host_records(&host.name);
-    // A cluster that was restored from a backup has the same mark. If both run, neither touches the other's new addresses.
+    // A cluster that was restored from a backup has the same mark. If both run, neither touches the other's
+    // new addresses.
     let is_familiar = |address: &IpAddr| {
         nodes.all.contains(address) || stored.is_some_and(|stored| stored.addresses.contains(address))
     };
@@ -217,7 +224,8 @@ pub fn plan_records(
     if changeable.is_empty() && !foreign.is_empty() {
         return leave(if has_other_cluster { RecordStatus::OtherCluster } else { RecordStatus::Foreign });
     }
-    // Without a successor, the addresses stay: the leader may be wrong about the nodes, and resolvers cache a missing name.
+    // Without a successor, the addresses stay: the leader may be wrong about the nodes, and resolvers cache a
+    // missing name.
     let wanted = match nodes.choose(changeable) {
         Ok(wanted) => &wanted - &foreign,
         Err(status) => return leave(status),

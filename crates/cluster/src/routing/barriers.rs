@@ -1,7 +1,8 @@
-//! Keeps broader routes from serving the requests of a router that is left out, because it may have protected them.
+//! Keeps broader routes from serving the requests of a router that is left out, because it may have protected
+//! them.
 //!
-//! A barrier is a broken route right before the broader one, for the requests that both match. So it takes only requests that would have
-//! passed without their protection, and needs no port or certificate.
+//! A barrier is a broken route right before the broader one, for the requests that both match. So it takes
+//! only requests that would have passed without their protection, and needs no port or certificate.
 
 use super::{RouteSource, Routing, builder::Labelled};
 use crate::{
@@ -23,7 +24,8 @@ struct Barrier<'a> {
     owner: &'a Labelled<'a>,
     router: &'a Router,
     reason: &'a str,
-    /// True if it also closes routes of other stacks. Without a host, one mistake would close all sites of the cluster.
+    /// True if it also closes routes of other stacks. Without a host, one mistake would close all sites of
+    /// the cluster.
     concerns_others: bool,
 }
 
@@ -81,7 +83,8 @@ pub(super) fn insert_barriers(state: &State, routing: &mut Routing, labelled: &[
             }
         }
     }
-    let (routes, sources) = (std::mem::take(&mut routing.table.routes), std::mem::take(&mut routing.sources));
+    let routes = std::mem::take(&mut routing.table.routes);
+    let sources = std::mem::take(&mut routing.sources);
     let mut all = Vec::with_capacity(routes.len());
     for (route, source) in routes.into_iter().zip(sources) {
         let preceding = barriers.iter().filter(|barrier| barrier.precedes(&route, &source));

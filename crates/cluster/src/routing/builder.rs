@@ -1,4 +1,5 @@
-//! Joins the labels of all services to one table of routes. Names of routers and backends belong to their stack.
+//! Joins the labels of all services to one table of routes. Names of routers and backends belong to their
+//! stack.
 
 use super::{
     RouteSource, Routing, barriers, entry_points::Inheritance, list_declaring_services,
@@ -26,7 +27,8 @@ pub(super) struct Labelled<'a> {
     pub(super) stack: &'a str,
     pub(super) service: &'a Arc<Service>,
     pub(super) found: Declarations,
-    /// For each router by its name, the middlewares that it inherits from the entry points in Traefik's files.
+    /// For each router by its name, the middlewares that it inherits from the entry points in Traefik's
+    /// files.
     inherited: BTreeMap<String, Vec<String>>,
 }
 
@@ -55,7 +57,8 @@ pub(super) fn build(state: &State) -> Routing {
         let (Some(mut found), stack) = (found, find_service_owner(&service.name, &service.spec)) else {
             continue;
         };
-        // As with Traefik, a stopped container has no routes. Its middlewares stay, so that no other stack's take their place.
+        // As with Traefik, a stopped container has no routes. Its middlewares stay, so that no other stack's
+        // take their place.
         if state.is_stopped_container(service) {
             found.routers.clear();
             found.barriers.clear();
@@ -70,7 +73,8 @@ pub(super) fn build(state: &State) -> Routing {
                 .extend(inheritance.complete(service, router));
             let is_allowed =
                 |router: &Router| !has_limited_routes(&service.spec) || may_have_router(state, stack, router);
-            // Without a permit for the domains of its entry point, a router gets certificates for its own names.
+            // Without a permit for the domains of its entry point, a router gets certificates for its own
+            // names.
             if router.domains.len() > own_domains && !is_allowed(router) {
                 router.domains.truncate(own_domains);
             }
@@ -80,7 +84,8 @@ pub(super) fn build(state: &State) -> Routing {
         labelled.push(owner);
     }
     let mut backends = Backends::new();
-    // The containers that Docker Compose creates for one service have equal routers, and share their requests.
+    // The containers that Docker Compose creates for one service have equal routers, and share their
+    // requests.
     let mut routers: BTreeMap<(&str, &str), Vec<SharedRouter<'_>>> = BTreeMap::new();
     for owner in &labelled {
         owner
@@ -104,7 +109,8 @@ pub(super) fn build(state: &State) -> Routing {
     });
     for (router, owners) in routers {
         let Some(first) = owners.first() else { continue };
-        // An admin's route needs no permits, so users must not get its requests or choose its middlewares without them.
+        // An admin's route needs no permits, so users must not get its requests or choose its middlewares
+        // without them.
         let trusts_users = may_have_router(state, first.stack, router);
         let target = match &router.receiver {
             Receiver::Nobody => Ok(RouteTarget::Nobody),

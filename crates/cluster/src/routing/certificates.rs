@@ -66,8 +66,8 @@ pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCe
     let mut wanted = WantedCertificates::new();
     for ((issuer, host), stacks) in &hosts {
         let wildcard = host.split_once('.').map(|(_, domain)| (*issuer, format!("*.{domain}")));
-        // Without a wildcard, each name gets a certificate of its own. That publishes the names and uses up the authority's
-        // limits, so it waits for the last day of an existing wildcard.
+        // Without a wildcard, each name gets a certificate of its own. That publishes the names and uses up
+        // the authority's limits, so it waits for the last day of an existing wildcard.
         let is_failing = |name: &str| {
             let known = state.site_certificate(Issuer::Acme, name);
             let issued = known.and_then(|known| known.issued.as_ref());
@@ -99,7 +99,8 @@ pub(super) fn choose_issuer(acme: &AcmeSettings, tls: Tls, host: &str) -> Issuer
 #[must_use]
 pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool {
     let directory = &state.proxy_settings().acme.directory;
-    // Clients may not trust another authority yet, so it replaces a certificate early only if it cannot be worse.
+    // Clients may not trust another authority yet, so it replaces a certificate early only if it cannot be
+    // worse.
     let has_better_authority = |known: &SiteCertificate| {
         let is_better =
             |old: &String| old != directory && (old == LETS_ENCRYPT_STAGING || directory == LETS_ENCRYPT);
@@ -153,8 +154,9 @@ pub fn list_private_hosts(routing: &Routing) -> BTreeSet<String> {
     list(Tls::Internal).filter(|host| !public.contains(host)).map(str::to_owned).collect()
 }
 
-/// Returns whether the proxies get a certificate. One of ACME would outrank the cluster's own, so they do not get it while the
-/// settings or the routes leave its name to the cluster's authority. It stays stored, in case these return.
+/// Returns whether the proxies get a certificate. One of ACME would outrank the cluster's own, so they do not
+/// get it while the settings or the routes leave its name to the cluster's authority. It stays stored, in
+/// case these return.
 #[must_use]
 pub fn is_served(state: &State, private_hosts: &BTreeSet<String>, known: &SiteCertificate) -> bool {
     known.issuer != Issuer::Acme
@@ -169,7 +171,8 @@ pub fn expires_soon(known: &SiteCertificate, now: Timestamp) -> bool {
     is_stuck && known.issued.as_ref().is_some_and(|issued| issued.expires <= now.plus(WARNING_TIME))
 }
 
-/// Returns the stacks whose routes have lost an admin's certificate by its expiry, and have none of a public authority instead.
+/// Returns the stacks whose routes have lost an admin's certificate by its expiry, and have none of a public
+/// authority instead.
 #[must_use]
 pub fn list_deprived_stacks(
     state: &State,
@@ -203,7 +206,8 @@ pub fn rank_certificate(known: &SiteCertificate) -> u32 {
     }
 }
 
-/// Returns whether the requests for a name have failed, and no valid certificate of ACME or of an admin covers it.
+/// Returns whether the requests for a name have failed, and no valid certificate of ACME or of an admin
+/// covers it.
 #[must_use]
 pub fn lacks_certificate(state: &State, host: &str, now: Timestamp) -> bool {
     let others = state.site_certificates().filter(|known| known.issuer != Issuer::Cluster);
@@ -218,7 +222,8 @@ pub fn list_entrances(state: &State, routing: &Routing) -> BTreeSet<Entrance> {
     state.nodes().flat_map(|node| routing.list_ports(state, node)).map(|(entrance, _)| entrance).collect()
 }
 
-/// Returns the challenge for the next attempt. After a failure, another one is tried, unless the authority has only put the attempt off.
+/// Returns the challenge for the next attempt. After a failure, another one is tried, unless the authority
+/// has only put the attempt off.
 ///
 /// # Errors
 /// Returns the reason if no challenge is possible.
@@ -227,7 +232,8 @@ pub fn choose_challenge(
     entrances: &BTreeSet<Entrance>,
     name: &str,
 ) -> Result<ChallengeKind, &'static str> {
-    let (acme, is_wildcard) = (&state.proxy_settings().acme, name.starts_with('*'));
+    let acme = &state.proxy_settings().acme;
+    let is_wildcard = name.starts_with('*');
     if entrances.is_empty() {
         return Err("no proxy has a port; see: wharf proxy show");
     }
@@ -239,15 +245,16 @@ pub fn choose_challenge(
     let possible: Vec<ChallengeKind> = acme.challenges.iter().copied().filter(is_possible).collect();
     let known = state.site_certificate(Issuer::Acme, name);
     let failures = known.map_or(0, |known| known.failures.saturating_sub(known.postponements) as usize);
-    let reason = match is_wildcard {
-        true => "a wildcard needs the challenge dns; see: wharf proxy set --dns-provider",
-        false => "none of the allowed challenges is possible; see: wharf proxy show",
+    let reason = if is_wildcard {
+        "a wildcard needs the challenge dns; see: wharf proxy set --dns-provider"
+    } else {
+        "none of the allowed challenges is possible; see: wharf proxy show"
     };
     failures.checked_rem(possible.len()).map(|index| possible[index]).ok_or(reason)
 }
 
-/// Returns the record of a certificate after a failed attempt. An older certificate stays in use. `pause` is set if the authority has put the
-/// attempt off, and is the time that it asks for.
+/// Returns the record of a certificate after a failed attempt. An older certificate stays in use. `pause` is
+/// set if the authority has put the attempt off, and is the time that it asks for.
 #[must_use]
 pub fn record_failure(
     state: &State,
@@ -259,7 +266,8 @@ pub fn record_failure(
 ) -> SiteCertificate {
     let known = state.site_certificate(issuer, name);
     let (issued, failures) = known.map_or((None, 0), |known| (known.issued.clone(), known.failures));
-    // An attempt that an admin has asked for was due at 0. It moves on to another challenge, but stays among the short delays.
+    // An attempt that an admin has asked for was due at 0. It moves on to another challenge, but stays among
+    // the short delays.
     let is_manual = known.is_some_and(|known| known.due == Timestamp(0));
     let postponements = known.map_or(0, |known| known.postponements);
     let (failures, postponements) = if is_manual {
@@ -286,8 +294,8 @@ pub fn record_failure(
     }
 }
 
-/// Returns the certificates to remove. ACME certificates stay until they expire, because their routes may return, and authorities limit
-/// the number of certificates and of failures.
+/// Returns the certificates to remove. ACME certificates stay until they expire, because their routes may
+/// return, and authorities limit the number of certificates and of failures.
 pub fn list_obsolete<'a>(
     state: &'a State,
     wanted: &'a WantedCertificates,

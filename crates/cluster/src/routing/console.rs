@@ -1,4 +1,5 @@
-//! The route of the console's host name. It comes before all others, so no service gets the cookies of its visitors.
+//! The route of the console's host name. It comes before all others, so no service gets the cookies of its
+//! visitors.
 
 use super::{RouteSource, Routing};
 use crate::{model::ServiceName, state::State};
@@ -10,7 +11,8 @@ use wharf_routes::{
     tls::DEFAULT_OPTIONS,
 };
 
-/// Largest number of open requests and pages of one address at a node. So one client cannot take all connections of the agent.
+/// Largest number of open requests and pages of one address at a node. So one client cannot take all
+/// connections of the agent.
 const MAX_REQUESTS: u32 = 64;
 
 impl Routing {

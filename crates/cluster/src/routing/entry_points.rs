@@ -1,5 +1,5 @@
-//! Decides from which entry points a router inherits: those in Traefik's files, else those of a Traefik in its stack, else the cluster's
-//! default. A plan says what results.
+//! Decides from which entry points a router inherits: those in Traefik's files, else those of a Traefik in
+//! its stack, else the cluster's default. A plan says what results.
 
 use super::{Routing, certificates::choose_issuer, helpers::may_rely_on};
 use crate::{
@@ -62,7 +62,8 @@ impl<'a> Inheritance<'a> {
             || has_enabling_label([&service.spec.template.container.labels, &service.spec.labels])
     }
 
-    /// Gives a router of a service what it inherits. Returns the middlewares of the entry points in Traefik's files.
+    /// Gives a router of a service what it inherits. Returns the middlewares of the entry points in Traefik's
+    /// files.
     pub(super) fn complete(&self, service: &Service, router: &mut Router) -> Vec<String> {
         if let Some(found) = self.of_file {
             return found.complete(router);
@@ -81,10 +82,12 @@ pub(super) fn write_inheritance_notes(
     routing: &Routing,
     stack: &str,
 ) -> Vec<(ServiceName, String)> {
-    let (settings, mut notes) = (state.proxy_settings(), Vec::new());
+    let settings = state.proxy_settings();
+    let mut notes = Vec::new();
     let routes = routing.table.routes.iter().zip(&routing.sources);
     for (route, source) in routes.filter(|(route, _)| route.stack == stack) {
-        let (router, is_broken) = (&source.router, matches!(route.target, RouteTarget::Broken(_)));
+        let router = &source.router;
+        let is_broken = matches!(route.target, RouteTarget::Broken(_));
         let Some(choices) = router.choices.filter(|_| !is_broken) else { continue };
         let is_plain_by_labels = choices.on_http && !choices.on_https && choices.tls != Some(true);
         if choices.has_resolver || is_plain_by_labels && !router.redirects {
@@ -106,9 +109,10 @@ pub(super) fn write_inheritance_notes(
             _ if hosts.iter().any(is_public) => " with a certificate from ACME",
             _ => " with a certificate of the cluster",
         };
-        let hint = match route.serves_http && !settings.prefers_https {
-            true => "; to redirect such routes: wharf proxy set --default-scheme https",
-            false => "",
+        let hint = if route.serves_http && !settings.prefers_https {
+            "; to redirect such routes: wharf proxy set --default-scheme https"
+        } else {
+            ""
         };
         notes.push((
             source.service.clone(),

@@ -8,15 +8,16 @@ use wharf_routes::{
 };
 
 impl Routing {
-    /// Adds the options for the hosts that have no others. The leader stores no file in which they are invalid.
+    /// Adds the options for the hosts that have no others. The leader stores no file in which they are
+    /// invalid.
     pub(super) fn add_default_handshake(&mut self, file: &FileDeclarations) {
         if let Some(Ok(options)) = file.tls_options.get(DEFAULT_OPTIONS) {
             self.table.handshakes.options.insert(DEFAULT_OPTIONS.to_owned(), options.clone());
         }
     }
 
-    /// Adds the options that a router names. Fails unless all its requests will have them, because they may demand certificates
-    /// of clients.
+    /// Adds the options that a router names. Fails unless all its requests will have them, because they may
+    /// demand certificates of clients.
     pub(super) fn add_handshake(&mut self, file: &FileDeclarations, router: &Router) -> Result<(), Unusable> {
         let Some(name) = &router.tls_options else { return Ok(()) };
         let options = file.tls_options.get(name).cloned().ok_or_else(|| {

@@ -1,8 +1,9 @@
-//! Finds what middlewares need besides their settings: services that decide about requests or have error pages, and files with users.
+//! Finds what middlewares need besides their settings: services that decide about requests or have error
+//! pages, and files with users.
 //!
-//! Whoever controls one of these controls the routes that use the middleware. So a middleware of a stack finds them only in that
-//! stack, and one of Traefik's files only among the services that admins have written. Services of users count only for routes
-//! that these users could have declared themselves.
+//! Whoever controls one of these controls the routes that use the middleware. So a middleware of a stack
+//! finds them only in that stack, and one of Traefik's files only among the services that admins have
+//! written. Services of users count only for routes that these users could have declared themselves.
 
 use super::{
     Routing,
@@ -35,8 +36,8 @@ pub(super) struct Search<'a> {
     pub(super) needed: &'a mut Needed,
 }
 
-/// Returns whether the routes of a service may depend on the settings of another service in its stack. An admin's routes need no permits,
-/// so a user must not decide about them.
+/// Returns whether the routes of a service may depend on the settings of another service in its stack. An
+/// admin's routes need no permits, so a user must not decide about them.
 pub(super) fn may_rely_on(service: &Service, other: &Service) -> bool {
     has_limited_routes(&service.spec) || is_of_admin(other)
 }
@@ -165,14 +166,15 @@ impl Search<'_> {
         add_needed(self.needed, service);
         self.routing.inputs.entry(service.id).or_default();
         self.routing.files.insert((used.kind, used.source.clone(), used.version.clone()));
-        (file.name, file.version) = (used.source.clone(), used.version.clone());
+        file.name = used.source.clone();
+        file.version = used.version.clone();
         Ok(())
     }
 }
 
 fn has_name(service: &Service, host: &str) -> bool {
-    let (container, stack) =
-        (&service.spec.template.container, find_service_owner(&service.name, &service.spec));
+    let container = &service.spec.template.container;
+    let stack = find_service_owner(&service.name, &service.spec);
     let name = local_name(&service.name.service);
     let in_project =
         service.spec.run.and(container.labels.get("com.docker.compose.service")).map_or(name, String::as_str);

@@ -1,5 +1,5 @@
-//! Finds the middlewares that a route names: with `@file` in Traefik's files, else in its own stack, or else in the only other stack
-//! in which an admin defines them.
+//! Finds the middlewares that a route names: with `@file` in Traefik's files, else in its own stack, or else
+//! in the only other stack in which an admin defines them.
 
 use super::{
     Routing,
@@ -17,7 +17,8 @@ use wharf_routes::{
     step::Step,
 };
 
-/// Largest number of middlewares of a route, with those in chains. This also ends a chain that contains itself.
+/// Largest number of middlewares of a route, with those in chains. This also ends a chain that contains
+/// itself.
 const MAX_MIDDLEWARES: usize = 64;
 
 /// Place of a reference or a definition: the labels of a service, or with `None` Traefik's files.
@@ -56,8 +57,9 @@ impl<'a> Middlewares<'a> {
         middlewares
     }
 
-    /// Returns the actions of the middlewares that a route of `user` inherits from Traefik's files, and of those that it names.
-    /// `trusts_users` is true if the users of its stack could have declared the route themselves.
+    /// Returns the actions of the middlewares that a route of `user` inherits from Traefik's files, and of
+    /// those that it names. `trusts_users` is true if the users of its stack could have declared the route
+    /// themselves.
     pub(super) fn resolve(
         &self,
         routing: &mut Routing,
@@ -127,13 +129,16 @@ impl<'a> Middlewares<'a> {
         asks_for_file: bool,
     ) -> Result<(Place<'a>, &'a Middleware), Unusable> {
         let stack = user.map_or("", |user| user.stack);
-        let check_permit = || match user.is_some_and(|user| has_limited_routes(&user.service.spec))
-            && !may_borrow_middleware(self.state, stack, name)
-        {
-            true => Err(Unusable(format!(
-                "stack {stack} does not define the middleware {name}, and has no permit for that of an admin"
-            ))),
-            false => Ok(()),
+        let check_permit = || {
+            if user.is_some_and(|user| has_limited_routes(&user.service.spec))
+                && !may_borrow_middleware(self.state, stack, name)
+            {
+                Err(Unusable(format!(
+                    "stack {stack} does not define the middleware {name}, and has no permit for that of an admin"
+                )))
+            } else {
+                Ok(())
+            }
         };
         let in_file = self.file.middlewares.get(name);
         if let Some(definition) = in_file.filter(|_| asks_for_file || user.is_none()) {

@@ -16,7 +16,8 @@ use wharf_routes::{
 
 /// Returns the notes for the services of a stack. `after` is the state that the plan predicts.
 pub(crate) fn write_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, String)> {
-    let (settings, mut notes) = (after.proxy_settings(), Vec::new());
+    let settings = after.proxy_settings();
+    let mut notes = Vec::new();
     let mut is_concerned = false;
     for (name, service) in &spec.services {
         let count_routers = |reads_traefik| {
@@ -97,7 +98,8 @@ fn describe_routes(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)>
     let first_with_routes =
         routes().find(|(route, _)| route.stack == stack).map(|(_, source)| &source.service);
     for owner in &routing.port_owners {
-        let (port, place) = (owner.port, if owner.nodes.is_some() { " on its nodes" } else { "" });
+        let port = owner.port;
+        let place = if owner.nodes.is_some() { " on its nodes" } else { "" };
         if *owner.service.stack == *stack {
             notes.push((
                 owner.service.clone(),

@@ -20,10 +20,11 @@ pub struct PortOwner {
     pub nodes: Option<BTreeSet<NodeId>>,
 }
 
-/// Returns whether a node runs a proxy while there are routes. An agent without root cannot open ports of its machine.
+/// Returns whether a node runs a proxy while there are routes. An agent without root cannot open ports of its
+/// machine.
 ///
-/// A proxy has the keys of all routes, and its counts scale services. So only trusted nodes run one, unless an admin selects the
-/// nodes by another label.
+/// A proxy has the keys of all routes, and its counts scale services. So only trusted nodes run one, unless
+/// an admin selects the nodes by another label.
 #[must_use]
 pub fn runs_proxy(state: &State, node: &Node) -> bool {
     let selector = &state.proxy_settings().node_label;
@@ -65,7 +66,8 @@ pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, bool>)
                 == Some(PortMode::Host)
         });
         let nodes: BTreeSet<NodeId> = tasks.filter_map(|task| task.node).collect();
-        // A proxy such as Traefik must not share the names of its routes with Wharf's on other nodes, unless an admin has chosen these.
+        // A proxy such as Traefik must not share the names of its routes with Wharf's on other nodes, unless
+        // an admin has chosen these.
         let is_declared = !service.is_run()
             && !service.removing
             && publishes_port(&service.spec.template.container, port).is_some();

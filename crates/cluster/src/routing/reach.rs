@@ -14,8 +14,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use wharf_routes::labels::Unusable;
 use wharf_routes::table::Reach;
 
-/// Returns whether a service has routes, but no network that all nodes can join. `declared` are the networks that its stack is about
-/// to create or change.
+/// Returns whether a service has routes, but no network that all nodes can join. `declared` are the networks
+/// that its stack is about to create or change.
 #[must_use]
 pub fn needs_ingress(state: &State, spec: &ServiceSpec, declared: &BTreeMap<String, NetworkSpec>) -> bool {
     let container = &spec.template.container;
@@ -39,7 +39,8 @@ pub fn needs_ingress(state: &State, spec: &ServiceSpec, declared: &BTreeMap<Stri
 }
 
 impl Routing {
-    /// Adds the way to the tasks of a service. Returns the id under which proxies know them. `preferred` names a network.
+    /// Adds the way to the tasks of a service. Returns the id under which proxies know them. `preferred`
+    /// names a network.
     pub(super) fn add_reach(
         &mut self,
         state: &State,
@@ -49,7 +50,8 @@ impl Routing {
         // The address belongs to the task whose network is shared.
         let owner = service.spec.template.container.shared_namespaces.network.as_ref();
         let owner = owner.and_then(|name| state.service_named(&ServiceName::new(&service.name.stack, name)));
-        // Standalone containers of all users share their names, so the name may belong to somebody else by now.
+        // Standalone containers of all users share their names, so the name may belong to somebody else by
+        // now.
         let stack = find_service_owner(&service.name, &service.spec);
         let service =
             owner.filter(|owner| find_service_owner(&owner.name, &owner.spec) == stack).unwrap_or(service);

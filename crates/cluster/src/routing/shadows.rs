@@ -8,7 +8,8 @@ use wharf_routes::table::{CONSOLE_STACK, Route};
 const MAX_STEPS: u32 = 10_000;
 
 impl Routing {
-    /// Returns for each route of the table the earlier route that gets its requests instead, if that is certain.
+    /// Returns for each route of the table the earlier route that gets its requests instead, if that is
+    /// certain.
     #[must_use]
     pub fn find_shadows(&self) -> Vec<Option<&Route>> {
         // Earlier routes by their hosts. Routes for any host have the empty name.

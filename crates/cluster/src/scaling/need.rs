@@ -1,7 +1,7 @@
 //! Calculates how many tasks the present load of a service needs.
 //!
-//! The calculation divides the load of the whole service by the target for one task. Unlike an average, this sum does not depend on
-//! the number of tasks, so tasks that are still starting cause no further ones.
+//! The calculation divides the load of the whole service by the target for one task. Unlike an average, this
+//! sum does not depend on the number of tasks, so tasks that are still starting cause no further ones.
 
 use super::{Loads, TaskLoad, wake_reasons::WakeReason};
 use crate::{
@@ -110,7 +110,9 @@ fn sum_tasks(
     loads: &Loads,
     now: Timestamp,
 ) -> (TaskLoad, bool) {
-    let (mut sum, mut is_complete, mut has_task) = (TaskLoad::default(), true, false);
+    let mut sum = TaskLoad::default();
+    let mut is_complete = true;
+    let mut has_task = false;
     // A slot has two tasks while one replaces the other. They share the work, but each has all the memory.
     let mut memory: BTreeMap<Slot, u64> = BTreeMap::new();
     let tasks = state.tasks_of(service.id);

@@ -14,7 +14,8 @@ pub(super) enum WakeReason {
     /// Another service needs it, as this text says.
     Service(String),
     Lease(Purpose),
-    /// Its task could not be replaced. A service that sleeps already then gets a pending task, which is a problem that users see.
+    /// Its task could not be replaced. A service that sleeps already then gets a pending task, which is a
+    /// problem that users see.
     NoNode,
     Request,
     /// Without this reason, a slow pull would never end, and nobody would see that the task fails.
@@ -52,7 +53,8 @@ pub(super) fn find_wake_reason(
         .or_else(|| is_starting.then_some(WakeReason::Start))
 }
 
-/// Tells users why a service is awake. The text stays the same between the requests of a cooldown, because each change is stored.
+/// Tells users why a service is awake. The text stays the same between the requests of a cooldown, because
+/// each change is stored.
 pub(super) fn describe_wakefulness(
     service: &Service,
     wake_reason: Option<&WakeReason>,

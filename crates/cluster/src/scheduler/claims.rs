@@ -1,8 +1,9 @@
-//! Reserves the capacity that a preemption frees for the preempting tasks. Preempted tasks need time to stop, and end one after the other. If another
-//! task took their capacity meanwhile, they would have stopped in vain.
+//! Reserves the capacity that a preemption frees for the preempting tasks. Preempted tasks need time to stop,
+//! and end one after the other. If another task took their capacity meanwhile, they would have stopped in
+//! vain.
 //!
-//! A claim adds a task to the load of a node in the view, beside the tasks that still have to leave. So no other task gets
-//! the capacity, neither now nor by a later claim.
+//! A claim adds a task to the load of a node in the view, beside the tasks that still have to leave. So no
+//! other task gets the capacity, neither now nor by a later claim.
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
@@ -28,7 +29,8 @@ pub(super) struct Claims {
 
 /// Returns the load that the node at `position` has once the tasks have ended that are leaving it.
 pub(super) fn predict_load(view: &ClusterView<'_>, position: usize) -> NodeLoad {
-    let (state, entry) = (view.state(), &view.entries()[position]);
+    let state = view.state();
+    let entry = &view.entries()[position];
     let mut load = NodeLoad::clone(&entry.load);
     for task in state.list_live_tasks(entry.node.id) {
         let is_leaving = task.desired > DesiredState::Running || view.claims.leaving.contains(&task.id);
@@ -39,7 +41,8 @@ pub(super) fn predict_load(view: &ClusterView<'_>, position: usize) -> NodeLoad 
     load
 }
 
-/// Returns the previous tasks of the slot of `task` that stop on the node at `position` if that makes enough capacity for it.
+/// Returns the previous tasks of the slot of `task` that stop on the node at `position` if that makes enough
+/// capacity for it.
 pub(super) fn list_replaced<'a>(
     group: &Group<'a>,
     view: &ClusterView<'_>,
@@ -53,9 +56,11 @@ pub(super) fn list_replaced<'a>(
     group.previous_tasks(task).map(|previous| &**previous).filter(is_replaced).collect()
 }
 
-/// Claims the node at `position` for a task of `group`, if it fits once the leaving tasks and those that it replaces have ended.
+/// Claims the node at `position` for a task of `group`, if it fits once the leaving tasks and those that it
+/// replaces have ended.
 pub(super) fn claim(group: &Group<'_>, view: &mut ClusterView<'_>, position: usize, task: &Task) {
-    let (mut load, candidate) = (predict_load(view, position), group.candidate(task.slot));
+    let mut load = predict_load(view, position);
+    let candidate = group.candidate(task.slot);
     for previous in list_replaced(group, view, position, task) {
         group.state.release_capacity(&mut load, previous);
     }
@@ -89,8 +94,8 @@ pub(super) fn hold_capacity(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
     preemptors.into_iter().for_each(|service| hold_capacity_for_restarts(view, service));
 }
 
-/// Keeps the capacity of a service's tasks that have failed and will be restarted. Otherwise the tasks that it has preempted would
-/// return after each failure, only to be preempted again.
+/// Keeps the capacity of a service's tasks that have failed and will be restarted. Otherwise the tasks that
+/// it has preempted would return after each failure, only to be preempted again.
 fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     let state = view.state();
     let Some(service) = state.service(id) else { return };
@@ -159,8 +164,8 @@ fn list_claimed<'g>(group: &'g Group<'_>, view: &ClusterView<'_>) -> Vec<(&'g Ta
         .collect()
 }
 
-/// Returns whether a group continues tasks that may not be preempted. It then comes before all priorities. Otherwise an
-/// important task that waits would take the capacity of a database during its update.
+/// Returns whether a group continues tasks that may not be preempted. It then comes before all priorities.
+/// Otherwise an important task that waits would take the capacity of a database during its update.
 pub(super) fn keeps_room(group: &Group<'_>) -> bool {
     let state = group.state;
     let can_return = |task: &Task| {

@@ -1,5 +1,5 @@
-//! Nodes and their loads while the scheduler places tasks. A load is borrowed from the state, and copied when a task is
-//! added to the node.
+//! Nodes and their loads while the scheduler places tasks. A load is borrowed from the state, and copied when
+//! a task is added to the node.
 
 use super::{claims::Claims, fragmentation::Demand};
 use crate::{
@@ -28,16 +28,16 @@ pub(super) struct ClusterView<'a> {
 pub(super) struct NodeEntry<'a> {
     pub(super) node: &'a Node,
     pub(super) load: Cow<'a, NodeLoad>,
-    /// Reservations of tasks that still wait for their dependencies and would be placed on this node now. They
-    /// count for the rank of the node, but take no resources from other tasks.
+    /// Reservations of tasks that still wait for their dependencies and would be placed on this node now.
+    /// They count for the rank of the node, but take no resources from other tasks.
     expected: Reservation,
     /// Reservations of tasks on the node that [`ClusterView::hide_changes`] hides from the node's rank.
     hidden: Reservation,
 }
 
 /// Tasks that started or completed while other tasks of their stack waited for their dependencies, with their
-/// templates. The nodes are ranked without these changes, so that the waiting tasks go where the preview of the stack
-/// showed.
+/// templates. The nodes are ranked without these changes, so that the waiting tasks go where the preview of
+/// the stack showed.
 #[derive(Default)]
 pub(super) struct ChangesWhileWaiting<'a> {
     /// Tasks that were created after the waiting ones and placed before them.
@@ -57,7 +57,9 @@ impl NodeEntry<'_> {
     pub(super) fn reserved(&self) -> Reservation {
         let sum =
             |load: u64, expected: u64, hidden: u64| load.saturating_add(expected).saturating_sub(hidden);
-        let (load, expected, hidden) = (self.load.reserved, self.expected, self.hidden);
+        let load = self.load.reserved;
+        let expected = self.expected;
+        let hidden = self.hidden;
         Reservation {
             nano_cpus: sum(load.nano_cpus, expected.nano_cpus, hidden.nano_cpus),
             memory: sum(load.memory, expected.memory, hidden.memory),
@@ -73,7 +75,8 @@ impl<'a> ClusterView<'a> {
             // Nodes and loads are sorted by id, so one pass over the loads is enough.
             while loads.next_if(|(id, _)| *id < node.id).is_some() {}
             let load = loads.next_if(|(id, _)| *id == node.id).map_or(empty_load, |(_, load)| load);
-            let (expected, hidden) = (Reservation::default(), Reservation::default());
+            let expected = Reservation::default();
+            let hidden = Reservation::default();
             NodeEntry { node, load: Cow::Borrowed(load), expected, hidden }
         });
         let locations = Locations::new(state);
@@ -131,14 +134,15 @@ impl<'a> ClusterView<'a> {
     /// Adds a task to the load of a node and returns the node.
     pub(super) fn place_task(&mut self, position: usize, task: TaskId, candidate: Candidate<'_>) -> NodeId {
         let entry = &mut self.entries[position];
-        // The allocation is what the task gets on the node: devices, and namespaces of other tasks. Later placements depend
-        // only on the devices.
+        // The allocation is what the task gets on the node: devices, and namespaces of other tasks. Later
+        // placements depend only on the devices.
         let needs_devices = !candidate.template.container.devices.requests.is_empty();
         let allocation = needs_devices
             .then(|| compute_allocation(candidate, entry.node, &entry.load, &self.locations).ok().flatten());
         entry.load.to_mut().add_task(task, candidate.service, candidate.template);
         entry.load.to_mut().assign_devices(task, allocation.flatten().as_ref());
-        // This returns the events of the placement. The state machine creates them again when it applies the placement.
+        // This returns the events of the placement. The state machine creates them again when it applies the
+        // placement.
         drop(self.locations.add_placement(candidate, entry.node.id));
         entry.node.id
     }
@@ -169,8 +173,8 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// Ranks nodes as if these changes had not happened, until [`ClusterView::show_changes`] is called. The resources
-    /// that tasks really use still count when a node is checked.
+    /// Ranks nodes as if these changes had not happened, until [`ClusterView::show_changes`] is called. The
+    /// resources that tasks really use still count when a node is checked.
     pub(super) fn hide_changes(&mut self, changes: &ChangesWhileWaiting<'_>) {
         for (task, template) in &changes.placed {
             if let Some(entry) = self.entry_of(task) {

@@ -1,5 +1,5 @@
-//! Chooses the node of a new run: a single container of `wharf run` or `docker run`, which keeps its node for its whole
-//! life.
+//! Chooses the node of a new run: a single container of `wharf run` or `docker run`, which keeps its node for
+//! its whole life.
 
 use super::{
     Decisions, claims,
@@ -14,9 +14,9 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Returns the best node for the container of a new run with this name and spec. Nodes that have containers with the
-/// label `near` (key and value) are preferred, those with the most of these containers first. This keeps the containers of
-/// a Compose project together.
+/// Returns the best node for the container of a new run with this name and spec. Nodes that have containers
+/// with the label `near` (key and value) are preferred, those with the most of these containers first. This
+/// keeps the containers of a Compose project together.
 ///
 /// # Errors
 /// When the container is rejected, or no node can run it.

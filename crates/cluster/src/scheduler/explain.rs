@@ -41,9 +41,10 @@ pub fn check_successor_placement(state: &State, previous: &Task) -> Result<(), A
     let candidate = Candidate { template, service: previous.service, slot: previous.slot };
     let mut reasons = Vec::new();
     for (position, entry) in view.entries().iter().enumerate() {
-        let checked = match previous.node == Some(entry.node.id) {
-            true => view.check_without(position, (previous, template), candidate),
-            false => view.check(position, candidate),
+        let checked = if previous.node == Some(entry.node.id) {
+            view.check_without(position, (previous, template), candidate)
+        } else {
+            view.check(position, candidate)
         };
         match checked {
             Ok(()) => return Ok(()),
@@ -90,8 +91,8 @@ pub struct NoEligibleNode {
     pub is_temporary: bool,
 }
 
-/// Returns why no node runs or may run a task of a global service. Returns `None` if a node does or has completed its
-/// task, or if the service is not global or is being removed.
+/// Returns why no node runs or may run a task of a global service. Returns `None` if a node does or has
+/// completed its task, or if the service is not global or is being removed.
 #[must_use]
 pub fn explain_no_eligible_node(state: &State, service: &Service) -> Option<NoEligibleNode> {
     let is_done = |task: &Task| task.status.state == TaskState::Complete;
@@ -115,12 +116,14 @@ pub fn explain_no_eligible_node(state: &State, service: &Service) -> Option<NoEl
         check_placement_rules(candidate, node).and_then(|()| state.check_socket_node(candidate, node)).err()
     });
     let permanent: Vec<Reason> = permanent.collect();
-    let (nodes, is_temporary) = (reasons.len(), permanent.len() < reasons.len() || reasons.is_empty());
+    let nodes = reasons.len();
+    let is_temporary = permanent.len() < reasons.len() || reasons.is_empty();
     let reason = format_reasons(if is_temporary { reasons } else { permanent }.into_iter(), nodes);
     Some(NoEligibleNode { reason, is_temporary })
 }
 
-/// Formats reasons as text: `3 of 6 nodes: not enough memory, 2: not ready`. `nodes` is the number of checked nodes.
+/// Formats reasons as text: `3 of 6 nodes: not enough memory, 2: not ready`. `nodes` is the number of checked
+/// nodes.
 fn format_reasons(reasons: impl Iterator<Item = Reason>, nodes: usize) -> Arc<str> {
     if nodes == 0 {
         return "the cluster has no nodes yet".into();
@@ -143,9 +146,10 @@ fn format_reasons(reasons: impl Iterator<Item = Reason>, nodes: usize) -> Arc<st
             directory.rejected.clone_from(&without_directory);
         }
         // Writing to a string cannot fail.
-        let _ = match text.is_empty() {
-            true => write!(text, "{count} of {nodes} node{}: {reason}", if nodes == 1 { "" } else { "s" }),
-            false => write!(text, ", {count}: {reason}"),
+        let _ = if text.is_empty() {
+            write!(text, "{count} of {nodes} node{}: {reason}", if nodes == 1 { "" } else { "s" })
+        } else {
+            write!(text, ", {count}: {reason}")
         };
     }
     text.into()

@@ -1,9 +1,9 @@
 //! Rates how much of a node's devices a placement makes useless for other tasks (fragmentation).
 //!
-//! A free part of a device is useless for a task if it is too small, or if its node lacks the CPUs or the memory. The
-//! tasks that run or wait in the cluster stand for those that will come. The best node for a task is the one where
-//! they lose least. This extends "fragmentation gradient descent" (Weng et al., USENIX ATC 2023) by memory, and by the
-//! number of tasks for which the CPUs and the memory suffice.
+//! A free part of a device is useless for a task if it is too small, or if its node lacks the CPUs or the
+//! memory. The tasks that run or wait in the cluster stand for those that will come. The best node for a task
+//! is the one where they lose least. This extends "fragmentation gradient descent" (Weng et al., USENIX
+//! ATC 2023) by memory, and by the number of tasks for which the CPUs and the memory suffice.
 
 use super::cluster_view::NodeEntry;
 use crate::{
@@ -14,7 +14,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 /// Number of the most frequent needs that count. It limits the time for each node.
 const MAX_NEEDS: usize = 64;
-/// Difference of two losses below which they may count as equal: a hundredth of a device in each of the two measures.
+/// Difference of two losses below which they may count as equal: a hundredth of a device in each of the two
+/// measures.
 const LOSS_STEP: u64 = 20;
 
 /// Most frequent needs of the tasks with devices.
@@ -82,17 +83,20 @@ impl Demand {
         match self.classes.iter().position(is_same) {
             Some(position) => self.classes[position].needs.push(need),
             None => {
-                let (constraints, request) = (constraints.clone(), request.clone());
+                let constraints = constraints.clone();
+                let request = request.clone();
                 self.classes.push(Class { constraints, request, needs: vec![need] });
             }
         }
         self.tasks += tasks;
     }
 
-    /// Rates a node that can run a task of `template`. Lower numbers are better, and the first one counts most: what
-    /// the expected tasks lose. The second one lets a task with devices prefer the node that has least of them left.
+    /// Rates a node that can run a task of `template`. Lower numbers are better, and the first one counts
+    /// most: what the expected tasks lose. The second one lets a task with devices prefer the node that has
+    /// least of them left.
     pub(super) fn rate_node(&self, entry: &NodeEntry<'_>, template: &TaskTemplate) -> [u64; 2] {
-        let (node, machine) = (entry.node, &entry.node.description);
+        let node = entry.node;
+        let machine = &entry.node.description;
         let requests = &template.container.devices.requests;
         let takes_nothing = requests.is_empty() && template.resources.reservations == Reservation::default();
         if self.tasks == 0 || machine.devices.is_empty() || takes_nothing {
@@ -135,11 +139,12 @@ impl Demand {
 }
 
 impl Need {
-    /// Returns how useful the `accepted` devices of a node are for tasks with this need, in thousandths of a device. It is
-    /// the sum of two measures: the free parts that the next such task could choose from, and how much of them the node's CPUs
-    /// and memory would let such tasks take.
+    /// Returns how useful the `accepted` devices of a node are for tasks with this need, in thousandths of a
+    /// device. It is the sum of two measures: the free parts that the next such task could choose from, and
+    /// how much of them the node's CPUs and memory would let such tasks take.
     fn measure_use(&self, room: &Room, accepted: &[usize]) -> u64 {
-        let (left, wanted) = (room.resources, self.reservation);
+        let left = room.resources;
+        let wanted = self.reservation;
         if left.nano_cpus < wanted.nano_cpus || left.memory < wanted.memory {
             return 0;
         }

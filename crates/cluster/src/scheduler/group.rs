@@ -21,10 +21,11 @@ use std::{
     time::Duration,
 };
 
-/// Number of failures of the same template on a node within [`FAILURE_WINDOW`] after which the node is avoided.
+/// Number of failures of the same template on a node within [`FAILURE_WINDOW`] after which the node is
+/// avoided.
 const MAX_FAILURES: usize = 5;
-/// Number of failures that one before the program's start counts as. Its cause is more often the node, and `wharf apply`
-/// gives up after three attempts, so the third one has to go to another node.
+/// Number of failures that one before the program's start counts as. Its cause is more often the node, and
+/// `wharf apply` gives up after three attempts, so the third one has to go to another node.
 const EARLY_FAILURE_WEIGHT: usize = 3;
 /// Time in which failures count.
 const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
@@ -92,8 +93,8 @@ impl<'a> Group<'a> {
         }
         let is_bound_by_slot = self.is_bound_by_slot(view);
         let mut queue: Option<NodeQueue<'_>> = None;
-        // Resources that a previous task has released are for its successor. If a slot that was empty before took them, the
-        // update would wait for ever.
+        // Resources that a previous task has released are for its successor. If a slot that was empty before
+        // took them, the update would wait for ever.
         let mut successors: Vec<&Task> = Vec::new();
         if self.has_replacements {
             successors.extend(
@@ -148,8 +149,8 @@ impl<'a> Group<'a> {
         GroupResult::Unplaced
     }
 
-    /// Returns the last node of a task's slot, if the task has a directory without a node. The previous task may write to its copy
-    /// until it ends, and its node reports that only afterwards.
+    /// Returns the last node of a task's slot, if the task has a directory without a node. The previous task
+    /// may write to its copy until it ends, and its node reports that only afterwards.
     fn find_node_of_copies(&self, task: &Task) -> Option<NodeId> {
         let mut volumes =
             self.template.container.directory_mounts().filter_map(|mount| self.state.volume(&mount.volume));
@@ -165,7 +166,8 @@ impl<'a> Group<'a> {
             || view.has_namespace_users(self.service.id)
     }
 
-    /// Returns the smallest number of suitable nodes that a task has. Tasks without a suitable node are ignored; if all tasks are, the result is 0.
+    /// Returns the smallest number of suitable nodes that a task has. Tasks without a suitable node are
+    /// ignored; if all tasks are, the result is 0.
     pub(super) fn count_suitable_nodes(&self, view: &ClusterView<'_>) -> usize {
         let count = |task: &Task| {
             let is_suitable = |position: &usize| view.check(*position, self.candidate(task.slot)).is_ok();
@@ -179,7 +181,8 @@ impl<'a> Group<'a> {
         tasks.map(count).filter(|nodes| *nodes > 0).min().unwrap_or(0)
     }
 
-    /// Takes the resources for the waiting tasks in `view`, without a decision. Returns false if a task finds no node.
+    /// Takes the resources for the waiting tasks in `view`, without a decision. Returns false if a task finds
+    /// no node.
     pub(super) fn reserve_nodes(&self, view: &mut ClusterView<'_>) -> bool {
         // Other tasks would be placed beside an owner of namespaces that has no node.
         if view.has_namespace_users(self.service.id) {
@@ -218,8 +221,9 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Returns the tasks of the stack that started or completed while this group waited for its dependencies. The
-    /// scheduler ranks the nodes without them, so that the group goes where the preview of the stack showed.
+    /// Returns the tasks of the stack that started or completed while this group waited for its dependencies.
+    /// The scheduler ranks the nodes without them, so that the group goes where the preview of the stack
+    /// showed.
     pub(super) fn find_changes_while_waiting(&self) -> ChangesWhileWaiting<'a> {
         let mut changes = ChangesWhileWaiting::default();
         let Some(last) = self.tasks().max_by_key(|task| task.id) else { return changes };
@@ -245,8 +249,9 @@ impl<'a> Group<'a> {
         changes
     }
 
-    /// Stops the previous task of a slot if its new task has no node and lacks only the resources of the previous one.
-    /// The other tasks preempt less important ones if they can. Returns the reason why tasks have no node yet.
+    /// Stops the previous task of a slot if its new task has no node and lacks only the resources of the
+    /// previous one. The other tasks preempt less important ones if they can. Returns the reason why tasks
+    /// have no node yet.
     fn stop_previous_tasks(
         &self,
         view: &mut ClusterView<'_>,
@@ -283,7 +288,8 @@ impl<'a> Group<'a> {
         let (Some(position), Some(template)) = (position, self.state.template_of(previous)) else {
             return false;
         };
-        let (previous_task, candidate) = ((previous, &**template), self.candidate(task.slot));
+        let previous_task = (previous, &**template);
+        let candidate = self.candidate(task.slot);
         if previous.is_wanted() && self.must_continue(view, position, previous)
             || view.check_without(position, previous_task, candidate).is_err()
         {
@@ -293,10 +299,12 @@ impl<'a> Group<'a> {
         true
     }
 
-    /// Returns whether `previous`, which is on the node at `position`, may not stop to make room for its successor.
+    /// Returns whether `previous`, which is on the node at `position`, may not stop to make room for its
+    /// successor.
     pub(super) fn must_continue(&self, view: &ClusterView<'_>, position: usize, previous: &Task) -> bool {
         let Some(template) = self.state.template_of(previous) else { return true };
-        // The previous task continues while the service's rollout is paused, and if its successor has to start first.
+        // The previous task continues while the service's rollout is paused, and if its successor has to
+        // start first.
         let starts_first = self.service.starts_successor_first(previous.template_version, self.version);
         self.service.is_paused()
             || starts_first
@@ -345,7 +353,8 @@ impl<'a> Group<'a> {
             .or_else(|| neighbours::find_wait(self))
     }
 
-    /// Returns the condition of `depends_on` that the tasks wait for. Only the first tasks of a template wait.
+    /// Returns the condition of `depends_on` that the tasks wait for. Only the first tasks of a template
+    /// wait.
     fn find_unmet_dependency(&self) -> Option<String> {
         if self.service.spec.depends_on.is_empty() {
             return None;
@@ -365,8 +374,8 @@ impl<'a> Group<'a> {
         self.tasks().next().map(|task| self.candidate(task.slot))
     }
 
-    /// Returns the tasks of the group, except those whose predecessor was lost with its node and is back now. An
-    /// orchestrator first chooses one of the two.
+    /// Returns the tasks of the group, except those whose predecessor was lost with its node and is back now.
+    /// An orchestrator first chooses one of the two.
     pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
         let unplaced = self.state.unplaced_tasks_of(self.service.id, self.version).map(|task| &**task);
         unplaced.filter(|task| !self.state.has_returned_predecessor(task))

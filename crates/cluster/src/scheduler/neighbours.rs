@@ -1,5 +1,6 @@
-//! Lets the scheduler follow the affinities of services. [`crate::feasibility`] checks the required ones. This module ranks
-//! nodes by the others, and lets services wait for each other so that the required ones can hold.
+//! Lets the scheduler follow the affinities of services. [`crate::feasibility`] checks the required ones.
+//! This module ranks nodes by the others, and lets services wait for each other so that the required ones can
+//! hold.
 
 use super::group::Group;
 use crate::{
@@ -14,8 +15,8 @@ use crate::{
 enum Wish {
     Present,
     Absent,
-    /// The other service wants to be near this one, and has no such neighbour on the node yet. A task then returns to the
-    /// node of those that follow it, but not all tasks go there.
+    /// The other service wants to be near this one, and has no such neighbour on the node yet. A task then
+    /// returns to the node of those that follow it, but not all tasks go there.
     PresentAlone,
 }
 
@@ -62,10 +63,11 @@ pub(super) fn find_wait(group: &Group<'_>) -> Option<String> {
     Some(format!("waiting for {} to get a node", other.name))
 }
 
-/// Returns whether a group may place only its first task now, because a service that must be far from it has no node either.
-/// Otherwise the first of the two would spread over all nodes.
+/// Returns whether a group may place only its first task now, because a service that must be far from it has
+/// no node either. Otherwise the first of the two would spread over all nodes.
 pub(super) fn must_take_turns(group: &Group<'_>) -> bool {
-    let (state, service) = (group.state, group.service);
+    let state = group.state;
+    let service = group.service;
     let rules = group.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Far));
     let own = rules.filter_map(|rule| state.find_neighbour(service, rule));
     let others = state.list_affinities_about(service).filter(|(_, rule)| rule.requires(Distance::Far));

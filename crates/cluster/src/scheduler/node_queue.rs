@@ -1,4 +1,5 @@
-//! Priority queue of the nodes that can run the tasks of one group: those of the same service and template version.
+//! Priority queue of the nodes that can run the tasks of one group: those of the same service and template
+//! version.
 //!
 //! The queue is a tree with one level for each placement preference, and one branch for each value of the
 //! preference. Tasks are first spread over these values. Each leaf is a heap of nodes by rank. A node is
@@ -22,8 +23,8 @@ use std::{
 
 /// Nodes that can run tasks of one group, the best first.
 pub(super) struct NodeQueue<'a> {
-    /// Any task of the group: the same nodes can run all of them. If the possible nodes depend on the slot, for example
-    /// because each slot has its own volume, each task has its own queue.
+    /// Any task of the group: the same nodes can run all of them. If the possible nodes depend on the slot,
+    /// for example because each slot has its own volume, each task has its own queue.
     task: Candidate<'a>,
     /// Nodes on which previous tasks failed repeatedly. In each leaf they come after the other nodes.
     avoided: &'a BTreeSet<NodeId>,
@@ -61,13 +62,15 @@ impl<'a> NodeQueue<'a> {
         queue
     }
 
-    /// Places the task `id` of the group on the best node and returns this node; `None` if no node can run the task.
+    /// Places the task `id` of the group on the best node and returns this node; `None` if no node can run
+    /// the task.
     pub(super) fn place_task(&mut self, view: &mut ClusterView<'_>, id: TaskId) -> Option<NodeId> {
         let mut position = self.root.pop()?;
         // An earlier task may have put a volume on its node, which excludes all others, or may have used the
         // last subnet of a network. Nodes that cannot run the task any more leave the queue.
         while self.uses_volumes_or_networks && view.check(position, self.task).is_err() {
-            let (no_rank, placed_tasks) = (None, 0);
+            let no_rank = None;
+            let placed_tasks = 0;
             self.root.reinsert(position, no_rank, placed_tasks);
             position = self.root.pop()?;
         }
@@ -95,7 +98,8 @@ impl<'a> NodeQueue<'a> {
         rank
     }
 
-    /// Builds the branch of the nodes at `positions`, which has a level for each of the remaining `preferences`.
+    /// Builds the branch of the nodes at `positions`, which has a level for each of the remaining
+    /// `preferences`.
     fn build_branch(
         &self,
         view: &ClusterView<'_>,

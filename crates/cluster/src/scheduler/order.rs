@@ -1,8 +1,9 @@
 //! Chooses the order in which groups of tasks are placed.
 //!
-//! Groups with a higher priority always come first. Apart from that, the order matters only if nodes are scarce. So groups are first placed in the given order, which needs no further
-//! work. If a group then lacks a node that it could have had, the same groups are placed again, those with the fewest
-//! suitable nodes first.
+//! Groups with a higher priority always come first. Apart from that, the order matters only if nodes are
+//! scarce. So groups are first placed in the given order, which needs no further work. If a group then lacks
+//! a node that it could have had, the same groups are placed again, those with the fewest suitable nodes
+//! first.
 
 use super::{
     Decisions,
@@ -40,14 +41,15 @@ pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> 
         .iter()
         .map(|(group, result)| (*group, *result, group.count_suitable_nodes(view)))
         .collect();
-    // A successor without a node may need resources that its previous task is releasing, so it stays in front.
+    // A successor without a node may need resources that its previous task is releasing, so it stays in
+    // front.
     counted.sort_by_key(|(group, result, nodes)| {
         (Reverse(group.precedence), !(group.has_replacements && *result == GroupResult::Unplaced), *nodes)
     });
     let mut best =
         Attempt::run(view, counted.iter().map(|(group, ..)| *group), WaitingTasks::Reserve).decisions;
-    // A task that waits may never start, and a successor stands for a task that has run. So neither a reservation nor a
-    // new task may cost another task its node.
+    // A task that waits may never start, and a successor stands for a task that has run. So neither a
+    // reservation nor a new task may cost another task its node.
     let placed: BTreeSet<TaskId> = best.placed.iter().map(|(task, _)| *task).collect();
     if !first.decisions.placed.iter().all(|(task, _)| placed.contains(task)) {
         counted.sort_by_key(|(group, _, nodes)| (Reverse(group.precedence), !group.has_replacements, *nodes));
@@ -63,10 +65,12 @@ impl<'a, 'g> Attempt<'a, 'g> {
         groups: impl Iterator<Item = &'g Group<'a>>,
         waiting: WaitingTasks,
     ) -> Self {
-        let (mut view, mut decisions, mut results) = (view.clone(), Decisions::default(), Vec::new());
+        let mut view = view.clone();
+        let mut decisions = Decisions::default();
+        let mut results = Vec::new();
         for group in groups {
-            // Tasks that waited for other services (`depends_on`) go to the nodes that the preview of their stack showed.
-            // So the nodes are ranked without the tasks that started or completed meanwhile.
+            // Tasks that waited for other services (`depends_on`) go to the nodes that the preview of their
+            // stack showed. So the nodes are ranked without the tasks that started or completed meanwhile.
             let changes = group.find_changes_while_waiting();
             view.hide_changes(&changes);
             let result = group.place_tasks(&mut view, &mut decisions);
@@ -90,7 +94,8 @@ impl<'a, 'g> Attempt<'a, 'g> {
         Attempt { decisions, view, results }
     }
 
-    /// Returns whether a group lacks a node now, or will after its wait, although it had a suitable one in `before`.
+    /// Returns whether a group lacks a node now, or will after its wait, although it had a suitable one in
+    /// `before`.
     fn has_starved_group(&mut self, before: &ClusterView<'_>) -> bool {
         self.results.iter().any(|(group, result)| {
             let lacks_node = match result {

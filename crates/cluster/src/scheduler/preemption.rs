@@ -1,8 +1,8 @@
 //! Makes room for tasks that no node can take now, by preempting tasks with a lower priority.
 //!
-//! On each node, all tasks that may be preempted are left out first. If the task then fits, they are put back one by one, the
-//! most valuable first, unless their room is needed. Tasks that are stopping anyway count as gone. So a later call finds the
-//! same room again, and preempts nothing more.
+//! On each node, all tasks that may be preempted are left out first. If the task then fits, they are put back
+//! one by one, the most valuable first, unless their room is needed. Tasks that are stopping anyway count as
+//! gone. So a later call finds the same room again, and preempts nothing more.
 
 use super::{
     Decisions, MAX_PLACEMENTS, claims, cluster_view::ClusterView, group::Group, neighbours::Neighbours,
@@ -28,8 +28,9 @@ const MAX_COMPARED_NODES: usize = 100;
 struct NodePlan<'a> {
     position: usize,
     victims: Vec<&'a Task>,
-    /// The lowest is the best: the highest priority of a victim; the numbers of victims with data, of started victims, of all
-    /// victims, of missed affinities and of the service's own tasks on the node; the position.
+    /// The lowest is the best: the highest priority of a victim; the numbers of victims with data, of started
+    /// victims, of all victims, of missed affinities and of the service's own tasks on the node; the
+    /// position.
     cost: (Option<i32>, [usize; 6]),
 }
 
@@ -103,8 +104,8 @@ pub(super) fn preempt_for_group(
     });
 }
 
-/// Returns the nodes that have stopping or less important tasks. Nodes with stopping tasks come first, then nodes with the
-/// lowest priorities.
+/// Returns the nodes that have stopping or less important tasks. Nodes with stopping tasks come first, then
+/// nodes with the lowest priorities.
 fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<usize> {
     let priority = group.state.find_priority(group.service);
     let mut nodes: Vec<(i32, usize)> = Vec::new();
@@ -120,7 +121,8 @@ fn list_promising_nodes(group: &Group<'_>, view: &ClusterView<'_>) -> VecDeque<u
     nodes.into_iter().map(|(_, position)| position).collect()
 }
 
-/// Returns the tasks that have to stop on the node at `position` for `task`; `None` if it would not fit even then.
+/// Returns the tasks that have to stop on the node at `position` for `task`; `None` if it would not fit even
+/// then.
 fn plan_on_node<'a>(
     group: &Group<'a>,
     preemptor: &Preemptor<'a>,
@@ -128,7 +130,9 @@ fn plan_on_node<'a>(
     position: usize,
     task: &Task,
 ) -> Option<NodePlan<'a>> {
-    let (state, entry, candidate) = (group.state, &view.entries()[position], group.candidate(task.slot));
+    let state = group.state;
+    let entry = &view.entries()[position];
+    let candidate = group.candidate(task.slot);
     let fits = |load: &NodeLoad| check_feasibility(candidate, entry.node, load, view.locations()).is_ok();
     // This rejects most nodes without reading their tasks.
     if !fits(&NodeLoad::default()) {
@@ -190,7 +194,8 @@ impl VictimCost {
     }
 }
 
-/// Removes the tasks from `victims` whose capacity is not needed. `load` is that of their node without all of them.
+/// Removes the tasks from `victims` whose capacity is not needed. `load` is that of their node without all of
+/// them.
 fn spare_victims(
     state: &State,
     victims: &mut Vec<&Task>,
@@ -222,7 +227,8 @@ fn commit_plan(
     task: &Task,
     decisions: &mut Decisions,
 ) {
-    let (position, node) = (plan.position, view.entries()[plan.position].node.id);
+    let position = plan.position;
+    let node = view.entries()[plan.position].node.id;
     let replaced = claims::list_replaced(group, view, position, task);
     view.claims.leaving.extend(plan.victims.iter().chain(&replaced).map(|leaving| leaving.id));
     claims::claim(group, view, position, task);
@@ -237,7 +243,8 @@ fn commit_plan(
     }
 }
 
-/// Spares the victims that are no longer needed, because the victims of a later task make enough room for all.
+/// Spares the victims that are no longer needed, because the victims of a later task make enough room for
+/// all.
 fn spare_earlier_victims(view: &mut ClusterView<'_>, position: usize, preemption: &mut Preemption) {
     let state = view.state();
     let find_task = |id: TaskId| state.task(id).map(|task| &**task);

@@ -23,7 +23,8 @@ pub(super) fn rank(
     let tasks = entry.load.count_all_wanted_tasks() as u64;
     let service_tasks = u64::from(entry.load.count_wanted_tasks(service));
     let reserved = find_reserved_part(entry);
-    let (avoided, position) = (u64::from(is_avoided), position as u64);
+    let avoided = u64::from(is_avoided);
+    let position = position as u64;
     let [device_loss, devices_left] = device_fit;
     match strategy {
         Strategy::Spread => [avoided, service_tasks, device_loss, devices_left, tasks, reserved, position],

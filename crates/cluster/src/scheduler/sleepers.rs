@@ -1,4 +1,5 @@
-//! Keeps the capacity of sleeping services that only one node can run, so that they can always wake. [`crate::sleep`] finds it.
+//! Keeps the capacity of sleeping services that only one node can run, so that they can always wake.
+//! [`crate::sleep`] finds it.
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
@@ -39,8 +40,8 @@ pub(super) fn release_capacity(
     released
 }
 
-/// Places tasks that have found no other node in the capacity of services that they could preempt if those were awake. Returns this
-/// capacity, which the caller keeps again after its search for victims.
+/// Places tasks that have found no other node in the capacity of services that they could preempt if those
+/// were awake. Returns this capacity, which the caller keeps again after its search for victims.
 pub(super) fn take_capacity_by_priority(
     group: &Group<'_>,
     view: &mut ClusterView<'_>,

@@ -1,4 +1,5 @@
-//! Finds the nodes on which a service that can sleep would wake. If only one node can run it, it keeps its capacity there.
+//! Finds the nodes on which a service that can sleep would wake. If only one node can run it, it keeps its
+//! capacity there.
 
 use crate::{
     feasibility::{
@@ -23,7 +24,8 @@ pub(crate) struct ReservedCapacity {
 }
 
 impl ReservedCapacity {
-    /// Returns the id of the future task in a load. No task has it, because one counter numbers services and tasks.
+    /// Returns the id of the future task in a load. No task has it, because one counter numbers services and
+    /// tasks.
     fn task(&self) -> TaskId {
         TaskId(self.service.id.0)
     }
@@ -44,7 +46,8 @@ fn create_candidate(service: &Service) -> Candidate<'_> {
     Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) }
 }
 
-/// Returns the capacity that services keep. Capacity that other tasks have taken already is not kept, because their successors need it.
+/// Returns the capacity that services keep. Capacity that other tasks have taken already is not kept, because
+/// their successors need it.
 pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
     let needs_room = |service: &Service| {
         let template = &service.spec.template;
@@ -52,7 +55,8 @@ pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
             || !template.container.devices.requests.is_empty()
     };
     let sleepers = state.services().filter(|service| service.spec.can_sleep() && !service.removing);
-    let (locations, mut reservations) = (Locations::new(state), Vec::new());
+    let locations = Locations::new(state);
+    let mut reservations = Vec::new();
     let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();
     for service in sleepers.filter(|service| needs_room(service) && !state.has_placed_task(service)) {
         let Some(node) = find_only_node(&locations, service) else { continue };
@@ -72,9 +76,12 @@ pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
     reservations
 }
 
-/// Returns the only node that can run a service. Nodes that are down or drained count, because they usually return.
+/// Returns the only node that can run a service. Nodes that are down or drained count, because they usually
+/// return.
 fn find_only_node<'a>(locations: &Locations<'a>, service: &Service) -> Option<&'a Node> {
-    let (state, candidate, empty) = (locations.state, create_candidate(service), NodeLoad::default());
+    let state = locations.state;
+    let candidate = create_candidate(service);
+    let empty = NodeLoad::default();
     let rules = candidate.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
     let mut neighbours = rules.filter_map(|rule| state.find_neighbour(service, rule));
     let of_neighbour = || neighbours.find_map(|other| find_data_node(state, other));

@@ -1,5 +1,5 @@
-//! Decides whether a stack runs, whichever commit has brought its services. No commit counts as deployed, unchanged or rolled
-//! back otherwise.
+//! Decides whether a stack runs, whichever commit has brought its services. No commit counts as deployed,
+//! unchanged or rolled back otherwise.
 
 use super::verdict::{Status, find_progress};
 use crate::{
@@ -22,7 +22,8 @@ pub fn plan_skip(state: &State, stack: &str, prepared: Preparation, now: Timesta
     if runs { DeploymentStep::Skip { prepared } } else { DeploymentStep::Recheck { prepared } }
 }
 
-/// Returns the services of a stack with their availability. A rollback that has stopped counts from the time `since`.
+/// Returns the services of a stack with their availability. A rollback that has stopped counts from the time
+/// `since`.
 pub(super) fn list_statuses<'a>(
     state: &'a State,
     stack: &str,

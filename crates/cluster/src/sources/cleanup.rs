@@ -1,4 +1,5 @@
-//! Decides when the volumes and images of a former preview are deleted. The setting of its source has declared them temporary.
+//! Decides when the volumes and images of a former preview are deleted. The setting of its source has
+//! declared them temporary.
 
 use crate::{
     access::Action,
@@ -13,8 +14,8 @@ use std::sync::Arc;
 /// Time in milliseconds for which a new source keeps the data of a former preview.
 pub const DEFAULT_KEEP_TIME: u64 = 7 * 24 * 3_600_000;
 
-/// Returns the changes that are due for the former previews of a source. Data stays while its author could not delete it, or a
-/// service uses it.
+/// Returns the changes that are due for the former previews of a source. Data stays while its author could
+/// not delete it, or a service uses it.
 #[must_use]
 pub fn plan_cleanups(state: &State, source: &Source, now: Timestamp) -> Vec<SourceChange> {
     let is_due = |stack: &&Arc<str>| match find_cleanup(state, source, stack, now) {

@@ -1,7 +1,9 @@
-//! Previews: stacks of branches. They run the same files as the main stack, but must get none of its requests, names, capacity or data.
+//! Previews: stacks of branches. They run the same files as the main stack, but must get none of its
+//! requests, names, capacity or data.
 //!
-//! A preview has no role in another stack, so the ordinary checks refuse what reaches beyond it. This file changes the files of the
-//! main stack so that they pass, and refuses what these checks would allow and the main stack could lose.
+//! A preview has no role in another stack, so the ordinary checks refuse what reaches beyond it. This file
+//! changes the files of the main stack so that they pass, and refuses what these checks would allow and the
+//! main stack could lose.
 
 use crate::{
     access::{Subject, is_permitted},
@@ -18,15 +20,16 @@ use wharf_routes::labels::{Labels, ROUTE_LABEL, Router, is_traefik_label};
 
 /// Longest name of a preview, in bytes, unless its source has a long name.
 const USUAL_STACK_NAME: usize = 40;
-/// Longest name of any preview. The names of its secrets and configs add an underscore and a hash, and have at most 63 bytes.
+/// Longest name of any preview. The names of its secrets and configs add an underscore and a hash, and have
+/// at most 63 bytes.
 const MAX_STACK_NAME: usize = 54;
 /// Bytes for the name of a branch that also a source with a long name gives.
 const MIN_LABEL_LENGTH: usize = 12;
 /// Longest name of a source that leaves some bytes for the name of a branch.
 pub(super) const MAX_NAME_WITH_PREVIEWS: usize = 40;
 
-/// Returns the name of a branch's stack, and the name that it gets if a similar branch has the first. The names lead to the volumes of
-/// earlier previews, so they must stay the same in later versions.
+/// Returns the name of a branch's stack, and the name that it gets if a similar branch has the first. The
+/// names lead to the volumes of earlier previews, so they must stay the same in later versions.
 pub(super) fn name_preview(source: &str, branch: &str) -> [String; 2] {
     let words = branch.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let label = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
@@ -36,13 +39,15 @@ pub(super) fn name_preview(source: &str, branch: &str) -> [String; 2] {
     // FNV-1a keeps similar branches apart.
     let hash =
         branch.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    let (hash, kept) = (format!("{hash:08x}"), length.saturating_sub(8));
+    let hash = format!("{hash:08x}");
+    let kept = length.saturating_sub(8);
     let unique = format!("{prefix}{label:.kept$}{hash:.length$}");
     let fits = !label.is_empty() && label.len() <= length;
     [if fits { format!("{prefix}{label}") } else { unique.clone() }, unique]
 }
 
-/// Gives the stack of a branch host names and ports of its own, the lowest priority, and no backups or standbys.
+/// Gives the stack of a branch host names and ports of its own, the lowest priority, and no backups or
+/// standbys.
 ///
 /// # Errors
 /// If it would share data or requests with other stacks by accident, or take a name that they may need.
@@ -93,7 +98,8 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
             }
         }
         for port in &mut template.container.ports {
-            (port.published, port.published_range) = (None, None);
+            port.published = None;
+            port.published_range = None;
         }
         template.placement.priority = -MAX_PRIORITY;
         // No priority preempts a task that would not start again.
@@ -105,10 +111,11 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
     Ok(())
 }
 
-/// Gives a preview networks of its own in place of those with a fixed name, and takes away fixed subnets and addresses. It only joins
-/// an external network for which it has a permit. Returns notes for its deployment.
+/// Gives a preview networks of its own in place of those with a fixed name, and takes away fixed subnets and
+/// addresses. It only joins an external network for which it has a permit. Returns notes for its deployment.
 pub fn separate_networks(state: &State, spec: &mut StackSpec) -> Vec<String> {
-    let (stack, mut notes) = (spec.name.as_str(), Vec::new());
+    let stack = spec.name.as_str();
+    let mut notes = Vec::new();
     for (name, mut network) in std::mem::take(&mut spec.networks) {
         let privilege = Subject::Network(&name).to_privilege();
         let keeps_name = name.contains(stack) || network.external && is_permitted(state, stack, &privilege);

@@ -63,11 +63,13 @@ impl Listing {
     }
 }
 
-/// Returns the arguments of `git` that list the references which a source needs. Only `--heads` and `--tags` keep the server from
-/// sending those of all pull requests, because `git` applies patterns itself. But these options also hide `HEAD`.
+/// Returns the arguments of `git` that list the references which a source needs. Only `--heads` and `--tags`
+/// keep the server from sending those of all pull requests, because `git` applies patterns itself. But these
+/// options also hide `HEAD`.
 #[must_use]
 pub fn list_poll_arguments(spec: &SourceSpec) -> Vec<String> {
-    let (needs_tags, needs_previews) = (!spec.tags.is_empty(), !spec.previews.is_empty());
+    let needs_tags = !spec.tags.is_empty();
+    let needs_previews = !spec.previews.is_empty();
     let arguments = match (needs_tags, needs_previews) {
         (true, true) => "--heads --tags origin".to_owned(),
         (true, false) => "--tags origin".to_owned(),
@@ -109,7 +111,8 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
             && main.reference.strip_prefix(BRANCHES) != Some(*branch)
     };
     let branches = name_stacks(source, listing.list_names(BRANCHES).filter(is_preview).collect());
-    let (mut stacks, mut skipped_branches) = (BTreeMap::from([(source.name.to_string(), main)]), Vec::new());
+    let mut stacks = BTreeMap::from([(source.name.to_string(), main)]);
+    let mut skipped_branches = Vec::new();
     for (stack, branch) in branches {
         if stacks.contains_key(&stack) || !state.is_free_for_preview(source, &stack) {
             skipped_branches.push(format!("{branch}: the name {stack} is taken"));
@@ -136,8 +139,8 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
     Ok(PollResult::Found { stacks, skipped_branches })
 }
 
-/// Returns the branches with the names of their stacks, in the order in which they get a place. A new branch takes neither the place nor
-/// the name of an existing preview.
+/// Returns the branches with the names of their stacks, in the order in which they get a place. A new branch
+/// takes neither the place nor the name of an existing preview.
 fn name_stacks<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a str)> {
     let previews = source.stacks.iter().filter(|(name, _)| **name != source.name);
     let known: BTreeMap<&str, &str> = previews
@@ -162,7 +165,8 @@ fn name_stacks<'a>(source: &Source, branches: Vec<&'a str>) -> Vec<(String, &'a 
 }
 
 fn find_main_commit(source: &Source, listing: &Listing) -> Result<Revision, String> {
-    let (name, spec) = (&source.name, &source.spec);
+    let name = &source.name;
+    let spec = &source.spec;
     if !spec.tags.is_empty() {
         let range = spec.tags.parse::<VersionRange>().map_err(|error| error.to_string())?;
         let tag = range.find_highest(listing.list_names(TAGS));

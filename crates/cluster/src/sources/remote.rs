@@ -1,5 +1,5 @@
-//! Addresses of Git repositories. `git` gets an address that is put together from the checked parts, so it cannot read another
-//! server into it than the one that was checked.
+//! Addresses of Git repositories. `git` gets an address that is put together from the checked parts, so it
+//! cannot read another server into it than the one that was checked.
 
 use crate::error::InvalidValue;
 use std::{fmt, net::Ipv6Addr};
@@ -62,7 +62,8 @@ fn parse_server(text: &str, default_port: u16) -> Option<(String, u16)> {
     Some((host.to_ascii_lowercase(), port))
 }
 
-/// Removes the user from `https://USER@HOST/PATH`. It is the name of whoever has added the submodule; a source has its own login.
+/// Removes the user from `https://USER@HOST/PATH`. It is the name of whoever has added the submodule; a
+/// source has its own login.
 fn remove_http_user(address: &str) -> String {
     let remove = || {
         let (scheme, rest) =
@@ -74,8 +75,8 @@ fn remove_http_user(address: &str) -> String {
 }
 
 impl Remote {
-    /// Parses `https://HOST/PATH`, `http://HOST/PATH`, `ssh://USER@HOST/PATH` or `USER@HOST:PATH`. Errors do not repeat the text,
-    /// which may contain a password.
+    /// Parses `https://HOST/PATH`, `http://HOST/PATH`, `ssh://USER@HOST/PATH` or `USER@HOST:PATH`. Errors do
+    /// not repeat the text, which may contain a password.
     ///
     /// # Errors
     /// If the text is anything else, such as a directory.
@@ -119,7 +120,8 @@ impl Remote {
         Ok(Remote { scheme, user: user.to_owned(), host, port, path: path.to_owned() })
     }
 
-    /// Returns the address of a submodule. As in Git, one that begins with `./` or `../` is relative to this one.
+    /// Returns the address of a submodule. As in Git, one that begins with `./` or `../` is relative to this
+    /// one.
     ///
     /// # Errors
     /// If the result is not a valid address.
@@ -143,7 +145,8 @@ impl Remote {
         Remote::parse(&Remote { path: format!("{root}{}", parts.join("/")), ..self.clone() }.to_string())
     }
 
-    /// Returns the address of an SSH repository at this HTTP server, if both have the same host. Forges use the same path for both.
+    /// Returns the address of an SSH repository at this HTTP server, if both have the same host. Forges use
+    /// the same path for both.
     #[must_use]
     pub fn convert_ssh_address(&self, other: &Remote) -> Option<Remote> {
         let path = format!("/{}", other.path.trim_start_matches('/'));
@@ -151,7 +154,8 @@ impl Remote {
             .then(|| Remote { path, ..self.clone() })
     }
 
-    /// Returns whether both addresses have the same protocol, host and port, so that credentials for one may go to the other.
+    /// Returns whether both addresses have the same protocol, host and port, so that credentials for one may
+    /// go to the other.
     #[must_use]
     pub fn has_same_server(&self, other: &Remote) -> bool {
         (self.scheme, &self.host, self.port) == (other.scheme, &other.host, other.port)

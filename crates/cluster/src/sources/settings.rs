@@ -20,7 +20,8 @@ const MAX_PREVIEWS: u32 = 100;
 /// Shortest and longest interval or timeout, in milliseconds.
 const TIMES: std::ops::RangeInclusive<u64> = 1000..=24 * 3600 * 1000;
 
-/// Returns whether a text can be the name of a reference. `git` would read other texts as options or patterns.
+/// Returns whether a text can be the name of a reference. `git` would read other texts as options or
+/// patterns.
 pub(super) fn is_reference(text: &str) -> bool {
     text.len() <= MAX_REFERENCE_LENGTH
         && !text.starts_with('-')
@@ -33,9 +34,8 @@ pub(super) fn is_reference(text: &str) -> bool {
 /// # Errors
 /// For the first invalid setting, with its name.
 pub fn check_source(name: &str, spec: &SourceSpec) -> Result<(), InvalidValue> {
-    let require = |is_valid: bool, field: &str, reason: &str| match is_valid {
-        true => Ok(()),
-        false => Err(InvalidValue(format!("{field}: {reason}"))),
+    let require = |is_valid: bool, field: &str, reason: &str| {
+        if is_valid { Ok(()) } else { Err(InvalidValue(format!("{field}: {reason}"))) }
     };
     let is_letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     require(

@@ -22,15 +22,16 @@ const MAX_SLOT_FAILURES: usize = 3;
 /// State of a service during a trial.
 pub(super) enum Status {
     Works,
-    /// It may still work. `progress` is the last time at which something has happened that gives it more time.
+    /// It may still work. `progress` is the last time at which something has happened that gives it more
+    /// time.
     Pending {
         progress: Timestamp,
     },
     Failed(String),
 }
 
-/// Returns the change that ends the trial of a stack, once its result is known. Time counts from `leading_since` at the
-/// earliest, because tasks make no progress without a leader.
+/// Returns the change that ends the trial of a stack, once its result is known. Time counts from
+/// `leading_since` at the earliest, because tasks make no progress without a leader.
 #[must_use]
 pub fn judge_trial(
     state: &State,
@@ -40,7 +41,8 @@ pub fn judge_trial(
     leading_since: Timestamp,
 ) -> Option<SourceChange> {
     let stack = source.stacks.get(name)?;
-    let (trial, deployment) = (stack.trial.as_ref()?, stack.find_in_state(DeploymentState::Deploying)?);
+    let trial = stack.trial.as_ref()?;
+    let deployment = stack.find_in_state(DeploymentState::Deploying)?;
     let advance = |step: DeploymentStep| SourceChange::Advance {
         stack: name.to_owned(),
         number: deployment.number,
@@ -79,7 +81,8 @@ struct TimeLimit {
 
 /// Returns the status of several services together.
 fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: TimeLimit) -> Status {
-    let (mut pending, mut last_progress) = (None, limit.start);
+    let mut pending = None;
+    let mut last_progress = limit.start;
     for (service, status) in statuses {
         match status {
             Status::Works => {}
@@ -99,7 +102,8 @@ fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: T
         }
         Some(service) => {
             let reason = service.unplaced.get(&service.template_version).map(|reason| format!(": {reason}"));
-            let (short, seconds) = (&service.name.service, limit.timeout.as_secs());
+            let short = &service.name.service;
+            let seconds = limit.timeout.as_secs();
             Status::Failed(format!(
                 "service {short} has made no progress for {seconds}s{}",
                 reason.unwrap_or_default()
@@ -108,7 +112,8 @@ fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: T
     }
 }
 
-/// Judges the services that the commits of a trial have changed. Also returns whether somebody has changed the stack since.
+/// Judges the services that the commits of a trial have changed. Also returns whether somebody has changed
+/// the stack since.
 fn judge_changes<'a>(
     state: &'a State,
     name: &str,
@@ -116,7 +121,8 @@ fn judge_changes<'a>(
     trial: &Trial,
     now: Timestamp,
 ) -> (Vec<(&'a Service, Status)>, bool) {
-    let (mut statuses, mut is_changed_by_hand) = (Vec::new(), state.stack(name).is_none());
+    let mut statuses = Vec::new();
+    let mut is_changed_by_hand = state.stack(name).is_none();
     for (short, applied) in stack.services.iter().flatten() {
         let earlier = trial.fallback.as_ref().and_then(|fallback| fallback.services.get(short));
         let Some(service) = state.service_named(&ServiceName::new(name, short)).map(|service| &**service)
@@ -144,7 +150,8 @@ fn judge_changes<'a>(
     (statuses, is_changed_by_hand)
 }
 
-/// Returns the step for a commit that does not work. The stack returns only if the source's author could do that by hand.
+/// Returns the step for a commit that does not work. The stack returns only if the source's author could do
+/// that by hand.
 fn plan_failure(
     state: &State,
     source: &Source,
@@ -213,7 +220,9 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
     };
     let promoted = rollout.filter(|_| is_updating && spec.canary.is_some()).map(|rollout| rollout.since);
     let preempted_slots = state.count_preempted_slots(service);
-    let (mut working_slots, mut has_open_slots, mut progress) = (0, false, promoted.unwrap_or(since));
+    let mut working_slots = 0;
+    let mut has_open_slots = false;
+    let mut progress = promoted.unwrap_or(since);
     for (_, tasks) in state.slots_of(service.id) {
         for task in &tasks {
             progress = progress.max(find_progress(state, spec, task, now));

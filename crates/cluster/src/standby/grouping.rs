@@ -15,10 +15,11 @@ struct Group<'a> {
     units: BTreeSet<&'a str>,
 }
 
-/// Returns the changes that give each volume its unit. Units are never split: a larger one does no harm. `may_change` tells
-/// whether the writer of a volume's unit is ready for a change.
+/// Returns the changes that give each volume its unit. Units are never split: a larger one does no harm.
+/// `may_change` tells whether the writer of a volume's unit is ready for a change.
 pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Vec<StandbyChange> {
-    let (mut changes, mut groups) = (Vec::new(), Vec::<Group<'_>>::new());
+    let mut changes = Vec::new();
+    let mut groups = Vec::<Group<'_>>::new();
     for volume in state.volumes() {
         let Some(node) = state.find_standby_writer(volume) else {
             if volume.standby.is_some() && may_change(volume) {

@@ -46,7 +46,8 @@ pub fn judge_leftover(state: &State, node: NodeId, epoch: u64, names: &[String])
     Some(verdict)
 }
 
-/// Returns the treatment of a copy whose volume may be on a node that has not reported since a recovery, if there is such a node.
+/// Returns the treatment of a copy whose volume may be on a node that has not reported since a recovery, if
+/// there is such a node.
 fn judge_by_missing_reports(state: &State) -> Option<Leftover> {
     let unreported = state.nodes().filter(|node| node.volumes.awaits_report);
     unreported

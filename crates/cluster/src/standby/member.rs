@@ -1,12 +1,15 @@
-//! Rules of the two nodes of a unit. Times are those of the node's own clock, which must count while its machine sleeps.
+//! Rules of the two nodes of a unit. Times are those of the node's own clock, which must count while its
+//! machine sleeps.
 //!
 //! There are never two writers, because:
 //!
-//! 1. A writer runs only until [`LEASE`] after it has *sent* a request that the leader or its standby has granted.
-//! 2. The leader grants none after the takeover is committed, and the standby none after it has stored that order.
+//! 1. A writer runs only until [`LEASE`] after it has *sent* a request that the leader or its standby has
+//!    granted.
+//! 2. The leader grants none after the takeover is committed, and the standby none after it has stored that
+//!    order.
 //! 3. The standby then waits for [`FENCE_TIME`], and only after that can it be promoted.
-//! 4. A takeover needs a copy of the present epoch. So a writer needs no lease until it completes its first round, and
-//!    confirmations of an earlier standby were all requested before that round.
+//! 4. A takeover needs a copy of the present epoch. So a writer needs no lease until it completes its first
+//!    round, and confirmations of an earlier standby were all requested before that round.
 
 use crate::{
     ids::{NodeId, TaskId},
@@ -18,10 +21,12 @@ use std::time::Duration;
 
 /// Time for which a granted request lets a writer run. A restart of its agent must take less.
 pub const LEASE: Duration = Duration::from_secs(15);
-/// Time after which a lease has certainly ended, if each clock is off by up to 3 %, and a kill takes up to a second.
+/// Time after which a lease has certainly ended, if each clock is off by up to 3 %, and a kill takes up to a
+/// second.
 pub const FENCE_TIME: Duration = Duration::from_secs(17);
 
-/// Returns whether the leader renews the lease of a node. `order` must be from a linearizable read after the request.
+/// Returns whether the leader renews the lease of a node. `order` must be from a linearizable read after the
+/// request.
 #[must_use]
 pub fn grants_lease(order: &StandbyOrder, node: NodeId) -> bool {
     order.writer == node && order.phase != StandbyPhase::Takeover
@@ -128,14 +133,16 @@ impl Member {
             return;
         }
         if order.epoch != self.order.epoch {
-            (self.needs_lease, self.has_copy) = (false, false);
+            self.needs_lease = false;
+            self.has_copy = false;
         }
         self.is_sealed &= order.writer != node;
-        (self.node, self.order) = (node, order.clone());
+        self.node = node;
+        self.order = order.clone();
     }
 
-    /// Returns the time until which tasks may use the volumes. `granted` is the latest time at which the node has sent a
-    /// request that was granted.
+    /// Returns the time until which tasks may use the volumes. `granted` is the latest time at which the node
+    /// has sent a request that was granted.
     #[must_use]
     pub fn find_deadline(&self, granted: Option<Duration>) -> Duration {
         match (self.is_writer() && !self.is_sealed, self.needs_lease) {
@@ -145,15 +152,16 @@ impl Member {
         }
     }
 
-    /// Records that the writer is about to complete a round. If it has needed no lease so far, the time just before this call
-    /// counts as granted. Returns false if the epoch is over.
+    /// Records that the writer is about to complete a round. If it has needed no lease so far, the time just
+    /// before this call counts as granted. Returns false if the epoch is over.
     pub fn require_lease(&mut self, epoch: u64) -> bool {
         let is_current = self.is_writer() && self.order.epoch == epoch;
         self.needs_lease |= is_current;
         is_current
     }
 
-    /// Records that the standby has stored a round which began when no task used the volumes, in the handover with this version.
+    /// Records that the standby has stored a round which began when no task used the volumes, in the handover
+    /// with this version.
     pub fn seal(&mut self, version: u64) {
         self.is_sealed |=
             self.is_writer() && self.order.version == version && self.order.phase == StandbyPhase::Handover;
@@ -163,8 +171,8 @@ impl Member {
         self.order.standby == Some(self.node) && self.order.writer == writer
     }
 
-    /// Returns whether this standby renews the lease of `caller`. The epoch does not matter, so a change of it stops no writer
-    /// if the controllers fail before both nodes know of it.
+    /// Returns whether this standby renews the lease of `caller`. The epoch does not matter, so a change of
+    /// it stops no writer if the controllers fail before both nodes know of it.
     #[must_use]
     pub fn confirms(&self, caller: NodeId) -> bool {
         // Tests activate this bug to prove that the simulation detects it.
@@ -173,7 +181,8 @@ impl Member {
         self.is_standby_of(caller) && !is_taking_over
     }
 
-    /// Returns whether this standby takes a round of `caller`. It does during a takeover, too, which then loses less.
+    /// Returns whether this standby takes a round of `caller`. It does during a takeover, too, which then
+    /// loses less.
     #[must_use]
     pub fn accepts_round(&self, caller: NodeId, epoch: u64) -> bool {
         self.is_standby_of(caller) && self.order.epoch == epoch

@@ -19,7 +19,8 @@ use std::{
 
 /// Age up to which a report describes the present.
 const FRESH_TIME: Duration = Duration::from_secs(3);
-/// Time for which a standby may be down until another node replaces it. A reboot should not cause a full copy.
+/// Time for which a standby may be down until another node replaces it. A reboot should not cause a full
+/// copy.
 const ABSENCE_TIME: Duration = Duration::from_secs(2 * 60);
 /// Age from which a copy is too old, unless `max_loss` is smaller.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -75,7 +76,8 @@ impl Planner {
         let steps = units
             .iter()
             .filter_map(|unit| Some(unit.create_change(self.choose_step(state, unit, &units, now)?)));
-        // A new writer that left its unit before it has heard of its promotion would take the data for a mere copy.
+        // A new writer that left its unit before it has heard of its promotion would take the data for a mere
+        // copy.
         let may_change = |volume: &Volume| {
             volume.standby.as_ref().is_none_or(|record| {
                 let report = self.find_fresh(&record.order, Some(record.order.writer), now);
@@ -116,8 +118,8 @@ impl Planner {
         Some(subtract(*time, report.copy_age.filter(|_| report.epoch == order.epoch)?))
     }
 
-    /// Returns the time of the copy, and the milliseconds from then to the last sign of life of the writer. The writer may have
-    /// reached only the standby, or only a leader.
+    /// Returns the time of the copy, and the milliseconds from then to the last sign of life of the writer.
+    /// The writer may have reached only the standby, or only a leader.
     fn estimate_loss(&self, state: &State, order: &StandbyOrder) -> Option<(Timestamp, u64)> {
         let copied = self.find_copy_time(order)?;
         let (time, report) = self.find_latest(order, order.standby)?;
@@ -135,7 +137,8 @@ impl Planner {
         all: &[Unit<'_>],
         now: Timestamp,
     ) -> Option<StandbyStep> {
-        let (record, order) = (unit.record, &unit.record.order);
+        let record = unit.record;
+        let order = &unit.record.order;
         let writer = state.node(order.writer);
         let is_lost = writer.is_none() || has_state(writer, NodeState::Down);
         let waited = now.duration_since(record.since);
@@ -187,7 +190,8 @@ impl Planner {
     }
 
     fn update_delay(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<StandbyStep> {
-        let (record, order) = (unit.record, &unit.record.order);
+        let record = unit.record;
+        let order = &unit.record.order;
         let standby = state.node(order.standby?)?;
         let copied = self.find_copy_time(order);
         let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
@@ -231,8 +235,8 @@ fn record_loss(unit: &Unit<'_>, copied: Timestamp, loss: u64, now: Timestamp) ->
     (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
 }
 
-/// Returns whether the writer has to give up its tasks, and has been told to stop all that write. The orchestrators do that in
-/// the order of their dependencies.
+/// Returns whether the writer has to give up its tasks, and has been told to stop all that write. The
+/// orchestrators do that in the order of their dependencies.
 fn is_handover_due(state: &State, unit: &Unit<'_>) -> bool {
     if !state.node(unit.record.order.writer).is_some_and(|writer| writer.must_release_tasks()) {
         return false;

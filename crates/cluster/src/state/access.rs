@@ -78,15 +78,16 @@ impl State {
         self.access.removed.iter().rev().find(|account| *account.id == *id).map(|account| &account.name)
     }
 
-    /// Returns the time up to which identity tokens are refused for the subject with this hash, because its account was removed.
+    /// Returns the time up to which identity tokens are refused for the subject with this hash, because its
+    /// account was removed.
     #[must_use]
     pub fn find_login_removal(&self, subject: &str) -> Option<Timestamp> {
         let logins = self.access.removed.iter().filter_map(|account| account.login.as_ref());
         logins.filter(|login| login.hash == subject).filter_map(|login| login.issued).max()
     }
 
-    /// Remembers the account of a name before it ends. If it does not end directly, but with a change of its provider, the new rules
-    /// judge the tokens that were issued since its latest login.
+    /// Remembers the account of a name before it ends. If it does not end directly, but with a change of its
+    /// provider, the new rules judge the tokens that were issued since its latest login.
     pub(super) fn record_end_of_account(&mut self, name: &Arc<str>, is_direct: bool) {
         let record = self.access_record(AccessKind::Account, name).filter(|_| self.level >= Level::SIXTH);
         let Some(AccessValue::Account(account)) = record.map(|record| &record.value) else { return };
@@ -96,15 +97,16 @@ impl State {
             login.issued = login.issued.max(Some(self.now));
         }
         let ended = RemovedAccount { id: account.id.clone(), name: name.clone(), removed: self.now, login };
-        let (now, removed) = (self.now, &mut self.access.removed);
+        let now = self.now;
+        let removed = &mut self.access.removed;
         while removed.front().is_some_and(|oldest| now.duration_since(oldest.removed) > REMOVED_RETENTION) {
             removed.pop_front();
         }
         removed.push_back(Arc::new(ended));
     }
 
-    /// Returns the labels of an object that its stack declares as external from now on. In a cluster with users, they name the
-    /// stack, so that its users keep their access.
+    /// Returns the labels of an object that its stack declares as external from now on. In a cluster with
+    /// users, they name the stack, so that its users keep their access.
     pub(crate) fn label_released(
         &self,
         labels: &BTreeMap<String, String>,
@@ -147,7 +149,8 @@ pub(super) fn redact_removed_account(account: &mut RemovedAccount) {
     account.login.iter_mut().for_each(|login| redact_text(&mut login.hash));
 }
 
-/// Events about access records. The history has none of them, because all users read it. The audit log has their commands.
+/// Events about access records. The history has none of them, because all users read it. The audit log has
+/// their commands.
 pub(crate) struct Accounts;
 
 impl Domain for Accounts {

@@ -4,8 +4,8 @@ use super::State;
 use crate::model::{Activity, Mode, Service, TaskState};
 
 impl State {
-    /// Returns the activity of a service. The number of its replicas cannot tell, because it is 0 both for a stopped service and
-    /// for a sleeping one.
+    /// Returns the activity of a service. The number of its replicas cannot tell, because it is 0 both for a
+    /// stopped service and for a sleeping one.
     #[must_use]
     pub fn activity(&self, service: &Service) -> Activity {
         let has_running_task = || {

@@ -1,8 +1,8 @@
 //! Checks the affinities of services: rules that keep their tasks near or far from those of other services.
 //!
-//! A rule is checked when a task is placed. A running task that breaks a required rule of its own is replaced as in an
-//! update, so it continues until its successor has a node. Within a stack, the other service heeds the rule too. Rules of
-//! other stacks never steer a service, because they may come from other users.
+//! A rule is checked when a task is placed. A running task that breaks a required rule of its own is replaced
+//! as in an update, so it continues until its successor has a node. Within a stack, the other service heeds
+//! the rule too. Rules of other stacks never steer a service, because they may come from other users.
 
 use super::{Candidate, NodeLoad, Reason, State};
 use crate::{
@@ -73,8 +73,8 @@ impl State {
             let name = rule.resolve(&service.name);
             return Err(Reason::Affinity(format!("{problem} of {name} (affinity {rule})")));
         }
-        // The rule of another service must not keep a task from its data, or a global service from its node. That other
-        // service moves instead.
+        // The rule of another service must not keep a task from its data, or a global service from its node.
+        // That other service moves instead.
         if candidate.template.container.writes_data() || matches!(candidate.slot, Slot::Node(_)) {
             return Ok(());
         }
@@ -86,8 +86,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether a task should move to another node, because its own breaks a required affinity of its service.
-    /// Jobs, and tasks that would not be started again, stay.
+    /// Returns whether a task should move to another node, because its own breaks a required affinity of its
+    /// service. Jobs, and tasks that would not be started again, stay.
     #[must_use]
     pub fn breaks_affinity(&self, task: &Task) -> bool {
         if self.affinity_owners.is_empty() {
@@ -98,7 +98,8 @@ impl State {
             let Some(other) = self.find_neighbour(service, rule) else { return false };
             let is_there = self.has_wanted_task(other, node);
             match rule.distance {
-                // A service of another stack could follow the task for ever. So the task leaves it only if the rule is new.
+                // A service of another stack could follow the task for ever. So the task leaves it only if
+                // the rule is new.
                 Distance::Far => {
                     let is_new_rule = task.template_version != service.template_version;
                     is_there && (is_new_rule || other.name.stack == service.name.stack)
@@ -118,7 +119,8 @@ impl State {
 
     /// Returns the services that a service depends on or wants to be near, directly or through others.
     pub(crate) fn list_needed_services(&self, service: &Service) -> BTreeSet<ServiceId> {
-        let (mut needed, mut unexamined) = (BTreeSet::new(), vec![service]);
+        let mut needed = BTreeSet::new();
+        let mut unexamined = vec![service];
         while let Some(next) = unexamined.pop() {
             let rules = next.spec.template.placement.affinities.iter();
             let near =
@@ -143,8 +145,8 @@ impl State {
         self.find_load(node).is_some_and(|load| load.count_wanted_tasks(service.id) > 0)
     }
 
-    /// Returns whether a service has tasks on other nodes, and none of its slots is between two tasks after it was on
-    /// `node`. Such a slot usually returns.
+    /// Returns whether a service has tasks on other nodes, and none of its slots is between two tasks after
+    /// it was on `node`. Such a slot usually returns.
     fn has_moved_away(&self, service: &Service, node: NodeId) -> bool {
         let may_return = self.slots_of(service.id).any(|(_, tasks)| {
             let last = tasks.iter().rfind(|task| task.node.is_some());

@@ -13,8 +13,8 @@ use std::{collections::BTreeMap, sync::Arc};
 pub const MAX_AUDIT_BYTES: usize = 4 << 20;
 /// Size to which a full log is reduced. Dropping many entries at once keeps the work for each entry small.
 const REDUCED_BYTES: usize = MAX_AUDIT_BYTES / 8 * 7;
-/// Sizes above which entries are dropped before older ones of others: the successes of one caller, the failures of one caller,
-/// and all failures. All callers without a name count as one.
+/// Sizes above which entries are dropped before older ones of others: the successes of one caller, the
+/// failures of one caller, and all failures. All callers without a name count as one.
 const SUCCESS_SHARE: usize = MAX_AUDIT_BYTES / 2;
 const FAILURE_SHARE: usize = MAX_AUDIT_BYTES / 32;
 const ALL_FAILURES_SHARE: usize = MAX_AUDIT_BYTES / 4;

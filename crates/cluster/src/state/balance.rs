@@ -32,7 +32,8 @@ impl Domain for Balance {
     fn describe(&self, state: &State, event: &Event) -> Option<Content> {
         let Event::TaskRebalancing { step, .. } = event else { return None };
         let task = state.task(step.task)?;
-        let (from, to) = (state.node_name(task.node?), state.node_name(step.to));
+        let from = state.node_name(task.node?);
+        let to = state.node_name(step.to);
         let message = format!("from {from} to {to}: {}", step.goal.explain());
         Some(Content::new("task", state.task_name(task), "rebalancing", &message))
     }

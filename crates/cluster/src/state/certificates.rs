@@ -1,5 +1,5 @@
-//! Holders of certificates, and the rotation of the authority: who has a certificate, which are revoked, and who still
-//! needs the new authority.
+//! Holders of certificates, and the rotation of the authority: who has a certificate, which are revoked, and
+//! who still needs the new authority.
 
 use super::{State, domain::Domain};
 use crate::{
@@ -33,7 +33,8 @@ pub struct KnownIdentity<'a> {
     admitted: Timestamp,
 }
 
-/// Returns the time at which an account has got its credentials. The reset of a token sets `created`, and each login `updated`.
+/// Returns the time at which an account has got its credentials. The reset of a token sets `created`, and
+/// each login `updated`.
 fn find_admission(record: &AccessRecord) -> Timestamp {
     let is_login =
         matches!(&record.value, AccessValue::Account(account) if account.kind == AccountKind::Login);
@@ -70,7 +71,8 @@ impl State {
         self.cluster.as_ref()?.rotation.as_deref()
     }
 
-    /// Returns whether the last rotation has ended without the account with this id, and it has not got new credentials since.
+    /// Returns whether the last rotation has ended without the account with this id, and it has not got new
+    /// credentials since.
     #[must_use]
     pub fn is_account_locked_out(&self, id: &str) -> bool {
         let record = self.account(id).and_then(|(name, _)| self.access_record(AccessKind::Account, name));
@@ -133,8 +135,8 @@ impl State {
             let code_end = account.secret.as_ref().and_then(|secret| secret.expires);
             known.needs_new_authority &=
                 self.level < Level::SIXTH || code_end.is_none_or(|end| end > self.now);
-            (known.admitted, known.is_locked_out) =
-                (find_admission(record), self.is_account_locked_out(&account.id));
+            known.admitted = find_admission(record);
+            known.is_locked_out = self.is_account_locked_out(&account.id);
             identities.push(known);
         }
         identities
@@ -158,7 +160,8 @@ impl State {
         if info.first_authority.is_empty() {
             info.first_authority = rotation.authority.replaced_hash;
         }
-        (info.ca_cert, info.ca_key) = (rotation.authority.ca_cert, rotation.authority.ca_key);
+        info.ca_cert = rotation.authority.ca_cert;
+        info.ca_key = rotation.authority.ca_key;
         let holders = std::mem::take(&mut self.holders);
         for holder in
             holders.values().flat_map(imbl::OrdMap::values).filter(|holder| holder.role.is_revocable())

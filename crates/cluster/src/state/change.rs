@@ -1,5 +1,5 @@
-//! Decides which services return together when an update is rolled back. These rules are the same for every origin of a
-//! change: `apply`, the console, a commit and a new image.
+//! Decides which services return together when an update is rolled back. These rules are the same for every
+//! origin of a change: `apply`, the console, a commit and a new image.
 
 use super::{
     State,
@@ -21,7 +21,8 @@ pub(crate) struct JointRollback<'a> {
     pub(crate) removed: Vec<&'a Service>,
 }
 
-/// Returns the present state of a service as the baseline of its next change; `None` while its last change is unfinished.
+/// Returns the present state of a service as the baseline of its next change; `None` while its last change is
+/// unfinished.
 pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline> {
     let version = service.template_version;
     if service.skips_run() || has_finished(state, service) {
@@ -39,8 +40,8 @@ pub(crate) fn find_baseline(state: &State, service: &Service) -> Option<Baseline
     }
 }
 
-/// Returns whether a job has done its part of a change that other services have not finished. If they return, the job returns as
-/// far as they do.
+/// Returns whether a job has done its part of a change that other services have not finished. If they return,
+/// the job returns as far as they do.
 pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
     // Without an earlier run, a rollback would have to run the job.
     let has_baseline = match job.change.baseline {
@@ -54,8 +55,8 @@ pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
             .any(|other| other.has_open_update() && other.change.overlaps(&job.change))
 }
 
-/// Returns the version to which `failed` returns instead of `previous`. It is an earlier version if `previous`
-/// came with a change that another service now gives up.
+/// Returns the version to which `failed` returns instead of `previous`. It is an earlier version if
+/// `previous` came with a change that another service now gives up.
 pub(crate) fn choose_rollback_version(state: &State, failed: &Service, previous: u64) -> u64 {
     // A canary runs beside the tasks of an unfinished update, and would return only to their version.
     let find_shared_baseline = || {
@@ -158,8 +159,8 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
     plan
 }
 
-/// Returns whether the new version of a server has had access to its data, which the old version may no longer read. That risk
-/// is taken only for a server with the image that has failed.
+/// Returns whether the new version of a server has had access to its data, which the old version may no
+/// longer read. That risk is taken only for a server with the image that has failed.
 fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -> bool {
     service.writes_data(service.template_version)
         && !has_same_image(service, failed)
@@ -168,7 +169,8 @@ fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -
         && !is_waiting(state, service)
 }
 
-/// Returns whether a service is about to start its current version, but no task of this version has got a node yet.
+/// Returns whether a service is about to start its current version, but no task of this version has got a
+/// node yet.
 fn is_waiting(state: &State, service: &Service) -> bool {
     let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
     let is_current = |task: &Task| {

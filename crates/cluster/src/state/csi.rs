@@ -61,7 +61,8 @@ impl State {
     }
 }
 
-/// A driver's name means a CSI driver if a service declares one, unless Docker's plugin of that name has the volume.
+/// A driver's name means a CSI driver if a service declares one, unless Docker's plugin of that name has the
+/// volume.
 pub(crate) fn is_csi_volume(volume: &Volume, is_declared: impl FnOnce() -> bool) -> bool {
     let is_open = !volume.spec.driver.is_empty() && volume.nodes.is_empty() && !volume.global;
     volume.csi.is_some() || volume.spec.csi.is_some() || is_open && is_declared()

@@ -26,7 +26,8 @@ pub fn find_unmet(state: &State, service: &Service) -> Option<String> {
     find_unmet_for_version(state, service, service.template_version)
 }
 
-/// Returns why tasks of a template version cannot start yet. Only a new version waits for the updates of its dependencies.
+/// Returns why tasks of a template version cannot start yet. Only a new version waits for the updates of its
+/// dependencies.
 #[must_use]
 pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) -> Option<String> {
     if service.skips_run() && !service.spec.mode.is_global() {
@@ -97,8 +98,8 @@ pub fn is_completion_awaited(state: &State, service: &Service) -> bool {
         .any(|dependency| find_unmet_condition(state, service, dependency, Versions::Newest).is_some())
 }
 
-/// Returns whether a service runs once for each of its versions: it is a job without a schedule or parameters, or others depend
-/// on its completion, as Compose files declare a migration.
+/// Returns whether a service runs once for each of its versions: it is a job without a schedule or
+/// parameters, or others depend on its completion, as Compose files declare a migration.
 #[must_use]
 pub fn is_one_shot(state: &State, service: &Service) -> bool {
     may_complete(service)
@@ -142,8 +143,8 @@ fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Ve
         .collect()
 }
 
-/// Returns the condition of `dependency` that `service`, on which another service depends, does not meet yet. An
-/// optional dependency blocks nothing once `service` has failed permanently or its update is paused.
+/// Returns the condition of `dependency` that `service`, on which another service depends, does not meet yet.
+/// An optional dependency blocks nothing once `service` has failed permanently or its update is paused.
 fn find_unmet_condition(
     state: &State,
     service: &Service,
@@ -188,7 +189,8 @@ fn find_unmet_condition(
     }
 }
 
-/// Returns whether the service is declared with no tasks. One that sleeps is worth waiting for, because its dependents wake it.
+/// Returns whether the service is declared with no tasks. One that sleeps is worth waiting for, because its
+/// dependents wake it.
 fn is_scaled_to_zero(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. })
         && !service.spec.is_asleep()
@@ -198,8 +200,8 @@ fn has_started(service: &Service, tasks: &[&Arc<Task>]) -> bool {
     is_scaled_to_zero(service) || tasks.iter().any(|task| task.status.has_started())
 }
 
-/// Returns whether a task is healthy, or none is wanted. A task with a health check is `starting`, not `running`, until the
-/// check succeeds.
+/// Returns whether a task is healthy, or none is wanted. A task with a health check is `starting`, not
+/// `running`, until the check succeeds.
 fn is_healthy(service: &Service, tasks: &[&Arc<Task>]) -> bool {
     is_scaled_to_zero(service) || tasks.iter().any(|task| task.status.state == TaskState::Running)
 }
@@ -207,7 +209,8 @@ fn is_healthy(service: &Service, tasks: &[&Arc<Task>]) -> bool {
 fn has_completed(service: &Service, tasks: &[&Arc<Task>]) -> bool {
     let complete = |task: &&&Arc<Task>| task.status.state == TaskState::Complete;
     let mut slots: BTreeSet<Slot> = tasks.iter().filter(complete).map(|task| task.slot).collect();
-    // A service that has returned to an earlier version runs it again, and still has the records of the first time.
+    // A service that has returned to an earlier version runs it again, and still has the records of the first
+    // time.
     for task in tasks.iter().filter(|task| task.is_wanted() && may_complete(service)) {
         slots.remove(&task.slot);
     }

@@ -50,14 +50,16 @@ impl State {
         keys.filter_map(|(_, key)| self.directories.get(key))
     }
 
-    /// Returns whether a slot of the service has a directory, so that the possible nodes of a task depend on its slot.
+    /// Returns whether a slot of the service has a directory, so that the possible nodes of a task depend on
+    /// its slot.
     #[must_use]
     pub fn has_directories(&self, service: &ServiceName) -> bool {
         let first = DirectoryKey { service: service.clone(), slot: 0, source: Arc::default() };
         self.directories.range(first..).next().is_some_and(|(key, _)| key.service == *service)
     }
 
-    /// Returns the path of a directory on its node. Its placeholders are expanded as long as its service exists.
+    /// Returns the path of a directory on its node. Its placeholders are expanded as long as its service
+    /// exists.
     #[must_use]
     pub fn directory_path(&self, directory: &SlotDirectory) -> String {
         let DirectoryKey { service, slot, source } = &directory.key;
@@ -105,7 +107,8 @@ impl State {
     }
 
     pub(crate) fn describe_directory(&self, directory: &SlotDirectory, checked: &Node) -> Reason {
-        let (path, slot) = (self.directory_path(directory), directory.key.slot_name());
+        let path = self.directory_path(directory);
+        let slot = directory.key.slot_name();
         let location = match self.node(directory.node) {
             Some(node) => format!("the data of {slot} in {path} is on {}", node.name),
             None => {
@@ -115,8 +118,8 @@ impl State {
         Reason::Directory(DirectoryElsewhere { slot, location, rejected: vec![checked.name.clone()] })
     }
 
-    /// Returns the events that assign the directories of `candidate` to the node that it is placed on. They are released
-    /// if the task does not start.
+    /// Returns the events that assign the directories of `candidate` to the node that it is placed on. They
+    /// are released if the task does not start.
     pub(crate) fn reserve_directories(&self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
         if self.level() < Level::FIFTH {
             return Vec::new();

@@ -16,25 +16,26 @@ pub(crate) trait Domain {
     /// Changes the state and its indexes.
     fn apply(&self, state: &mut State, event: &Event);
 
-    /// Returns the event's record for the history; `None` if users do not need one. The state is that before the event.
-    /// The texts are replicated, so they cannot change without a new feature level.
+    /// Returns the event's record for the history; `None` if users do not need one. The state is that before
+    /// the event. The texts are replicated, so they cannot change without a new feature level.
     fn describe(&self, _: &State, _: &Event) -> Option<Content> {
         None
     }
 
-    /// Returns whether the record may be a repetition, such as that of a task that fails again and again. It then
-    /// replaces the earlier one. The state is that before the event.
+    /// Returns whether the record may be a repetition, such as that of a task that fails again and again. It
+    /// then replaces the earlier one. The state is that before the event.
     fn is_repeatable(&self, _: &State, _: &Event) -> bool {
         false
     }
 
-    /// Returns the stack whose roles apply to the record, if its object exists and has a name that does not tell the
-    /// stack. Another stack may later give the same name to an object of its own.
+    /// Returns the stack whose roles apply to the record, if its object exists and has a name that does not
+    /// tell the stack. Another stack may later give the same name to an object of its own.
     fn find_owner<'a>(&self, _: &'a State, _: &Event, _name: &str) -> Option<&'a str> {
         None
     }
 
-    /// Tells the leader what to reconcile or schedule because of the event. The state is that after the event.
+    /// Tells the leader what to reconcile or schedule because of the event. The state is that after the
+    /// event.
     fn wake(&self, _: &mut ReconcileQueue, _: &State, _: &Event) {}
 }
 

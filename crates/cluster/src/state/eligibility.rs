@@ -13,7 +13,8 @@ use crate::{
 use std::{borrow::Cow, fmt, sync::Arc};
 
 /// Reason why a node cannot run a task: that of the first filter that rejects the node. Explanations list
-/// reasons with the same number of nodes in the order of these variants, which is not the order of the filters.
+/// reasons with the same number of nodes in the order of these variants, which is not the order of the
+/// filters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// The node is not ready.
@@ -113,7 +114,8 @@ pub struct DirectoryElsewhere {
 impl fmt::Display for DirectoryElsewhere {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DirectoryElsewhere { slot, location, rejected } = self;
-        let (nodes, first) = (rejected.join(" or "), rejected.first().map_or("NODE", String::as_str));
+        let nodes = rejected.join(" or ");
+        let first = rejected.first().map_or("NODE", String::as_str);
         write!(
             f,
             "{location}, not on {nodes} (after you have copied it to {first}: wharf volume use {slot} --node {first})"
@@ -133,8 +135,8 @@ pub struct Candidate<'a> {
 }
 
 /// Checks whether `candidate` could run on `node` if the node had no other tasks: the part of
-/// [`crate::feasibility::check_feasibility`] that does not depend on the node's load. A global service has a task on each
-/// eligible node.
+/// [`crate::feasibility::check_feasibility`] that does not depend on the node's load. A global service has a
+/// task on each eligible node.
 ///
 /// # Errors
 /// Returns the reason of the first filter that rejects the node.
@@ -158,7 +160,8 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     {
         return Err(Reason::ProjectFiles);
     }
-    // A global service has no task where its directory cannot be. For replicas, the check of the volumes says more.
+    // A global service has no task where its directory cannot be. For replicas, the check of the volumes says
+    // more.
     if matches!(candidate.slot, Slot::Node(_))
         && let Some(volume) = state.find_directory_elsewhere(container, node.id)
     {
@@ -175,8 +178,9 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     state.check_socket_node(candidate, node)
 }
 
-/// Checks the placement rules of `candidate`: platform, runtime, network mode and constraints. Unlike [`check_eligibility`], this
-/// ignores whether the node is down, cordoned or drained, so it also tells whether a running task may stay.
+/// Checks the placement rules of `candidate`: platform, runtime, network mode and constraints. Unlike
+/// [`check_eligibility`], this ignores whether the node is down, cordoned or drained, so it also tells
+/// whether a running task may stay.
 ///
 /// # Errors
 /// Returns the reason of the first filter that rejects the node.

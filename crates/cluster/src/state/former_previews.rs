@@ -31,7 +31,8 @@ pub(crate) fn find_cleanup(state: &State, source: &Source, stack: &str, now: Tim
     }
 }
 
-/// Returns the stack and the name of the volumes that previews of a source can have created. Older volumes may be somebody else's.
+/// Returns the stack and the name of the volumes that previews of a source can have created. Older volumes
+/// may be somebody else's.
 fn list_volumes<'a>(
     state: &'a State,
     source: &'a Source,
@@ -41,7 +42,8 @@ fn list_volumes<'a>(
     owned.filter(|(stack, _)| find_preview_label(&source.name, stack).is_some())
 }
 
-/// Returns the former previews that are only known by their volumes, because they were removed below feature level 7.
+/// Returns the former previews that are only known by their volumes, because they were removed below feature
+/// level 7.
 pub(crate) fn list_unrecorded_previews(state: &State, source: &Source) -> BTreeSet<Arc<str>> {
     let stacks = list_volumes(state, source).map(|(stack, _)| stack);
     let gone = stacks.filter(|stack| state.stack(stack).is_none() && state.find_source_of(stack).is_none());

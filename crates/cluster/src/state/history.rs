@@ -28,7 +28,8 @@ pub struct Record {
     pub action: Arc<str>,
     /// Details, if any.
     pub message: Arc<str>,
-    /// Number of earlier events with the same content whose records this one replaced. (Since feature level 4.)
+    /// Number of earlier events with the same content whose records this one replaced. (Since feature level
+    /// 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub repeated: u32,
     /// Stack of the object at that time, unless its name contains it. (Since feature level 6.)
@@ -59,7 +60,8 @@ impl History {
         self.add(at, content, 0);
     }
 
-    /// Adds a record that replaces an earlier one with the same content, if there is one, and counts the repetitions.
+    /// Adds a record that replaces an earlier one with the same content, if there is one, and counts the
+    /// repetitions.
     pub(super) fn push_repeatable(&mut self, at: Timestamp, content: Content) {
         let has_same_content = |record: &Record| {
             *record.name == *content.name
@@ -105,7 +107,9 @@ pub(crate) struct Content {
 
 impl Content {
     pub(super) fn new(kind: &'static str, name: impl Display, action: &str, message: &str) -> Self {
-        let (name, action, message) = (name.to_string(), action.to_owned(), message.to_owned());
+        let name = name.to_string();
+        let action = action.to_owned();
+        let message = message.to_owned();
         Content { kind, name, action, message, stack: None }
     }
 }

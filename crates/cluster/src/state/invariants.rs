@@ -10,8 +10,8 @@ use thiserror::Error;
 pub struct BrokenInvariant(String);
 
 impl State {
-    /// Checks that ids cannot be reused, that tasks refer to existing objects, and that the indexes agree with
-    /// the objects.
+    /// Checks that ids cannot be reused, that tasks refer to existing objects, and that the indexes agree
+    /// with the objects.
     ///
     /// # Errors
     /// Returns the first invariant that does not hold.

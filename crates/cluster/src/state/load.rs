@@ -1,5 +1,5 @@
-//! Load of a node: the resources that its tasks use, and the numbers of its tasks. They are updated as tasks come and
-//! go, so that the scheduler does not have to count.
+//! Load of a node: the resources that its tasks use, and the numbers of its tasks. They are updated as tasks
+//! come and go, so that the scheduler does not have to count.
 
 use crate::{
     ids::{ServiceId, TaskId},
@@ -183,8 +183,8 @@ impl NodeLoad {
         }
     }
 
-    /// Removes a task that has ended, and subtracts the networks of `template`. If the task has joined or left networks,
-    /// callers first correct the counts with [`NodeLoad::change_networks`].
+    /// Removes a task that has ended, and subtracts the networks of `template`. If the task has joined or
+    /// left networks, callers first correct the counts with [`NodeLoad::change_networks`].
     pub fn remove_task(&mut self, task: TaskId, service: ServiceId, template: &TaskTemplate) {
         if self.tasks.remove(&task).is_none() {
             return;

@@ -46,8 +46,8 @@ impl State {
         users
     }
 
-    /// Returns whether a service is in a network. After an update that leaves the network, it is there until its last task there
-    /// has ended. Its address stays reserved for a rollback.
+    /// Returns whether a service is in a network. After an update that leaves the network, it is there until
+    /// its last task there has ended. Its address stays reserved for a rollback.
     #[must_use]
     pub fn is_in_network(&self, service: &Service, name: &str) -> bool {
         let has_network = |task: &Arc<Task>| {
@@ -63,15 +63,16 @@ impl State {
         service.is_standalone() && !self.tasks_of(service.id).any(|task| is_active(task))
     }
 
-    /// Returns whether a task is in a network that exists. A network may have been removed while the task's container was
-    /// stopped, and another network may have its name now.
+    /// Returns whether a task is in a network that exists. A network may have been removed while the task's
+    /// container was stopped, and another network may have its name now.
     #[must_use]
     pub fn is_network_available(&self, task: &Task, network: &str) -> bool {
         self.network(network).is_some_and(|network| network.services.contains_key(&task.service))
     }
 
-    /// Returns the address that a user chose for the standalone container `service` in a network, and its node. Returns
-    /// `None` if the address is part of the node's subnet, to which the other nodes have a route already.
+    /// Returns the address that a user chose for the standalone container `service` in a network, and its
+    /// node. Returns `None` if the address is part of the node's subnet, to which the other nodes have a
+    /// route already.
     #[must_use]
     pub fn find_routed_address(&self, service: ServiceId, network: &Network) -> Option<(NodeId, Ipv4Addr)> {
         let service = self.service(service).filter(|service| service.is_standalone())?;
@@ -86,8 +87,8 @@ impl State {
         has_address.then_some((task.node?, address))
     }
 
-    /// Returns whether a task may have an address in a network: it is in the subnet of the task's node, is reserved for the
-    /// task, or was moved with it.
+    /// Returns whether a task may have an address in a network: it is in the subnet of the task's node, is
+    /// reserved for the task, or was moved with it.
     #[must_use]
     pub fn is_address_of(&self, task: &Task, network: &Network, address: Ipv4Addr) -> bool {
         let Some(node) = task.node else { return false };
@@ -96,8 +97,8 @@ impl State {
             || self.find_routed_address(task.service, network) == Some((node, address))
     }
 
-    /// Checks whether a standalone container can start with the fixed addresses that it has in its networks. Another
-    /// container can have the same address while one of them is stopped.
+    /// Checks whether a standalone container can start with the fixed addresses that it has in its networks.
+    /// Another container can have the same address while one of them is stopped.
     ///
     /// # Errors
     /// When another running container has one of the addresses.
@@ -137,16 +138,16 @@ impl State {
         others.filter_map(|(other, _)| self.service(*other))
     }
 
-    /// Returns the service that publishes a port on every node. If two standalone containers were started with
-    /// the same port at the same time, the older one has it.
+    /// Returns the service that publishes a port on every node. If two standalone containers were started
+    /// with the same port at the same time, the older one has it.
     #[must_use]
     pub fn publishing_service(&self, port: u16, protocol: Protocol) -> Option<ServiceId> {
         let all = (port, protocol, ServiceId(0))..=(port, protocol, ServiceId(u64::MAX));
         self.published_ports.range(all).next().map(|(.., service)| *service)
     }
 
-    /// Adds the ports of a new or changed service that are published on every node to the index. A standalone container
-    /// publishes its ports only while it runs, so they are added when it starts.
+    /// Adds the ports of a new or changed service that are published on every node to the index. A standalone
+    /// container publishes its ports only while it runs, so they are added when it starts.
     pub(super) fn add_declared_ports(&mut self, id: ServiceId, spec: &ServiceSpec) {
         if !spec.template.container.is_standalone() {
             self.add_published_ports(id, spec);
@@ -215,7 +216,8 @@ impl Domain for Networks {
     }
 }
 
-/// Applies `event` to `networks` if it is about a network. They are those of the state, or a copy while a command is checked.
+/// Applies `event` to `networks` if it is about a network. They are those of the state, or a copy while a
+/// command is checked.
 pub(crate) fn apply_event(networks: &mut OrdMap<Arc<str>, Arc<Network>>, event: &Event, now: Timestamp) {
     match event {
         Event::NetworkRecorded { name, stack, spec, vni, subnet } => {

@@ -1,5 +1,5 @@
-//! Limits of what a node can do to others: the index of trusted nodes, the nodes on which containers get the socket of the
-//! cluster's endpoint, and the owners of WireGuard keys.
+//! Limits of what a node can do to others: the index of trusted nodes, the nodes on which containers get the
+//! socket of the cluster's endpoint, and the owners of WireGuard keys.
 
 use super::{Candidate, Reason, State};
 use crate::{
@@ -15,8 +15,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 type Labels = BTreeMap<String, String>;
 
-/// Number of characters that tell two keys apart. Agents derive an address from the first 8 bytes of a key, and the kernel accepts
-/// each address from one peer only.
+/// Number of characters that tell two keys apart. Agents derive an address from the first 8 bytes of a key,
+/// and the kernel accepts each address from one peer only.
 const DISTINCT_KEY_LENGTH: usize = 10;
 
 /// Returns the beginnings of the current and the next public key of a node.
@@ -46,13 +46,15 @@ impl State {
         }
     }
 
-    /// Checks whether a new task may get the socket on a node. Root of the node can enter the container, and so has its rights on
-    /// the cluster. The label for the socket takes precedence over trust if any node has it.
+    /// Checks whether a new task may get the socket on a node. Root of the node can enter the container, and
+    /// so has its rights on the cluster. The label for the socket takes precedence over trust if any node has
+    /// it.
     pub(crate) fn check_socket_node(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let container = &candidate.template.container;
-        let (is_allowed, reason) = match self.socket_nodes.is_empty() {
-            true => (self.is_trusted(node), Reason::UntrustedForSocket),
-            false => (self.socket_nodes.contains(&node.id), Reason::ClusterSocket),
+        let (is_allowed, reason) = if self.socket_nodes.is_empty() {
+            (self.is_trusted(node), Reason::UntrustedForSocket)
+        } else {
+            (self.socket_nodes.contains(&node.id), Reason::ClusterSocket)
         };
         if is_allowed || self.level < Level::FIFTH || !mounts_socket(container) {
             return Ok(());
@@ -73,8 +75,9 @@ impl State {
         }
     }
 
-    /// Returns a reported description as it is stored: the node keeps its previous keys if it claims a key of another node. The
-    /// kernel has one peer for each key, so such a claim would take the other node's traffic away.
+    /// Returns a reported description as it is stored: the node keeps its previous keys if it claims a key of
+    /// another node. The kernel has one peer for each key, so such a claim would take the other node's
+    /// traffic away.
     pub(crate) fn reject_foreign_keys(&self, node: NodeId, reported: &NodeDescription) -> NodeDescription {
         let is_foreign = |key: &str| {
             let owners = self.wireguard_keys.range((Arc::<str>::from(key), NodeId(0))..);

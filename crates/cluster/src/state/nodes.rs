@@ -29,7 +29,8 @@ impl State {
         if self.level < Level::SEVENTH {
             return;
         }
-        let (name, address) = (node.name.clone(), node.description.address.clone());
+        let name = node.name.clone();
+        let address = node.description.address.clone();
         self.removed_nodes.push_back(Arc::new(RemovedNode { id: node.id, name, address }));
         if self.removed_nodes.len() > MAX_REMOVED_NODES {
             self.removed_nodes.pop_front();

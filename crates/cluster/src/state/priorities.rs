@@ -15,15 +15,16 @@ impl State {
         !self.priorities.is_empty()
     }
 
-    /// Returns the priority with which the tasks of a service get and keep their room. It inherits that of the services in its
-    /// stack that need it, also through others, while these have tasks.
+    /// Returns the priority with which the tasks of a service get and keep their room. It inherits that of
+    /// the services in its stack that need it, also through others, while these have tasks.
     #[must_use]
     pub fn find_priority(&self, service: &Service) -> i32 {
         let mut priority = service.priority();
         if !self.has_priorities() || self.level() < Level::SEVENTH {
             return priority;
         }
-        let (mut seen, mut unexamined) = (BTreeSet::new(), vec![service]);
+        let mut seen = BTreeSet::new();
+        let mut unexamined = vec![service];
         while let Some(next) = unexamined.pop() {
             let dependents = self.dependents_of(&next.name).map(|other| &**other).filter(|other| {
                 other.spec.depends_on.get(&*next.name.service).is_some_and(|dependency| dependency.required)
@@ -45,14 +46,17 @@ impl State {
 
     /// Returns whether a service has a task that is to run. A server also counts between its restarts.
     fn has_unfinished_task(&self, service: &Service) -> bool {
-        self.tasks_of(service.id).any(|task| match service.spec.mode.is_job() {
-            true => task.is_wanted(),
-            false => task.desired <= DesiredState::Running && task.status.state != TaskState::Complete,
+        self.tasks_of(service.id).any(|task| {
+            if service.spec.mode.is_job() {
+                task.is_wanted()
+            } else {
+                task.desired <= DesiredState::Running && task.status.state != TaskState::Complete
+            }
         })
     }
 
-    /// Returns the number of a service's slots that find no node, because another service of its stack has preempted them. The
-    /// stack's file asks for that, so a change does not wait for them.
+    /// Returns the number of a service's slots that find no node, because another service of its stack has
+    /// preempted them. The stack's file asks for that, so a change does not wait for them.
     #[must_use]
     pub fn count_preempted_slots(&self, service: &Service) -> u32 {
         let is_preempted = |task: &Task| {

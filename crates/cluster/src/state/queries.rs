@@ -209,8 +209,8 @@ impl State {
         self.slots.range(all).filter_map(|(.., id)| self.tasks.get(id))
     }
 
-    /// Returns whether a previous task of `task`'s slot was lost with its node, and the node is back. `task` gets no node
-    /// until an orchestrator has decided which of the two tasks keeps the slot.
+    /// Returns whether a previous task of `task`'s slot was lost with its node, and the node is back. `task`
+    /// gets no node until an orchestrator has decided which of the two tasks keeps the slot.
     #[must_use]
     pub fn has_returned_predecessor(&self, task: &Task) -> bool {
         let is_back = |id| self.node(id).is_some_and(|node| node.status.state != NodeState::Down);
@@ -265,8 +265,8 @@ impl State {
         self.history.records()
     }
 
-    /// Returns the services that use something, such as a volume: their current template or that of a live task does.
-    /// `uses` tells whether a template does.
+    /// Returns the services that use something, such as a volume: their current template or that of a live
+    /// task does. `uses` tells whether a template does.
     pub(super) fn services_using(&self, uses: impl Fn(&TaskTemplate) -> bool) -> BTreeSet<ServiceName> {
         let is_user = |service: &&Arc<Service>| {
             let is_declared = !service.removing && uses(&service.spec.template);

@@ -1,8 +1,8 @@
 //! Queue of the services that a leader has to reconcile, because of events or because their time has come.
 //! This way, a leader with a million tasks does not check all of them after each event.
 //!
-//! Services can depend on each other (`depends_on`). A service starts after its dependencies and stops before them. So
-//! when it starts, its dependents may continue, and when it stops, its dependencies may.
+//! Services can depend on each other (`depends_on`). A service starts after its dependencies and stops before
+//! them. So when it starts, its dependents may continue, and when it stops, its dependencies may.
 
 use super::{NodeLoad, State};
 use crate::{
@@ -28,8 +28,8 @@ pub struct ReconcileQueue {
     pub(crate) all: bool,
     /// True if all global services have to be reconciled now, because a node has changed.
     all_global: bool,
-    /// True if the scheduler has to run. This is never reset: the leader's scheduler has a `ReconcileQueue` of its own,
-    /// uses only this field of it, and replaces the queue after each run.
+    /// True if the scheduler has to run. This is never reset: the leader's scheduler has a `ReconcileQueue`
+    /// of its own, uses only this field of it, and replaces the queue after each run.
     pub(crate) needs_scheduling: bool,
     /// Services to reconcile now.
     pub(crate) services: BTreeSet<ServiceId>,
@@ -46,8 +46,9 @@ impl ReconcileQueue {
 
     /// Adds the services that `event` affects. The event has just been applied to `state`.
     ///
-    /// After a task's record was deleted, the state does not tell which service it belonged to. That service needs no
-    /// reconciliation: the one that deletes the last tasks of a removed service also deletes the service.
+    /// After a task's record was deleted, the state does not tell which service it belonged to. That service
+    /// needs no reconciliation: the one that deletes the last tasks of a removed service also deletes the
+    /// service.
     pub fn add_event(&mut self, state: &State, event: &Event) {
         event.find_domain().wake(self, state, event);
     }
@@ -97,7 +98,8 @@ impl ReconcileQueue {
         }
     }
 
-    /// Adds the dependencies of a task's service that may stop next. Called when the task is stopping or has ended.
+    /// Adds the dependencies of a task's service that may stop next. Called when the task is stopping or has
+    /// ended.
     pub(crate) fn add_stoppable_dependencies(&mut self, state: &State, id: TaskId) {
         let Some(task) = state.task(id) else { return };
         let Some(service) = state.service(task.service).filter(|service| !service.spec.depends_on.is_empty())
@@ -114,7 +116,8 @@ impl ReconcileQueue {
         }
     }
 
-    /// Adds the dependencies of `service` that are being removed together with it. They wait for the end of its tasks.
+    /// Adds the dependencies of `service` that are being removed together with it. They wait for the end of
+    /// its tasks.
     fn add_dependencies_being_removed(&mut self, state: &State, service: &Service) {
         if service.removing {
             let names =
@@ -125,8 +128,8 @@ impl ReconcileQueue {
         }
     }
 
-    /// Adds the services that depend on a service, or have an affinity about it. They may wait for its start, or have to
-    /// move.
+    /// Adds the services that depend on a service, or have an affinity about it. They may wait for its start,
+    /// or have to move.
     pub(crate) fn add_dependents(&mut self, state: &State, id: ServiceId) {
         let Some(service) = state.service(id) else { return };
         for dependent in state.dependents_of(&service.name) {
@@ -147,8 +150,8 @@ impl ReconcileQueue {
         }
     }
 
-    /// Adds the services with tasks on a node, and all global services, because the node may need or lose their
-    /// tasks.
+    /// Adds the services with tasks on a node, and all global services, because the node may need or lose
+    /// their tasks.
     pub(crate) fn add_services_on(&mut self, state: &State, id: NodeId) {
         self.all_global = true;
         self.needs_scheduling = true;

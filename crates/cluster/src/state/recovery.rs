@@ -1,4 +1,5 @@
-//! Prepares a state for a cluster that continues with a single controller, after all others were lost or from a backup.
+//! Prepares a state for a cluster that continues with a single controller, after all others were lost or from
+//! a backup.
 
 use super::{State, history::Content};
 use crate::{
@@ -96,8 +97,8 @@ impl State {
     }
 
     /// Moves the next id beyond all ids that may have been assigned since this state was written: by a large
-    /// step, and by the number possible in the time that has passed. So if the same backup is restored twice, the
-    /// second cluster does not reuse the ids of the first one.
+    /// step, and by the number possible in the time that has passed. So if the same backup is restored twice,
+    /// the second cluster does not reuse the ids of the first one.
     fn skip_ids(&mut self, at: Timestamp) {
         let next_step = (self.next_id / ID_STEP + 1).saturating_mul(ID_STEP);
         let by_time = at.millis_since(ID_TIME_ORIGIN).saturating_mul(IDS_PER_MILLISECOND);

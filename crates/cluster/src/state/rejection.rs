@@ -40,7 +40,8 @@ impl Rejection {
     }
 }
 
-/// Description of something that does not exist. Snapshots have only the message, so only the message is compared.
+/// Description of something that does not exist. Snapshots have only the message, so only the message is
+/// compared.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize, Error)]
 #[error("{message}")]
 #[serde(transparent)]

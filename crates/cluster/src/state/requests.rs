@@ -97,8 +97,8 @@ impl StoredResponses {
         }
     }
 
-    /// Stores a response and deletes the oldest ones, by the limits above. `level` is the feature level of the
-    /// cluster.
+    /// Stores a response and deletes the oldest ones, by the limits above. `level` is the feature level of
+    /// the cluster.
     pub(super) fn record(&mut self, request: RequestId, now: Timestamp, outcome: Outcome, level: Level) {
         self.restore(request, now, outcome);
         let always_kept = if level >= Level::THIRD { ALWAYS_KEPT_RESPONSES } else { 0 };

@@ -8,7 +8,8 @@ use crate::{
 use std::sync::Arc;
 use wharf_routes::labels::{Declarations, Router, has_route_labels, read_labels};
 
-/// Returns what the labels of a spec declare, if it has such labels. `name` is the service's name within its stack.
+/// Returns what the labels of a spec declare, if it has such labels. `name` is the service's name within its
+/// stack.
 #[must_use]
 pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
     let labels = [&spec.template.container.labels, &spec.labels];
@@ -19,7 +20,8 @@ pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) ->
 
 /// Returns the services whose labels may declare something, oldest first.
 pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
-    // When the level rises, the cluster decides whether the labels of existing containers are meant for Traefik.
+    // When the level rises, the cluster decides whether the labels of existing containers are meant for
+    // Traefik.
     let serves_containers = state.level() >= Level::SIXTH;
     state.services().filter(move |service| {
         !service.removing && (serves_containers || !service.is_run()) && may_have_routes(&service.spec)
@@ -31,8 +33,8 @@ fn may_have_routes(spec: &ServiceSpec) -> bool {
     may_get_requests(spec) && has_route_labels([&spec.template.container.labels, &spec.labels])
 }
 
-/// Returns whether proxies may send requests to the tasks of a spec. Jobs and single commands only have the labels and names of their
-/// service as a copy. Users of a node's socket have no rights in the cluster.
+/// Returns whether proxies may send requests to the tasks of a spec. Jobs and single commands only have the
+/// labels and names of their service as a copy. Users of a node's socket have no rights in the cluster.
 pub(crate) fn may_get_requests(spec: &ServiceSpec) -> bool {
     let container = &spec.template.container;
     let is_single_command =

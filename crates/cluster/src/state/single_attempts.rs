@@ -1,5 +1,5 @@
-//! Tasks with the restart condition `none`. Once their program may have started, only a user's request starts it again,
-//! whatever happens to their node.
+//! Tasks with the restart condition `none`. Once their program may have started, only a user's request starts
+//! it again, whatever happens to their node.
 
 use super::State;
 use crate::{
@@ -8,7 +8,8 @@ use crate::{
 };
 
 impl State {
-    /// Returns whether the program of a task must start at most once. Runs and jobs with a schedule have their own rules.
+    /// Returns whether the program of a task must start at most once. Runs and jobs with a schedule have
+    /// their own rules.
     #[must_use]
     pub fn is_single_attempt(&self, task: &Task) -> bool {
         let has_own_rules =
@@ -23,8 +24,8 @@ impl State {
         self.template_of(task).is_some_and(|template| template.restart.condition == RestartCondition::None)
     }
 
-    /// Returns whether a task must get no successor with the same settings: it has a single attempt, its program may
-    /// have started, and no user has asked for another start.
+    /// Returns whether a task must get no successor with the same settings: it has a single attempt, its
+    /// program may have started, and no user has asked for another start.
     #[must_use]
     pub fn is_last_attempt(&self, task: &Task) -> bool {
         // An agent starts a task without asking again, so only its final report proves that it has not.
@@ -37,14 +38,15 @@ impl State {
         match task.stop_reason {
             _ if task.desired == DesiredState::Remove => true,
             None | Some(StopReason::NodeLost | StopReason::NodeDrained | StopReason::NodeShutDown) => false,
-            // A server continues after a restart, an update or a copy of its volume. A job would do its work twice. The reason
-            // `Restarted` proves no request: it is also left over if a drain was undone just before the stop.
+            // A server continues after a restart, an update or a copy of its volume. A job would do its work
+            // twice. The reason `Restarted` proves no request: it is also left over if a drain was undone
+            // just before the stop.
             Some(_) => self.service(task.service).is_some_and(|service| !service.spec.mode.is_job()),
         }
     }
 
-    /// Returns whether the slot of a task waits for a user's decision: the task was its last attempt, and was lost
-    /// or stopped before its program had ended.
+    /// Returns whether the slot of a task waits for a user's decision: the task was its last attempt, and was
+    /// lost or stopped before its program had ended.
     #[must_use]
     pub fn is_interrupted(&self, task: &Task) -> bool {
         let has_result = match task.status.state {

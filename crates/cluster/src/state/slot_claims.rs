@@ -1,5 +1,5 @@
-//! Finds the task that must end before another task of the same slot may run, so that two tasks of a slot never write
-//! to the same data at the same time.
+//! Finds the task that must end before another task of the same slot may run, so that two tasks of a slot
+//! never write to the same data at the same time.
 
 use super::State;
 use crate::{
@@ -11,7 +11,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Task that is to run in a slot: what the rules about its slot need to know. It may not have been created yet.
+/// Task that is to run in a slot: what the rules about its slot need to know. It may not have been created
+/// yet.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotClaim {
     /// Id of the task; `None` if it has not been created.
@@ -48,11 +49,11 @@ impl State {
     /// Returns the task that must end before the task of `claim` may run:
     ///
     /// * another task of the slot, unless the update's order is start-first
-    /// * a task that may write to the same data as the task of `claim`. It belongs to the same slot, or to a removed
-    ///   service with the same name or the same directory of their project
+    /// * a task that may write to the same data as the task of `claim`. It belongs to the same slot, or to a
+    ///   removed service with the same name or the same directory of their project
     ///
-    /// A task whose node is down may still run, but nobody can tell when it ends. It counts only if it could write to
-    /// the same data.
+    /// A task whose node is down may still run, but nobody can tell when it ends. It counts only if it could
+    /// write to the same data.
     #[must_use]
     pub fn find_blocking_task(&self, claim: SlotClaim) -> Option<&Arc<Task>> {
         // Tests activate this bug to prove that the simulation detects it.
@@ -80,7 +81,8 @@ impl State {
         same_slot.chain(removed_service_tasks).next()
     }
 
-    /// Returns whether a task could not start on `node`, because a task on a node that is down may write to the same data.
+    /// Returns whether a task could not start on `node`, because a task on a node that is down may write to
+    /// the same data.
     pub(crate) fn is_blocked_by_lost_node(&self, task: &Task, node: NodeId) -> bool {
         let blocking = self.find_blocking_task(SlotClaim { node: Some(node), ..SlotClaim::from(task) });
         blocking.and_then(|other| other.node).is_some_and(|other| self.is_down(other))
@@ -111,8 +113,8 @@ impl State {
             || self.writes_shared(service, task.template_version)
     }
 
-    /// Returns whether a task may change data on a network file system. A node may write to a CSI volume even if its task only
-    /// reads.
+    /// Returns whether a task may change data on a network file system. A node may write to a CSI volume even
+    /// if its task only reads.
     #[must_use]
     pub fn writes_shared_data(&self, task: &Task) -> bool {
         let is_csi = |name: &str| self.volume(name).is_some_and(|volume| volume.csi.is_some());
@@ -146,12 +148,13 @@ impl State {
             return Some(format!("waits until the previous task {name} has ended"));
         };
         let node_name = self.node_name(node);
-        Some(match self.is_down(node) {
-            false => format!("waits until the previous task {name} on {node_name} has ended"),
-            true => format!(
+        Some(if self.is_down(node) {
+            format!(
                 "waits for node {node_name}, which is down but may still run the previous task {name} on the same data; if \
                  the machine is off: wharf node down {node_name}"
-            ),
+            )
+        } else {
+            format!("waits until the previous task {name} on {node_name} has ended")
         })
     }
 }

@@ -105,8 +105,8 @@ pub enum SnapshotItem {
 }
 
 impl SnapshotItem {
-    /// Returns what the item is for users, in the plural. Returns `None` for data that they would not miss, because
-    /// every cluster has it, and for parts of other items.
+    /// Returns what the item is for users, in the plural. Returns `None` for data that they would not miss,
+    /// because every cluster has it, and for parts of other items.
     #[must_use]
     pub fn name_user_data(&self) -> Option<&'static str> {
         Some(match self {
@@ -117,7 +117,8 @@ impl SnapshotItem {
             SnapshotItem::Volume(_) => "volumes",
             SnapshotItem::Source(_) => "sources",
             SnapshotItem::ClusterRepository(_) => "settings for backups",
-            // The cluster creates this network by itself for the first port that is published on every node, and keeps it.
+            // The cluster creates this network by itself for the first port that is published on every node,
+            // and keeps it.
             SnapshotItem::Network(network)
                 if *network.name == *INGRESS_NETWORK && network.spec == NetworkSpec::default() =>
             {
@@ -150,7 +151,8 @@ impl SnapshotItem {
         })
     }
 
-    /// Removes keys, tokens, passwords, and the contents of secrets and configs, so that the item can be printed.
+    /// Removes keys, tokens, passwords, and the contents of secrets and configs, so that the item can be
+    /// printed.
     pub fn remove_secrets(&mut self) {
         match self {
             SnapshotItem::Cluster(info) => cluster::redact_cluster(info),
@@ -294,7 +296,9 @@ impl State {
     pub fn restore_item(&mut self, item: SnapshotItem) {
         match item {
             SnapshotItem::Counters { next_id, now, level } => {
-                (self.next_id, self.now, self.level) = (next_id, now, level);
+                self.next_id = next_id;
+                self.now = now;
+                self.level = level;
             }
             SnapshotItem::Cluster(cluster) => self.cluster = Some(cluster),
             SnapshotItem::Token(role, token) => drop(self.tokens.insert(role, token)),

@@ -44,7 +44,8 @@ impl State {
             || self.stack(stack).is_none() && self.find_source_of(stack).is_none()
     }
 
-    /// Returns the specs to which stacks return if their commits fail. The contents that they name have to stay.
+    /// Returns the specs to which stacks return if their commits fail. The contents that they name have to
+    /// stay.
     pub(crate) fn list_fallbacks(&self) -> impl Iterator<Item = &StackSpec> {
         let stacks = self.sources().flat_map(|source| source.stacks.values());
         stacks.filter_map(|stack| stack.trial.as_ref()?.fallback.as_deref())

@@ -31,8 +31,8 @@ impl State {
         let used_networks: BTreeSet<&str> =
             containers.flat_map(|container| container.networks.keys().map(String::as_str)).collect();
         let networks = self.networks().filter(|network| {
-            // After a rollback, a service may use a network that the stack had no longer declared. It stays the stack's own:
-            // declared as external, it would outlive the stack.
+            // After a rollback, a service may use a network that the stack had no longer declared. It stays
+            // the stack's own: declared as external, it would outlive the stack.
             let is_declared = !network.removing || used_networks.contains(&*network.name);
             is_owned(network.stack.as_deref()) && is_declared
         });
@@ -68,7 +68,8 @@ fn declare_backup_secrets(spec: &mut StackSpec) {
 /// Declares the networks, secrets and configs of other stacks that the services use.
 fn declare_external_objects(spec: &mut StackSpec) {
     let containers = spec.services.values().map(|service| &service.template.container);
-    let (mut networks, mut files) = (Vec::new(), Vec::new());
+    let mut networks = Vec::new();
+    let mut files = Vec::new();
     for container in containers {
         networks.extend(container.networks.keys().cloned());
         files.extend(container.files.iter().map(|file| (file.kind, file.source.clone())));

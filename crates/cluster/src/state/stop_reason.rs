@@ -1,5 +1,5 @@
-//! Finds out why the cluster stops a task, so that users see the reason. It follows from the state at the time of the
-//! request: whoever stops a task needs not name it.
+//! Finds out why the cluster stops a task, so that users see the reason. It follows from the state at the
+//! time of the request: whoever stops a task needs not name it.
 
 use super::{Candidate, State, check_placement_rules};
 use crate::{

@@ -1,8 +1,8 @@
 //! Sets the cluster's time back after the controllers' clocks were ahead.
 //!
-//! Decisions compare recorded times with each other, and some use them as identities. So times in the future move to the
-//! milliseconds before the new time, and keep their order. Deadlines keep their distance from the present instead. The
-//! audit log, and times that are compared with the clocks of machines, stay as they are.
+//! Decisions compare recorded times with each other, and some use them as identities. So times in the future
+//! move to the milliseconds before the new time, and keep their order. Deadlines keep their distance from the
+//! present instead. The audit log, and times that are compared with the clocks of machines, stay as they are.
 
 use super::{SnapshotItem, State};
 use crate::{

@@ -36,7 +36,8 @@ impl State {
         stack.volumes.get(&*volume.name).is_some_and(|spec| !spec.external).then_some(stack)
     }
 
-    /// Returns the settings for a volume's backups. They end with the volume's stack, which has their secrets.
+    /// Returns the settings for a volume's backups. They end with the volume's stack, which has their
+    /// secrets.
     #[must_use]
     pub fn active_backup_policy<'a>(&self, volume: &'a Volume) -> Option<&'a BackupPolicy> {
         volume.spec.backup.as_deref().filter(|_| self.find_declaring_stack(volume).is_some())
@@ -93,7 +94,8 @@ impl State {
 
     /// Returns whether a task of this template can have a volume of this name.
     fn may_use_volume(&self, template: &TaskTemplate, volume: &str) -> bool {
-        // Versions without this level assume that placeholders never expand to nothing. All replicas must decide alike.
+        // Versions without this level assume that placeholders never expand to nothing. All replicas must
+        // decide alike.
         let allow_empty = self.level() >= Level::FOURTH;
         template.container.volume_names().any(|name| expand::may_expand_to(name, volume, allow_empty))
     }
@@ -120,7 +122,8 @@ pub(crate) fn check_not_moved_or_held(state: &State, volume: &Volume) -> Result<
     }
 }
 
-/// Rejects a volume with a task of `wharf run` or `docker run`, which nothing would replace, unless it is being removed.
+/// Rejects a volume with a task of `wharf run` or `docker run`, which nothing would replace, unless it is
+/// being removed.
 pub(crate) fn check_users_start_again(state: &State, volume: &Volume) -> Result<(), Rejection> {
     let mut services = state.tasks_using_volume(&volume.name).filter_map(|task| state.service(task.service));
     match services.find(|service| service.is_run() && !service.removing) {

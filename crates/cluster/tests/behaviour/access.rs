@@ -43,8 +43,8 @@ pub fn permit(world: &mut World, stacks: &str, allowed: &[&str]) {
 }
 
 fn add_user(world: &mut World, name: &str, roles: &str, groups: &[&str]) {
-    let (grants, groups) =
-        (parse_rights(roles).grants().to_vec(), groups.iter().map(ToString::to_string).collect());
+    let grants = parse_rights(roles).grants().to_vec();
+    let groups = groups.iter().map(ToString::to_string).collect();
     let account = Account {
         id: name.into(),
         kind: AccountKind::User,

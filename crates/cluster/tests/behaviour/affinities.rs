@@ -46,17 +46,21 @@ fn list_ids(world: &World, service: &str) -> Vec<TaskId> {
 #[test]
 fn a_task_goes_to_its_neighbour_stays_through_its_restarts_and_follows_it() {
     let mut world = World::at_newest_level(3);
-    let (app, cache) = (with_rule(2, Distance::Near, "cache", true), replicated("cache:1", 1));
+    let app = with_rule(2, Distance::Near, "cache", true);
+    let cache = replicated("cache:1", 1);
     let services = [("app", &app), ("cache", &cache)];
     let planned = preview(&world.state, &create_stack(&services)).unwrap();
     deploy(&mut world, &services);
-    let (nodes, tasks) = (list_nodes(&world, "shop/cache"), list_ids(&world, "shop/app"));
+    let nodes = list_nodes(&world, "shop/cache");
+    let tasks = list_ids(&world, "shop/app");
     assert_eq!((list_nodes(&world, "shop/app"), tasks.len()), (nodes.clone(), 2));
     assert_eq!(BTreeSet::from_iter(planned.placements.iter().map(|task| task.node)), nodes);
     world.recreate_replica();
 
     // The other nodes are emptier, but the cache returns to its neighbours.
-    let (node, task, now) = (*nodes.first().unwrap(), list_ids(&world, "shop/cache")[0], world.now);
+    let node = *nodes.first().unwrap();
+    let task = list_ids(&world, "shop/cache")[0];
+    let now = world.now;
     world.agents.get_mut(&node).unwrap().fail(task, now);
     world.run_until_idle();
     deploy(&mut world, &[("app", &app), ("cache", &replicated("cache:2", 1))]);
@@ -92,7 +96,8 @@ fn services_that_must_be_far_apart_share_the_nodes_in_any_order() {
             let mut spec = with_rule(own, Distance::Far, "db", true);
             spec.depends_on.extend(waits.then(|| ("db".to_owned(), dependency)));
             deploy(&mut world, &[(name, &spec), ("db", &replicated("db:1", others))]);
-            let (service, case) = (format!("shop/{name}"), format!("{name} {waits} {own} {others}"));
+            let service = format!("shop/{name}");
+            let case = format!("{name} {waits} {own} {others}");
             let counts = (world.running(&service).len(), world.running("shop/db").len());
             assert_eq!(counts, (own as usize, others as usize), "{case}");
             assert!(list_nodes(&world, &service).is_disjoint(&list_nodes(&world, "shop/db")), "{case}");
@@ -105,7 +110,8 @@ fn a_new_rule_moves_only_the_tasks_that_break_it_and_none_without_a_place() {
     let mut world = World::at_newest_level(2);
     let db = on_node(replicated("db:1", 1), "node-1");
     deploy(&mut world, &[("db", &db), ("web", &replicated("web:1", 2))]);
-    let (node, before) = (world.node(1), world.running("shop/web"));
+    let node = world.node(1);
+    let before = world.running("shop/web");
     world.request(Command::SetAvailability { node, availability: Availability::Cordoned }).unwrap();
     deploy(&mut world, &[("db", &db), ("web", &with_rule(2, Distance::Far, "db", true))]);
     assert_eq!(world.running("shop/web"), before);
@@ -122,7 +128,8 @@ fn a_new_rule_moves_only_the_tasks_that_break_it_and_none_without_a_place() {
 fn the_other_service_heeds_the_rule_unless_it_has_data_or_another_stack() {
     let db = on_node(replicated("db:1", 1), "node-1");
     let start = |other: &str| {
-        let (mut world, web) = (World::at_newest_level(2), with_rule(2, Distance::Far, other, true));
+        let mut world = World::at_newest_level(2);
+        let web = with_rule(2, Distance::Far, other, true);
         deploy(&mut world, &[("web", &web)]);
         (world, web)
     };
@@ -147,7 +154,8 @@ fn the_other_service_heeds_the_rule_unless_it_has_data_or_another_stack() {
 fn preferences_choose_among_the_nodes_and_never_keep_a_task_waiting() {
     let mut world = World::at_newest_level(3);
     let db = replicated("db:1", 1);
-    let (near, far) = (with_rule(2, Distance::Near, "db", false), with_rule(4, Distance::Far, "db", false));
+    let near = with_rule(2, Distance::Near, "db", false);
+    let far = with_rule(4, Distance::Far, "db", false);
     deploy(
         &mut world,
         &[("a", &near), ("b", &far), ("db", &db), ("c", &with_rule(1, Distance::Near, "none", false))],

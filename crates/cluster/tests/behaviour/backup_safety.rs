@@ -1,4 +1,5 @@
-//! Protection of backups: pauses after a volume has lost its data, retention, their owners, and their repositories.
+//! Protection of backups: pauses after a volume has lost its data, retention, their owners, and their
+//! repositories.
 
 use crate::{
     volume_backups::{apply, create_world, find_due, record},
@@ -19,7 +20,9 @@ const DAY: u64 = 24 * HOUR;
 /// Returns a cluster whose volume has a good backup, the volume's node, and the other node.
 fn create_saved_volume() -> (World, NodeId, NodeId) {
     let mut world = create_world();
-    let (id, ca_cert, ca_key) = ("original".to_owned(), String::new(), String::new());
+    let id = "original".to_owned();
+    let ca_cert = String::new();
+    let ca_key = String::new();
     world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: Default::default() }).unwrap();
     world.run_for(HOUR);
     apply(&mut world, "shop", "@hourly", "password").unwrap();
@@ -89,7 +92,8 @@ fn a_restore_gives_a_node_only_to_a_volume_that_has_none() {
     assert_eq!(world.running("shop/db")[0].node, Some(other));
 }
 
-/// Returns the expired ones of some backups, written as times. A `*` marks those by hand. The last one is the present.
+/// Returns the expired ones of some backups, written as times. A `*` marks those by hand. The last one is the
+/// present.
 fn expire(keep: &[(&str, u32)], has_schedule: bool, times: &str) -> String {
     let parse = |id: &str| {
         let time: jiff::Timestamp = format!("{}:00Z", id.trim_end_matches('*')).parse().unwrap();
@@ -127,7 +131,8 @@ fn each_rule_keeps_the_newest_backup_of_its_periods() {
 fn backups_by_hand_and_by_schedule_do_not_push_each_other_out() {
     let times = "2027-01-01T09* 2027-01-02T02 2027-01-03T02 2027-01-03T10* 2027-01-03T11* 2027-01-04T02";
     assert_eq!(expire(&[("daily", 2)], true, times), "2027-01-02T02");
-    // Without a schedule, the rules are meant for backups by hand. That before an upgrade survives the one after it.
+    // Without a schedule, the rules are meant for backups by hand. That before an upgrade survives the one
+    // after it.
     assert_eq!(
         expire(&[("daily", 1)], false, "2027-01-01T09* 2027-01-03T10* 2027-01-03T11*"),
         "2027-01-01T09*"

@@ -1,4 +1,5 @@
-//! Previews of branches: their rights, their names, what they cannot take from other stacks, and what they leave.
+//! Previews of branches: their rights, their names, what they cannot take from other stacks, and what they
+//! leave.
 
 use crate::{
     access::permit,
@@ -298,7 +299,8 @@ fn the_data_of_a_preview_stays_until_a_user_with_its_role_agrees() {
     let stranger =
         Delegate { name: "bob".to_owned(), account: Some("other".to_owned()), ..Delegate::default() };
     change_source(&mut world, |source| {
-        (source.author, source.spec.previews) = (stranger.clone(), String::new());
+        source.author = stranger.clone();
+        source.spec.previews = String::new();
     });
     look(&mut world, "shop", &["f/x"]);
     assert!(world.state.stack(PREVIEW).is_some(), "its author could not remove the stack");

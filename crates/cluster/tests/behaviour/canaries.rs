@@ -71,9 +71,12 @@ fn describe(world: &World) -> String {
         .running(WEB)
         .iter()
         .zip(world.running_images(WEB))
-        .map(|(task, image)| match service.is_canary(task) {
-            true => format!("{}@{}%", &image[4..], service.find_canary_share(task)),
-            false => image[4..].to_owned(),
+        .map(|(task, image)| {
+            if service.is_canary(task) {
+                format!("{}@{}%", &image[4..], service.find_canary_share(task))
+            } else {
+                image[4..].to_owned()
+            }
         })
         .collect();
     tags.sort();
@@ -89,7 +92,8 @@ fn find_canary(world: &World) -> Task {
 }
 
 fn fail(world: &mut World, id: TaskId) {
-    let (node, now) = (world.state.task(id).unwrap().node.unwrap(), world.now);
+    let node = world.state.task(id).unwrap().node.unwrap();
+    let now = world.now;
     world.agents.get_mut(&node).unwrap().fail(id, now);
 }
 
@@ -160,8 +164,8 @@ fn old_tasks_run_until_the_promotion_and_survive_a_rejection() {
     apply(&mut world, create_web("web:2", 3));
     world.run_for(3_600_000);
     assert_eq!(describe(&world), "1 1 1 2@10%");
-    let (rejection, canary) =
-        (create_verdict(&world, answer(9, 9, 0), answer(90, 0, 0)), find_canary(&world));
+    let rejection = create_verdict(&world, answer(9, 9, 0), answer(90, 0, 0));
+    let canary = find_canary(&world);
     world.propose(rejection.clone()).unwrap();
     assert_eq!(
         (world.service(WEB).is_canary(&canary), world.service(WEB).find_canary_share(&canary)),

@@ -1,5 +1,5 @@
-//! Changes of several services: their order, and what returns when one of them fails. In the simulated cluster, containers of
-//! `job` images complete, and those of `failing` images exit with an error.
+//! Changes of several services: their order, and what returns when one of them fails. In the simulated
+//! cluster, containers of `job` images complete, and those of `failing` images exit with an error.
 
 use crate::{
     dependencies::add_dependency,
@@ -46,7 +46,8 @@ fn list_images(world: &World) -> String {
 
 /// Returns the images of all tasks of a service that have ever got a node, in their order.
 pub fn list_started_images(world: &World, name: &str) -> Vec<String> {
-    let (mut state, mut images) = (State::default(), Vec::new());
+    let mut state = State::default();
+    let mut images = Vec::new();
     for envelope in &world.log {
         for event in state.execute(envelope).1 {
             let Event::TaskPlaced { id, .. } = event else { continue };
@@ -95,7 +96,8 @@ fn dependents_return_with_a_rejected_canary() {
     let rejections: [fn(&mut World); 2] = [
         |world| request(world, undo("shop/api")),
         |world| {
-            let (canary, now) = (world.running("shop/api").pop().unwrap(), world.now);
+            let canary = world.running("shop/api").pop().unwrap();
+            let now = world.now;
             world.agents.get_mut(&canary.node.unwrap()).unwrap().fail(canary.id, now);
             world.run_for(MINUTE);
         },
@@ -375,7 +377,8 @@ fn a_new_image_returns_everywhere_if_its_migration_or_any_service_fails() {
             run_migrations(&mut world, TaskState::Failed);
         } else {
             run_migrations(&mut world, TaskState::Complete);
-            let (task, now) = (world.running(failing).remove(0), world.now);
+            let task = world.running(failing).remove(0);
+            let now = world.now;
             world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, now);
         }
         world.run_for(MINUTE);

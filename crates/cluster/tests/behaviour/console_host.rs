@@ -15,7 +15,9 @@ fn set_host(world: &mut World, host: &str) {
 
 fn open(world: &mut World, hash: &str, is_link: bool, link: Option<&str>) -> Outcome {
     world.now = world.now.plus_millis(1);
-    let (role, holder, expires) = (HolderRole::User, "ann".to_owned(), world.now.plus_millis(1000));
+    let role = HolderRole::User;
+    let holder = "ann".to_owned();
+    let expires = world.now.plus_millis(1000);
     let session = ConsoleSession { hash: hash.to_owned(), role, holder, expires, is_link };
     world.propose(Command::OpenConsoleSession { session, link: link.map(str::to_owned) })
 }

@@ -1,5 +1,5 @@
-//! Standalone containers: they exist until they are removed, and their nodes start and stop them. For the cluster, each
-//! one is a service of the stack `run` with a single task.
+//! Standalone containers: they exist until they are removed, and their nodes start and stop them. For the
+//! cluster, each one is a service of the stack `run` with a single task.
 
 use crate::world::{
     World,
@@ -113,7 +113,8 @@ fn the_last_report_of_a_command_counts() {
 #[test]
 fn a_container_is_only_created_on_a_node_that_can_run_it() {
     let mut world = World::at_newest_level(2);
-    let (first, second) = (world.node(0), world.node(1));
+    let first = world.node(0);
+    let second = world.node(1);
     // A standalone container never changes its node, so the command that creates it must name the node.
     let missing = request(&mut world, "web", create_container(|_| {}), None).unwrap_err();
     assert!(matches!(missing, Rejection::NotFound(_)), "{missing:?}");
@@ -178,7 +179,8 @@ fn two_running_containers_cannot_publish_the_same_port_on_every_node() {
     let ingress = |published| Port { target: 80, published, mode: PortMode::Ingress, ..Port::default() };
     let with_port =
         |published| create_container(move |spec| spec.template.container.ports = vec![ingress(published)]);
-    let (node, other_node) = (world.node(0), world.node(1));
+    let node = world.node(0);
+    let other_node = world.node(1);
     let first = create(&mut world, "first", with_port(Some(80)), node);
     let second = create(&mut world, "second", with_port(Some(80)), other_node);
     let owner = |world: &World| world.state.publishing_service(80, Protocol::Tcp);
@@ -282,7 +284,8 @@ fn a_container_is_renamed_with_its_names_in_networks() {
 #[test]
 fn a_container_can_use_the_namespaces_of_another_one_on_its_node() {
     let mut world = World::at_newest_level(2);
-    let (node, other_node) = (world.node(0), world.node(1));
+    let node = world.node(0);
+    let other_node = world.node(1);
     create(&mut world, "db", create_container(|_| {}), node);
     let db = world.tasks("run/db")[0].id;
     let sidecar = || {
@@ -326,7 +329,8 @@ fn containers_of_a_project_share_a_node_if_possible() {
 #[test]
 fn a_container_has_its_fixed_address_in_a_network_across_nodes() {
     let mut world = World::at_newest_level(2);
-    let (node, other_node) = (world.node(0), world.node(1));
+    let node = world.node(0);
+    let other_node = world.node(1);
     let subnet = Some("172.28.0.0/24".parse().unwrap());
     let spec = NetworkSpec { attachable: true, subnet, ..NetworkSpec::default() };
     world.request(Command::CreateNetwork { name: "back".to_owned(), spec }).unwrap();

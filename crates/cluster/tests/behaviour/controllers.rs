@@ -14,12 +14,13 @@ fn execute(state: &mut State, command: Command) -> Result<usize, Rejection> {
     outcome.map(|_| events.len())
 }
 
-/// Creates a state at feature level 1, where `SetControllerAddress` adds every missing controller. From level 4 on, it adds
-/// only the first one of a cluster.
+/// Creates a state at feature level 1, where `SetControllerAddress` adds every missing controller. From level
+/// 4 on, it adds only the first one of a cluster.
 fn create_two_controllers() -> State {
     let mut state = State::default();
     for id in [1, 2] {
-        let (name, address) = (format!("c{id}"), format!("c{id}:7400"));
+        let name = format!("c{id}");
+        let address = format!("c{id}:7400");
         let command = Command::SetControllerAddress { controller: ControllerId(id), name, address };
         execute(&mut state, command).unwrap();
     }
@@ -49,7 +50,8 @@ fn the_last_voter_cannot_be_demoted_or_removed() {
 fn a_new_address_keeps_the_vote() {
     let mut state = create_two_controllers();
     execute(&mut state, create_votes_command(1, false)).unwrap();
-    let (name, address) = ("c1".to_owned(), "elsewhere:7400".to_owned());
+    let name = "c1".to_owned();
+    let address = "elsewhere:7400".to_owned();
     let changed = Command::SetControllerAddress { controller: ControllerId(1), name, address };
     assert_eq!(execute(&mut state, changed), Ok(1));
     assert!(!state.controller(ControllerId(1)).unwrap().votes);
@@ -61,7 +63,8 @@ fn a_removed_controller_does_not_return_with_its_address() {
     execute(&mut state, Command::RaiseLevel { to: Level::NEWEST }).unwrap();
     // The leader reads an address, and proposes it after another command has removed the controller.
     execute(&mut state, Command::RemoveController { controller: ControllerId(2) }).unwrap();
-    let (name, address) = ("c2".to_owned(), "elsewhere:7400".to_owned());
+    let name = "c2".to_owned();
+    let address = "elsewhere:7400".to_owned();
     let changed = Command::SetControllerAddress { controller: ControllerId(2), name, address };
     assert_eq!(execute(&mut state, changed), Ok(0));
     assert!(state.controller(ControllerId(2)).is_none());

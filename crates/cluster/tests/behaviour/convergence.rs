@@ -1,5 +1,5 @@
-//! A new leader corrects what interrupted or outdated commands of the previous one have left behind. Replicas that
-//! execute the same commands have the same state. A `World` is a simulated cluster.
+//! A new leader corrects what interrupted or outdated commands of the previous one have left behind. Replicas
+//! that execute the same commands have the same state. A `World` is a simulated cluster.
 
 use crate::world::{
     World,

@@ -76,7 +76,8 @@ fn remove_all(rig: &mut Rig) {
 }
 
 fn describe(rig: &Rig, name: &str) -> String {
-    let (state, volume) = (&rig.world.state, rig.world.state.volume(name).unwrap());
+    let state = &rig.world.state;
+    let volume = rig.world.state.volume(name).unwrap();
     let users = Vec::from_iter(state.tasks_using_volume(name));
     csi::plan_volume(state, volume, &users, false, rig.world.now).describe(volume.csi.as_ref().unwrap())
 }
@@ -112,7 +113,8 @@ fn a_volume_leaves_a_drained_node_before_its_driver_does() {
 #[test]
 fn a_task_moves_with_its_volume_only_by_a_restart() {
     let (mut rig, _) = start(2);
-    let (task, to) = (rig.world.running("shop/db")[0].id, rig.world.node(1));
+    let task = rig.world.running("shop/db")[0].id;
+    let to = rig.world.node(1);
     let refused = rig.world.request(Command::MoveTask { task, to }).unwrap_err();
     assert!(refused.to_string().contains("belongs to CSI driver disks"), "{refused}");
     rig.world.request(Command::RestartTaskOn { task, node: to }).unwrap();
@@ -357,7 +359,8 @@ fn a_secret_stays_until_its_volume_is_deleted() {
 #[test]
 fn a_node_cannot_claim_a_driver() {
     let (mut rig, node) = start(2);
-    let (other, state) = (rig.world.node(1), rig.world.state.clone());
+    let other = rig.world.node(1);
+    let state = rig.world.state.clone();
     // This names a task of the first node.
     let description = (*state.node(node).unwrap().description).clone();
     rig.world.propose(Command::DescribeNode { node: other, description }).unwrap();
@@ -387,13 +390,10 @@ fn a_restore_keeps_the_previous_data_and_an_interrupted_job_leaves_nothing() {
     assert_eq!(rig.objects.len(), 2);
 
     rig.has_job = true;
-    let (first, source) = (
-        rig.attached.clone(),
-        rig.change(VOLUME, |record| {
-            csi::start_restore(record, &VolumeSpec::default(), "kept", "before", now)
-        })
-        .unwrap(),
-    );
+    let first = rig.attached.clone();
+    let source = rig
+        .change(VOLUME, |record| csi::start_restore(record, &VolumeSpec::default(), "kept", "before", now))
+        .unwrap();
     rig.run(1);
     let finish =
         |rig: &mut Rig| rig.change(VOLUME, |record| csi::finish_restore(record, &source, "before", now));
@@ -419,7 +419,8 @@ fn a_fixed_directory_is_neither_restored_nor_deleted_with_a_copy() {
         let mut stack = create_stack(vec![("db", with_volume(replicated("db:1", 1)))], None);
         let spec = stack.volumes.get_mut(VOLUME).unwrap();
         spec.options.insert(option.to_owned(), "shop".to_owned());
-        let (spec, now) = (spec.clone(), rig.world.now);
+        let spec = spec.clone();
+        let now = rig.world.now;
         apply_stack(&mut rig, stack).unwrap();
         rig.has_job = true;
         rig.change(VOLUME, |record| csi::add_snapshot(record, "kept", now)).unwrap();

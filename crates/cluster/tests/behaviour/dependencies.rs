@@ -1,5 +1,5 @@
-//! Start and update order of services that depend on each other. In the simulated cluster, containers of `job` images
-//! complete, and others keep running.
+//! Start and update order of services that depend on each other. In the simulated cluster, containers of
+//! `job` images complete, and others keep running.
 
 use crate::world::{
     World,

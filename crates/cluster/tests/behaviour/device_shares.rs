@@ -97,17 +97,19 @@ fn tasks_go_where_they_leave_the_devices_usable() {
             spec.template.placement.strategy = strategy;
             place(world, stack, spec).map(|found| found.0)
         };
-        // The rest of a device is used before another one is begun, and a node stays free for a task with two.
+        // The rest of a device is used before another one is begun, and a node stays free for a task with
+        // two.
         let mut world = start_with(&[(8, 2), (8, 2)]);
         let first = choose(&mut world, "a", want(1, 1, 500));
         assert_eq!(choose(&mut world, "b", want(1, 1, 500)), first);
         assert_eq!(choose(&mut world, "c", want(1, 1, 1000)), first);
         assert!(choose(&mut world, "d", want(1, 2, 1000)).is_some());
 
-        // A task without devices does not take the CPUs that a free GPU needs, although that node is the fullest and has the
-        // fewest tasks.
+        // A task without devices does not take the CPUs that a free GPU needs, although that node is the
+        // fullest and has the fewest tasks.
         let mut world = start_with(&[(8, 2), (64, 0)]);
-        let (with_gpus, without) = (world.node(0), world.node(1));
+        let with_gpus = world.node(0);
+        let without = world.node(1);
         assert_eq!(choose(&mut world, "a", want(4, 1, 1000)), Some(with_gpus));
         for stack in ["b", "c", "d"] {
             assert_eq!(choose(&mut world, stack, want(1, 0, 0)), Some(without));

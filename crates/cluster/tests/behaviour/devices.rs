@@ -36,7 +36,8 @@ fn list_allocated_devices(world: &World, service: &str) -> Vec<String> {
 fn a_device_is_assigned_to_one_task_at_a_time() {
     let mut world = World::at_newest_level(3);
     // The third node has no GPU.
-    let (first, second) = (world.node(0), world.node(1));
+    let first = world.node(0);
+    let second = world.node(1);
     set_devices(&mut world, first, &[("gpu=0", 1), ("gpu=1", 1)]);
     set_devices(&mut world, second, &[("gpu=0", 1)]);
     let service = |image: &str, replicas, count| {
@@ -118,7 +119,8 @@ fn free_devices_are_chosen() {
             "",
             "amd.com/gpu=0 nvidia.com/gpu=0 nvidia.com/gpu=1",
         ),
-        // Without a count, a task requests all devices of the kind. If another task uses one of them, it gets none.
+        // Without a count, a task requests all devices of the kind. If another task uses one of them, it gets
+        // none.
         (vec![any("nvidia.com/gpu", None)], "", "nvidia.com/gpu=0 nvidia.com/gpu=1"),
         (vec![any("nvidia.com/gpu", None)], "nvidia.com/gpu=1", "not enough free devices nvidia.com/gpu"),
         // `GPU-a` is an alias of `gpu=0`. Named devices are chosen first, so the other request gets `gpu=1`.

@@ -138,7 +138,8 @@ fn quantities_are_formatted_as_in_compose_files() {
         (ratio, 1, "deploy.update_config.max_failure_ratio: 0.000007 -> 0.000001"),
     ];
     for (set, value, expected) in cases {
-        let (mut from, mut to) = (ServiceSpec::default(), ServiceSpec::default());
+        let mut from = ServiceSpec::default();
+        let mut to = ServiceSpec::default();
         set(&mut from, 7);
         set(&mut to, value);
         let found: Vec<String> = diff_specs("shop", &from, &to).iter().map(ToString::to_string).collect();

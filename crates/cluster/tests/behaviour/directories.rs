@@ -84,7 +84,8 @@ fn each_slot_stays_on_the_node_of_its_directory() {
 
     // While the node is down, no other node starts the task with an empty directory.
     let name = |world: &World, node| world.state.node(node).unwrap().name.clone();
-    let (lost, lost_name) = (nodes[0], name(&world, nodes[0]));
+    let lost = nodes[0];
+    let lost_name = name(&world, nodes[0]);
     world.lose_node(lost);
     world.run_until_idle();
     assert_eq!(list_nodes(&world), [nodes[1]]);
@@ -95,7 +96,8 @@ fn each_slot_stays_on_the_node_of_its_directory() {
     {
         assert!(reason.contains(part), "{part:?} is missing: {reason}");
     }
-    // After the user has copied the directory, the other node has it. The lost one does not get the task back.
+    // After the user has copied the directory, the other node has it. The lost one does not get the task
+    // back.
     world.request(use_directories(1, Some(other))).unwrap();
     world.run_until_idle();
     assert_eq!(list_nodes(&world), [other, nodes[1]]);
@@ -185,7 +187,8 @@ fn running_tasks_get_their_directories_when_the_level_is_raised() {
     let mut world = World::with_nodes(2);
     world.propose(Command::RaiseLevel { to: Level::FOURTH }).unwrap();
     apply(&mut world, db(1, 1));
-    let (node, task) = (list_nodes(&world)[0], world.running("shop/db")[0].id);
+    let node = list_nodes(&world)[0];
+    let task = world.running("shop/db")[0].id;
     assert_eq!(world.state.directories_on(node).count(), 0);
     world.propose(Command::RaiseLevel { to: Level::FIFTH }).unwrap();
     report_directories(&mut world, true);
@@ -217,7 +220,8 @@ fn a_node_that_replaces_another_one_gets_its_directories_only_if_they_were_copie
     for volumes in [false, true] {
         let mut world = World::at_newest_level(1);
         apply(&mut world, db(1, 1));
-        let (node, by) = (world.node(0), world.add_node(4_000_000_000, 1_000));
+        let node = world.node(0);
+        let by = world.add_node(4_000_000_000, 1_000);
         world.lose_node(node);
         world.run_for(60_000);
         assert!(world.unplaced_reason("shop/db").contains("the data of shop/db.1 in /srv/db is on node-1"));

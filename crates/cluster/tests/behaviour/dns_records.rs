@@ -43,7 +43,8 @@ fn create_addresses(numbers: &[u8]) -> BTreeSet<IpAddr> {
     numbers.iter().map(|number| IpAddr::from([192, 0, 2, *number])).collect()
 }
 
-/// Returns records by the last numbers of their addresses: those with this cluster's mark, with none, and with another.
+/// Returns records by the last numbers of their addresses: those with this cluster's mark, with none, and
+/// with another.
 fn create_records(world: &World, own: &[u8], unmarked: &[u8], of_others: &[u8]) -> FoundRecords {
     let mut found = FoundRecords::default();
     for (numbers, mark) in

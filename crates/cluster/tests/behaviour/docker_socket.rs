@@ -63,7 +63,8 @@ pub fn list_nodes(world: &World, service: &str) -> BTreeSet<NodeId> {
 #[test]
 fn new_tasks_get_the_socket_only_on_the_nodes_that_an_admin_has_chosen() {
     let mut world = World::at_newest_level(3);
-    let (chosen, other) = (world.node(0), world.node(1));
+    let chosen = world.node(0);
+    let other = world.node(1);
     // A label that an agent reports has no effect.
     let mut description = (*world.state.node(other).unwrap().description).clone();
     description.labels.insert("wharf.cluster-socket".to_owned(), "allow".to_owned());

@@ -1,5 +1,5 @@
-//! Draining a node, and its preview. The tests run in a simulated cluster (`World`), whose nodes have 1,000 bytes of
-//! memory.
+//! Draining a node, and its preview. The tests run in a simulated cluster (`World`), whose nodes have 1,000
+//! bytes of memory.
 
 use crate::world::{
     World,
@@ -15,7 +15,8 @@ use wharf_cluster::{
 #[test]
 fn services_without_another_node_are_listed_with_the_reason() {
     let mut world = World::at_newest_level(3);
-    let (drained, others) = (world.node(0), [world.node(1), world.node(2)]);
+    let drained = world.node(0);
+    let others = [world.node(1), world.node(2)];
     let set = std::collections::BTreeMap::from([("disk".to_owned(), "ssd".to_owned())]);
     world.request(Command::SetNodeLabels { node: drained, set, remove: Vec::new() }).unwrap();
     // Until the other nodes accept tasks again, all tasks go to the node that is drained later.

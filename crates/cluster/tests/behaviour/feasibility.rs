@@ -77,7 +77,8 @@ fn constraints_are_compared_as_in_docker() {
 
 #[test]
 fn each_filter_rejects_unsuitable_nodes() {
-    // Another task, created below, uses port 80/tcp, 500 of the node's 2,000 billionths of a CPU, and half its memory.
+    // Another task, created below, uses port 80/tcp, 500 of the node's 2,000 billionths of a CPU, and half
+    // its memory.
     type Change = fn(&mut TaskTemplate, &mut Node);
     let no_network = Reason::Network("no network for containers".to_owned());
     let cases: [(Change, Result<(), Reason>); 14] = [
@@ -118,7 +119,8 @@ fn each_filter_rejects_unsuitable_nodes() {
     let mut load = NodeLoad::default();
     load.add_task(TaskId(1), ServiceId(2), &other);
     for (index, (change, expected)) in cases.into_iter().enumerate() {
-        let (mut template, mut node) = (TaskTemplate::default(), create_node());
+        let mut template = TaskTemplate::default();
+        let mut node = create_node();
         change(&mut template, &mut node);
         assert_eq!(check(&template, Slot::Replica(1), &node, &load), expected, "case {index}");
     }
@@ -138,7 +140,8 @@ fn each_task_gets_its_own_port_of_a_range() {
     assert_eq!(check(&template, Slot::Replica(2), &create_node(), &load), Ok(()));
     let mut other = TaskTemplate::default();
     other.container.ports = vec![create_port(Protocol::Tcp)];
-    // Another service takes port 80. Ports 79 and 81 remain: one for the service's first task, one for a second.
+    // Another service takes port 80. Ports 79 and 81 remain: one for the service's first task, one for a
+    // second.
     load.add_task(TaskId(2), ServiceId(2), &other);
     assert_eq!(check(&template, Slot::Replica(2), &create_node(), &load), Ok(()));
     // With the second task on the node, a third finds no port.

@@ -1,4 +1,5 @@
-//! Secrets and configs. The tests run in a simulated cluster (`World`), where `request` executes a command of a client.
+//! Secrets and configs. The tests run in a simulated cluster (`World`), where `request` executes a command of
+//! a client.
 
 use crate::world::{
     World,
@@ -84,8 +85,8 @@ fn versions_are_kept_while_a_template_uses_them() {
         world.run_until_idle();
     }
     let versions = world.state.file_versions_of(FileKind::Secret, "shop_password").count();
-    // An update deletes the versions that no template used before it. The template that the update itself drops
-    // may leave one more version.
+    // An update deletes the versions that no template used before it. The template that the update itself
+    // drops may leave one more version.
     assert!(versions <= world.service("shop/web").templates.len() + 1, "{versions}");
     for template in world.service("shop/web").templates.values() {
         let version = &template.spec.container.files[0].version;

@@ -28,7 +28,8 @@ fn offer(image: &'static str, id: &str, year: u64) -> Offer {
 }
 
 fn start(image: &str, settings: &[(&str, &str)]) -> World {
-    let (mut world, mut policy) = (World::at_newest_level(1), ImagePolicy::default());
+    let mut world = World::at_newest_level(1);
+    let mut policy = ImagePolicy::default();
     settings.iter().for_each(|(name, value)| policy.set(name, value).unwrap());
     let spec = ServiceSpec { image_policy: Some(Box::new(policy)), ..replicated(image, 1) };
     world.apply("shop", vec![("web", spec)]).unwrap();

@@ -14,7 +14,8 @@ use wharf_cluster::{
 use ImageWrite::{Push, Repository, Store};
 
 fn set_registry(world: &mut World, host: &str, is_cache: bool) {
-    let (cache, default) = (Some(is_cache), Some(!is_cache));
+    let cache = Some(is_cache);
+    let default = Some(!is_cache);
     let command =
         Command::SetRegistry { host: host.to_owned(), mirrors: None, plain_http: None, default, cache };
     world.propose(command).unwrap();
@@ -52,7 +53,8 @@ fn a_repository_belongs_to_the_stack_at_the_beginning_of_its_name() {
         ("shop-eu-web", false),
         ("nginx", false),
     ] {
-        let (pushed, tagged) = (format!("own:5000/{repository}:1"), format!("{repository}:shop"));
+        let pushed = format!("own:5000/{repository}:1");
+        let tagged = format!("{repository}:shop");
         let long = format!("docker.io/{repository}");
         for write in [Repository(repository), Push(&pushed), Store(&pushed), Store(&tagged), Store(&long)] {
             assert_eq!(check(&world, "deploy:shop", write).is_ok(), is_allowed, "{write:?}");

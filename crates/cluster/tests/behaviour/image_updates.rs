@@ -128,9 +128,11 @@ fn record(world: &mut World, news: ImageCheckResult) {
     world.propose(Command::RecordImageNews { service: service.id, version: service.version, news }).unwrap();
 }
 
-/// Checks and updates as the leader does, with a registry that has these images. Returns the image of the tasks.
+/// Checks and updates as the leader does, with a registry that has these images. Returns the image of the
+/// tasks.
 fn check(world: &mut World, images: &[&str]) -> String {
-    let (service, split) = (world.service(WEB), |image: &str| image.split('@').next().unwrap().to_owned());
+    let service = world.service(WEB);
+    let split = |image: &str| image.split('@').next().unwrap().to_owned();
     let policy = find_policy(&world.state, &service.spec).unwrap();
     let tags: Vec<String> = images.iter().map(|image| split(image).replace("web:", "")).collect();
     let names = list_names_to_check(service, &policy, &tags);

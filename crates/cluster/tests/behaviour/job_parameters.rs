@@ -1,5 +1,5 @@
-//! Jobs with parameters. In the simulated cluster, containers of `job` images complete, those of `failing` images exit with
-//! an error, and all others run until they are stopped.
+//! Jobs with parameters. In the simulated cluster, containers of `job` images complete, those of `failing`
+//! images exit with an error, and all others run until they are stopped.
 
 use crate::world::{
     World,
@@ -120,7 +120,8 @@ fn a_restart_keeps_the_values_and_each_run_has_its_own_attempts() {
     }
     world.limits.max_ended_tasks = 10;
     world.run_until_idle();
-    let (job, tasks) = (world.service(JOB), world.tasks(JOB));
+    let job = world.service(JOB);
+    let tasks = world.tasks(JOB);
     let files =
         Vec::from_iter(tasks.iter().map(|task| job.find_execution(task).unwrap().values["FILE"].as_str()));
     assert_eq!((files, list_states(&world)), (vec!["a", "a", "a", "b", "b", "b"], vec![Failed, Failed]));

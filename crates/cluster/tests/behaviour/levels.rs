@@ -1,5 +1,5 @@
-//! Feature levels that specs, descriptions and reports need. A feature level is a version of commands and stored data. A
-//! cluster uses only levels that all its controllers support.
+//! Feature levels that specs, descriptions and reports need. A feature level is a version of commands and
+//! stored data. A cluster uses only levels that all its controllers support.
 
 use wharf_cluster::{
     command::{Command, TaskReport},
@@ -66,7 +66,8 @@ fn reports_can_be_lowered_to_an_older_level() {
     report.lower_to(Level::FIFTH);
     assert_eq!(Command::ReportTasks { reports: vec![report.clone()] }.level(), Level::FIFTH);
     report.lower_to(Level::FOURTH);
-    // The signal in `exit` and the field `paused` need the third level. `lower_to` removes what an older level does not have.
+    // The signal in `exit` and the field `paused` need the third level. `lower_to` removes what an older
+    // level does not have.
     assert_eq!(Command::ReportTasks { reports: vec![report.clone()] }.level(), Level::THIRD);
     report.lower_to(Level::THIRD);
     assert_eq!(report.exit, Some(exit));

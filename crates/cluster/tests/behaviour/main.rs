@@ -1,9 +1,10 @@
-//! Tests of the data model, the state machine, the orchestrators and the scheduler through their public interface. Most
-//! of them run a simulated cluster, which `world` contains. `random` runs random commands and failures on it.
+//! Tests of the data model, the state machine, the orchestrators and the scheduler through their public
+//! interface. Most of them run a simulated cluster, which `world` contains. `random` runs random commands and
+//! failures on it.
 //!
-//! Several modules test how tasks are replaced: `restarts` after they ended, `rollouts` by an update, `successors`
-//! without stopping a task too early, `single_writer` without two writers of the same data, and `returned_nodes` after
-//! their node was down. `convergence` tests commands that a failed leader left behind.
+//! Several modules test how tasks are replaced: `restarts` after they ended, `rollouts` by an update,
+//! `successors` without stopping a task too early, `single_writer` without two writers of the same data, and
+//! `returned_nodes` after their node was down. `convergence` tests commands that a failed leader left behind.
 
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test; clippy only sees that of test functions")]
 

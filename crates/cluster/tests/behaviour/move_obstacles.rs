@@ -96,7 +96,8 @@ fn a_task_in_a_cni_network_cannot_move() {
     let db = create_service(|container| {
         container.networks.insert("shop_lan".to_owned(), NetworkUse::default());
     });
-    let (services, networks) = ([("db".to_owned(), db)].into(), [("shop_lan".to_owned(), lan)].into());
+    let services = [("db".to_owned(), db)].into();
+    let networks = [("shop_lan".to_owned(), lan)].into();
     let spec = StackSpec { name: "shop".to_owned(), services, networks, ..StackSpec::default() };
     world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
     let reason = find_obstacle(&mut world, "shop/db").unwrap();

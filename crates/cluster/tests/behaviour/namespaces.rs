@@ -1,5 +1,5 @@
-//! Services whose tasks use the namespaces of another service's tasks: those of slot 1 use those of slot 1, and so on.
-//! `World::at_newest_level` simulates a cluster with this number of nodes.
+//! Services whose tasks use the namespaces of another service's tasks: those of slot 1 use those of slot 1,
+//! and so on. `World::at_newest_level` simulates a cluster with this number of nodes.
 
 use crate::world::{
     World,
@@ -45,7 +45,8 @@ fn tasks_that_share_namespaces_are_on_one_node() {
     assert_eq!(list_task_ids(&world, "shop/app").len(), 3);
 
     // If a namespace owner fails, only the task that uses its namespaces is replaced.
-    let (vpn, before) = (world.running("shop/vpn")[1].clone(), list_task_ids(&world, "shop/app"));
+    let vpn = world.running("shop/vpn")[1].clone();
+    let before = list_task_ids(&world, "shop/app");
     fail(&mut world, &vpn);
     world.run_until_idle();
     let after = list_task_ids(&world, "shop/app");
@@ -54,7 +55,8 @@ fn tasks_that_share_namespaces_are_on_one_node() {
     assert_eq!(list_nodes(&world, "shop/vpn"), list_nodes(&world, "shop/app"));
 
     // If a namespace user fails, the owner continues to run.
-    let (app, vpns) = (world.running("shop/app")[0].clone(), list_task_ids(&world, "shop/vpn"));
+    let app = world.running("shop/app")[0].clone();
+    let vpns = list_task_ids(&world, "shop/vpn");
     fail(&mut world, &app);
     world.run_until_idle();
     assert_eq!(list_task_ids(&world, "shop/vpn"), vpns);
@@ -126,7 +128,8 @@ fn a_namespace_owner_is_placed_on_a_node_that_suits_its_users() {
 fn a_namespace_owner_leaves_room_for_its_user_beside_other_slots() {
     let with_memory =
         |spec: ServiceSpec, memory| modify(spec, |spec| spec.template.resources.reservations.memory = memory);
-    // The small node, with 1,000 bytes of memory, has room for one task of each service, or for several tasks of `vpn`.
+    // The small node, with 1,000 bytes of memory, has room for one task of each service, or for several tasks
+    // of `vpn`.
     let mut world = World::at_newest_level(1);
     let large = world.add_node(4_000_000_000, 3_000);
     let services = |replicas| {
@@ -148,7 +151,8 @@ fn global_services_share_namespaces_on_each_node() {
     world.apply("shop", vec![("vpn", global("vpn:1")), ("app", join_vpn_network(global("app:1")))]).unwrap();
     world.run_until_idle();
     assert_eq!(list_task_ids(&world, "shop/app").len(), 2);
-    let (vpn, before) = (world.running("shop/vpn")[0].clone(), list_task_ids(&world, "shop/app"));
+    let vpn = world.running("shop/vpn")[0].clone();
+    let before = list_task_ids(&world, "shop/app");
     fail(&mut world, &vpn);
     world.run_until_idle();
     let after = list_task_ids(&world, "shop/app");

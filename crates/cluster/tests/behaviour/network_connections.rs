@@ -1,5 +1,5 @@
-//! Running tasks that are connected to networks and disconnected from them. [`World`] simulates a cluster with a given
-//! number of nodes.
+//! Running tasks that are connected to networks and disconnected from them. [`World`] simulates a cluster
+//! with a given number of nodes.
 
 use crate::world::{
     World,
@@ -94,7 +94,8 @@ fn connecting_a_task_does_not_affect_other_tasks() {
 #[test]
 fn rejected_connections_name_the_next_step() {
     let mut world = create_world_with_networks();
-    let (web, db) = (find_first_task(&world, "shop/web").id, find_first_task(&world, "shop/db").id);
+    let web = find_first_task(&world, "shop/web").id;
+    let db = find_first_task(&world, "shop/db").id;
     let run = modify(job("web:1", 1, 1), |spec| spec.run = Some(Run::default()));
     world.request(Command::Run { name: "one".to_owned(), spec: run.into(), node: None }).unwrap();
     let host = modify(replicated("web:1", 1), |spec| {
@@ -102,7 +103,8 @@ fn rejected_connections_name_the_next_step() {
     });
     world.apply("blog", vec![("host", host)]).unwrap();
     world.run_until_idle();
-    let (run, host) = (find_first_task(&world, "run/one").id, find_first_task(&world, "blog/host").id);
+    let run = find_first_task(&world, "run/one").id;
+    let host = find_first_task(&world, "blog/host").id;
     for (task, network, expected) in [
         (db, "closed", "--attachable"),
         (run, "shop_back", "--attachable"),

@@ -1,5 +1,6 @@
-//! Networks, their addresses, and ports that are published on every node. The tests run in a simulated cluster (`World`).
-//! `request` executes a command of a client, and `propose` one of the leader. Tasks with an image `failing…` fail.
+//! Networks, their addresses, and ports that are published on every node. The tests run in a simulated
+//! cluster (`World`). `request` executes a command of a client, and `propose` one of the leader. Tasks with
+//! an image `failing…` fail.
 
 use crate::world::{
     World,
@@ -66,7 +67,8 @@ fn a_network_assigns_addresses_and_is_removed_with_its_stack() {
     // The first VNI and the first subnet that the cluster assigns.
     assert_eq!((network.vni, network.subnet.to_string().as_str()), (4096, "10.64.0.0/18"));
     let addresses: Vec<String> = network.services.values().map(ToString::to_string).collect();
-    // The first two addresses are not assigned, because they could be mistaken for those of the network itself.
+    // The first two addresses are not assigned, because they could be mistaken for those of the network
+    // itself.
     assert_eq!(addresses, ["10.64.0.2", "10.64.0.3"]);
     assert!(network.nodes.is_empty(), "no node has tasks in the network");
     world.run_until_idle();
@@ -102,7 +104,8 @@ fn an_undeclared_network_is_removed_by_the_first_command_after_its_last_task() {
     world.apply("shop", vec![("web", replicated("web:1", 1))]).unwrap();
     assert!(world.state.network(NETWORK).unwrap().removing);
     world.run_until_idle();
-    // No task uses the network any more, but only the next update of the stack removes it. A rollback can still use it.
+    // No task uses the network any more, but only the next update of the stack removes it. A rollback can
+    // still use it.
     let web = ServiceName::new("shop", "web");
     world.request(Command::UndoRollout { service: web.clone(), to: None }).unwrap();
     world.run_until_idle();
@@ -258,8 +261,8 @@ fn a_node_runs_no_task_in_a_network_without_a_subnet_for_it() {
 fn a_bridge_network_has_addresses_for_tasks_and_services() {
     let mut world = World::at_newest_level(2);
     let bridge = || NetworkSpec { driver: NetworkDriver::Bridge, ..create_network("172.28.0.0/24") };
-    // The first address is in the range of tasks, so each task of `web` has it on its node. The second one becomes the
-    // virtual IP of `dns`.
+    // The first address is in the range of tasks, so each task of `web` has it on its node. The second one
+    // becomes the virtual IP of `dns`.
     let services = vec![
         ("web", with_address(global("web:1"), "172.28.0.10")),
         ("dns", with_address(global("dns:1"), "172.28.0.200")),
@@ -286,7 +289,8 @@ fn tasks_wait_for_addresses_of_a_full_network() {
     assert_eq!(world.running("shop/web").len(), 5);
     let reason = |world: &World| world.unplaced_reason("shop/web");
     assert!(reason(&world).contains("all 5 addresses of network shop_back are in use"), "{}", reason(&world));
-    // With these nodes of four CPUs and 1,000 bytes of memory, the cluster has 16: one more than the network has subnets for.
+    // With these nodes of four CPUs and 1,000 bytes of memory, the cluster has 16: one more than the network
+    // has subnets for.
     for _ in 0..15 {
         world.add_node(4_000_000_000, 1_000);
     }
@@ -313,7 +317,8 @@ fn tasks_wait_for_addresses_of_a_full_network() {
 
 #[test]
 fn nodes_without_a_subnet_do_not_count_as_used_when_tasks_are_spread() {
-    // The first node is alone in zone `a`. The next 13 are labelled as full, and four nodes of zone `b` remain.
+    // The first node is alone in zone `a`. The next 13 are labelled as full, and four nodes of zone `b`
+    // remain.
     let mut world = World::at_newest_level(18);
     for index in 0..18 {
         let zone = if index == 0 { "a" } else { "b" };
@@ -435,7 +440,8 @@ fn an_automatic_port_does_not_change() {
     assert_eq!((published(&world, "blog/web"), published(&world, "blog/zoo")), (vec![30_001], vec![30_002]));
     world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
     world.run_until_idle();
-    // `web` now has two ports without a number. The first keeps its number. The second gets that of the removed stack.
+    // `web` now has two ports without a number. The first keeps its number. The second gets that of the
+    // removed stack.
     world
         .apply(
             "blog",

@@ -25,7 +25,8 @@ fn a_node_with_a_full_disk_keeps_its_tasks_and_gets_no_new_ones() {
     world.apply("shop", vec![("web", replicated("web:1", 2))]).unwrap();
     world.run_until_idle();
     let before = world.running("shop/web");
-    let (full, other) = (world.node(0), world.node(1));
+    let full = world.node(0);
+    let other = world.node(1);
     set_trouble(&mut world, full, DISK_FULL);
     world.apply("more", vec![("web", replicated("web:1", 4))]).unwrap();
     world.run_until_idle();
@@ -77,7 +78,8 @@ fn a_task_that_failed_on_a_full_node_is_replaced_despite_its_restart_policy() {
 /// Lets a node report that its machine shuts down.
 fn shut_down(world: &mut World, node: NodeId) {
     let mut description = (*world.state.node(node).unwrap().description).clone();
-    (description.shutting_down, description.trouble) = (true, "its machine shuts down".to_owned());
+    description.shutting_down = true;
+    description.trouble = "its machine shuts down".to_owned();
     world.propose(Command::DescribeNode { node, description }).unwrap();
 }
 
@@ -103,7 +105,8 @@ fn the_tasks_of_a_node_that_shuts_down_are_replaced_at_once() {
     world.run_for(60_000);
     world.return_node(node);
     let mut description = (*world.state.node(node).unwrap().description).clone();
-    (description.shutting_down, description.trouble) = (false, String::new());
+    description.shutting_down = false;
+    description.trouble = String::new();
     world.propose(Command::DescribeNode { node, description }).unwrap();
     world.run_until_idle();
     assert_eq!(world.running("shop/web"), running, "the node does not get these tasks back");

@@ -1,5 +1,5 @@
-//! Replacement of nodes, and status messages of nodes. `World` simulates a cluster: `request` executes a command of a
-//! client, `propose` one of the leader.
+//! Replacement of nodes, and status messages of nodes. `World` simulates a cluster: `request` executes a
+//! command of a client, `propose` one of the leader.
 
 use crate::world::{
     World,
@@ -8,8 +8,8 @@ use crate::world::{
 use std::collections::BTreeMap;
 use wharf_cluster::{command::Command, ids::NodeId, model::NodeState, state::Rejection};
 
-/// Replaces a lost node that had a volume. `has_volume_data` is true if its data was copied to the new node. Returns
-/// the cluster, the previous node and the new one.
+/// Replaces a lost node that had a volume. `has_volume_data` is true if its data was copied to the new node.
+/// Returns the cluster, the previous node and the new one.
 fn replace_lost_node(has_volume_data: bool) -> (World, NodeId, NodeId) {
     let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("db", with_volume(replicated("db:1", 1)))]).unwrap();

@@ -7,7 +7,8 @@ use wharf_cluster::{
 
 #[test]
 fn an_object_belongs_to_the_stack_of_its_label_its_name_or_its_creator() {
-    let (swarm, project) = ("com.docker.stack.namespace", "com.docker.compose.project");
+    let swarm = "com.docker.stack.namespace";
+    let project = "com.docker.compose.project";
     for (roles, name, labels, expected) in [
         ("admin", "shop_data", &[][..], "run"),
         ("admin", "data", &[(swarm, "a")], "a"),
@@ -35,7 +36,8 @@ fn an_issuer_needs_https_unless_it_is_a_loopback_address() {
         ("http://localhost.example.com", false),
         ("http://localhost@id.example.com", false),
     ] {
-        let (issuer, client_id) = (issuer.to_owned(), "wharf".to_owned());
+        let issuer = issuer.to_owned();
+        let client_id = "wharf".to_owned();
         let provider = Provider { issuer, client_id, lifetime: 3_600_000, ..Provider::default() };
         assert_eq!(provider.check().is_ok(), is_accepted, "{}", provider.issuer);
     }

@@ -6,8 +6,8 @@ use wharf_cluster::{
     model::{ServiceName, Slot},
 };
 
-/// Expands `text` twice: as any setting, and as the name of a volume. There, invalid characters become dashes, and those
-/// at the start are removed. Ids are in base 36: the service is `a`, the task `z`.
+/// Expands `text` twice: as any setting, and as the name of a volume. There, invalid characters become
+/// dashes, and those at the start are removed. Ids are in base 36: the service is `a`, the task `z`.
 fn expand_text(text: &str, slot: Slot) -> String {
     let name = ServiceName::new("shop", "web");
     let labels = [("tier", "front"), ("com.shop/zone", "../b")];
@@ -61,8 +61,8 @@ fn text_with_unknown_placeholders_is_not_changed() {
 
 #[test]
 fn names_with_placeholders_are_recognised() {
-    // Name in the spec, name of a volume, and whether the first can expand to the second. `false`: placeholders expand to
-    // at least one character.
+    // Name in the spec, name of a volume, and whether the first can expand to the second. `false`:
+    // placeholders expand to at least one character.
     for (name, volume, expected) in [
         ("data", "data", true),
         ("data", "data-1", false),

@@ -1,5 +1,5 @@
-//! Placement of tasks, and reasons why tasks have no node. [`World`] is a simulated cluster. Applying a stack without services
-//! removes those that it had.
+//! Placement of tasks, and reasons why tasks have no node. [`World`] is a simulated cluster. Applying a stack
+//! without services removes those that it had.
 
 use crate::world::{
     World,

@@ -153,7 +153,8 @@ fn a_large_rollout_is_previewed_in_few_batches() {
     };
     world.apply("shop", vec![("web", web("web:1"))]).unwrap();
     world.run_until_idle();
-    // The preview updates several tasks at once, although the service allows only one, because its rounds are limited.
+    // The preview updates several tasks at once, although the service allows only one, because its rounds are
+    // limited.
     let preview = preview(&world.state, &create_stack(&[("web", &web("web:2"))])).unwrap();
     assert_eq!(preview.placements.len(), 400);
 }

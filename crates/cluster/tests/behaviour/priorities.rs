@@ -1,4 +1,5 @@
-//! Tasks that displace those with a lower priority. Each node of the simulated cluster has 1,000 bytes of memory.
+//! Tasks that displace those with a lower priority. Each node of the simulated cluster has 1,000 bytes of
+//! memory.
 
 use crate::{
     access::{permit, refuse},
@@ -143,11 +144,14 @@ fn room_is_kept_while_the_victims_end_one_after_the_other() {
     assert_eq!(world.unplaced_reason("shop/app"), "waits until other tasks have stopped to make room for it");
     world.recreate_replica();
 
-    let (node, first, now) = (world.node(0), world.tasks("batch/app")[0].id, world.now);
+    let node = world.node(0);
+    let first = world.tasks("batch/app")[0].id;
+    let now = world.now;
     world.agents.get_mut(&node).unwrap().fail(first, now);
     deploy(&mut world, "rival", sized(1, 300, 10));
     let container = modify(sized(1, 300, 0), |spec| {
-        (spec.mode, spec.run) = (Mode::ReplicatedJob { completions: 1, concurrent: 1 }, Some(Run::default()));
+        spec.mode = Mode::ReplicatedJob { completions: 1, concurrent: 1 };
+        spec.run = Some(Run::default());
     });
     let refusal = choose_container_node(&world.state, "once", &container, None).unwrap_err();
     assert!(refusal.to_string().contains("not enough memory"), "{refusal}");
@@ -281,7 +285,8 @@ fn nothing_is_displaced_for_a_task_that_waits_for_a_lost_writer() {
     assert_eq!(list_victims(&world), [""; 0]);
 
     // This follows when an admin confirms that the machine is off.
-    let (node, lost) = (world.node(0), world.tasks("shop/app")[0].id);
+    let node = world.node(0);
+    let lost = world.tasks("shop/app")[0].id;
     world.agents.get_mut(&node).unwrap().tasks.clear();
     world.propose(Command::OrphanTasks { tasks: vec![lost] }).unwrap();
     world.run_for(MINUTE);
@@ -313,7 +318,8 @@ fn an_update_takes_the_room_of_its_previous_task_first() {
         deploy(&mut world, "batch", sized(2, 300, 0));
         deploy(&mut world, "shop", sized(1, 400, 10));
         let updated = modify(sized(1, memory, 10), |spec| {
-            (spec.template.container.image, spec.update.order) = ("web:2".to_owned(), order);
+            spec.template.container.image = "web:2".to_owned();
+            spec.update.order = order;
         });
         deploy(&mut world, "shop", updated);
         assert_eq!(world.running_images("shop/app"), ["web:2"], "{order} {memory}");

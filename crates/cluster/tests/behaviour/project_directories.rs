@@ -1,4 +1,5 @@
-//! Writable relative paths of a stack: their volumes, and the nodes of their tasks. `tests/formats` compares them with a model.
+//! Writable relative paths of a stack: their volumes, and the nodes of their tasks. `tests/formats` compares
+//! them with a model.
 
 use crate::world::{
     World,
@@ -111,7 +112,8 @@ impl Shop {
         self.world.run_for(60_000);
     }
 
-    /// Returns the file of a node that a task has at a path of the project, and whether the task can write it.
+    /// Returns the file of a node that a task has at a path of the project, and whether the task can write
+    /// it.
     fn locate(&self, task: &Task, path: &str) -> Option<((NodeId, String, String), bool)> {
         let mounts = &self.world.state.template_of(task)?.container.mounts;
         mounts.iter().rev().find_map(|mount| {

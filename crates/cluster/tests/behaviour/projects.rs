@@ -17,7 +17,8 @@ use wharf_cluster::{
     state::Rejection,
 };
 
-/// Returns the command that stores the listing `version` with a chunk of its own, and one that all versions share.
+/// Returns the command that stores the listing `version` with a chunk of its own, and one that all versions
+/// share.
 fn upload(stack: &str, version: &str, size: u64) -> Command {
     let chunk = format!("{version}chunk");
     let content = |size, parts| Arc::new(ProjectContent { data: b"sealed".to_vec().into(), size, parts });

@@ -1,4 +1,5 @@
-//! Rebalancing moves few tasks, by the update settings of their services, and only those that can move without harm.
+//! Rebalancing moves few tasks, by the update settings of their services, and only those that can move
+//! without harm.
 
 use crate::world::{
     World,
@@ -88,7 +89,9 @@ fn web(replicas: u32, order: Order) -> ServiceSpec {
 fn two_of_six_tasks_move_to_a_returned_node_by_the_update_settings() {
     for (order, fewest_running) in [(Order::StartFirst, 6), (Order::StopFirst, 5)] {
         let mut world = start(3, 2, vec![("web", modify(web(6, order), |spec| spec.update.delay = 20_000))]);
-        let (planned, moves, began) = (plan(&world, &measure(&world, &[])), list_moves(&world), world.now);
+        let planned = plan(&world, &measure(&world, &[]));
+        let moves = list_moves(&world);
+        let began = world.now;
         assert_eq!((planned.services[0].nodes, planned.services[0].most_tasks), ([2, 3], [3, 2]));
         assert_eq!(Vec::from_iter(planned.nodes.iter().map(|node| node.tasks)), [[3, 2], [3, 2], [0, 2]]);
         let mut fewest = usize::MAX;
@@ -113,11 +116,13 @@ fn the_state_machine_keeps_the_parallelism() {
     assert_eq!(results.collect::<Vec<_>>(), [true, false]);
 }
 
-/// Returns the fewest moves after which the numbers of tasks differ by at most one, for each service and in all.
+/// Returns the fewest moves after which the numbers of tasks differ by at most one, for each service and in
+/// all.
 fn search_fewest_moves(services: &[Vec<usize>], loads: &[usize]) -> Option<usize> {
     let is_even = |counts: &[usize]| counts.iter().all(|high| counts.iter().all(|low| *high <= low + 1));
     let Some((old, others)) = services.split_first() else { return is_even(loads).then_some(0) };
-    let (total, nodes) = (old.iter().sum::<usize>(), old.len());
+    let total = old.iter().sum::<usize>();
+    let nodes = old.len();
     let choices = (0..1_usize << nodes).filter(|extra| extra.count_ones() as usize == total % nodes);
     let results = choices.filter_map(|extra| {
         let new: Vec<usize> = (0..nodes).map(|node| total / nodes + ((extra >> node) & 1)).collect();
@@ -137,7 +142,8 @@ fn after_new_nodes_no_shorter_plan_makes_the_cluster_even() {
                 names.into_iter().zip(replicas).map(|(name, replicas)| (name, replicated("web:1", replicas)));
             let mut world = start(nodes, used, services.collect());
             let count_all = |world: &World| names.map(|name| count(world, &format!("shop/{name}")));
-            let (before, moves) = (count_all(&world), list_moves(&world));
+            let before = count_all(&world);
+            let moves = list_moves(&world);
             assert_eq!(Some(moves.len()), search_fewest_moves(&before, &vec![0; nodes]), "{before:?}");
             execute(&mut world, &moves, |_| {});
             assert_eq!(search_fewest_moves(&count_all(&world), &vec![0; nodes]), Some(0), "{before:?}");
@@ -182,7 +188,8 @@ fn tasks_that_are_bound_to_their_node_stay_and_the_plan_says_why() {
         spec.template.placement.affinities = vec![rule];
     };
     let device = |spec: &mut ServiceSpec| {
-        let (source, target) = ("/dev/fuse".to_owned(), "/dev/fuse".to_owned());
+        let source = "/dev/fuse".to_owned();
+        let target = "/dev/fuse".to_owned();
         spec.template.container.devices.nodes =
             vec![DeviceNode { source, target, permissions: "rw".to_owned() }];
     };
@@ -243,7 +250,8 @@ fn no_move_takes_the_room_that_was_freed_for_an_important_task() {
     let mut world = start(2, 1, vec![("web", replicated("web:1", 2))]);
     let reserve = |priority| {
         modify(replicated("web:1", 1), |spec| {
-            (spec.template.resources.reservations.memory, spec.template.placement.priority) = (600, priority);
+            spec.template.resources.reservations.memory = 600;
+            spec.template.placement.priority = priority;
             spec.template.placement.constraints.extend("node.hostname==node-2".parse());
         })
     };
@@ -264,7 +272,8 @@ fn a_task_continues_if_its_successor_fails_hangs_or_loses_its_node() {
     let faults: [Fault; 3] = [
         |world, node| {
             world.run_agents();
-            let (now, agent) = (world.now, world.agents.get_mut(&node).unwrap());
+            let now = world.now;
+            let agent = world.agents.get_mut(&node).unwrap();
             agent.fail(*agent.tasks.keys().next().unwrap(), now);
         },
         |world, node| {
@@ -283,7 +292,8 @@ fn a_task_continues_if_its_successor_fails_hangs_or_loses_its_node() {
         [Order::StartFirst, Order::StopFirst].into_iter().flat_map(|order| faults.map(|fault| (order, fault)))
     {
         let mut world = start(2, 1, vec![("web", web(4, order))]);
-        let (before, moves) = (world.running("shop/web"), list_moves(&world));
+        let before = world.running("shop/web");
+        let moves = list_moves(&world);
         world.request(Command::RebalanceTask { step: moves[0] }).unwrap();
         fault(&mut world, moves[0].to);
         world.run_for(60_000);
@@ -321,15 +331,16 @@ fn an_update_a_drain_or_scaling_overtakes_a_move_at_any_moment() {
                 );
             }
             world.run_until_idle();
-            let (tasks, image) =
-                (world.tasks("shop/web"), &world.service("shop/web").spec.template.container.image);
+            let tasks = world.tasks("shop/web");
+            let image = &world.service("shop/web").spec.template.container.image;
             assert_eq!(tasks.iter().filter(|task| !task.is_final()).count(), replicas, "{tasks:?}");
             assert_eq!(world.running_images("shop/web"), vec![image.clone(); replicas]);
         }
     }
 }
 
-/// Returns the memory of nodes with 1,000 bytes. Other programs use `foreign`, and a task as much as its image's tag says.
+/// Returns the memory of nodes with 1,000 bytes. Other programs use `foreign`, and a task as much as its
+/// image's tag says.
 fn measure(world: &World, foreign: &[u64]) -> Memory {
     let read = |(node, foreign): (&NodeId, &u64)| {
         let running = world
@@ -412,7 +423,8 @@ fn the_cluster_rebalances_slowly_once_the_nodes_are_stable_and_interrupts_no_ser
         run_automatic(&mut world, &mut Rebalancer::default(), 10, &[]).is_empty(),
         "it is off by default"
     );
-    let (mut rebalancer, node) = (turn_on(&mut world), world.node(2));
+    let mut rebalancer = turn_on(&mut world);
+    let node = world.node(2);
     for _ in 0..3 {
         assert!(run_automatic(&mut world, &mut rebalancer, 4, &[]).is_empty());
         world.lose_node(node);
@@ -436,10 +448,12 @@ fn a_lasting_shortage_of_memory_moves_a_task_that_does_not_come_back_soon() {
 #[test]
 fn the_cluster_does_not_repeat_a_failed_move() {
     let mut world = start(2, 1, vec![("web", web(4, Order::StartFirst))]);
-    let (mut rebalancer, step) = (turn_on(&mut world), list_moves(&world)[0]);
+    let mut rebalancer = turn_on(&mut world);
+    let step = list_moves(&world)[0];
     world.request(Command::RebalanceTask { step }).unwrap();
     world.run_agents();
-    let (now, agent) = (world.now, world.agents.get_mut(&step.to).unwrap());
+    let now = world.now;
+    let agent = world.agents.get_mut(&step.to).unwrap();
     agent.fail(*agent.tasks.keys().next().unwrap(), now);
     assert!(run_automatic(&mut world, &mut rebalancer, 120, &[]).is_empty());
     world.run_for(24 * 60 * MINUTE);
@@ -450,8 +464,8 @@ fn the_cluster_does_not_repeat_a_failed_move() {
 fn the_plan_without_a_node_is_what_happens_after_its_loss() {
     let reserve = |bytes, priority| {
         modify(replicated("web:1", 1), |spec| {
-            (spec.template.resources.reservations.memory, spec.template.placement.priority) =
-                (bytes, priority);
+            spec.template.resources.reservations.memory = bytes;
+            spec.template.placement.priority = priority;
         })
     };
     let first = vec![
@@ -464,7 +478,9 @@ fn the_plan_without_a_node_is_what_happens_after_its_loss() {
     let mut world = start(2, 1, first);
     world.apply("batch", vec![("filler", reserve(600, 0))]).unwrap();
     world.run_until_idle();
-    let (lost, other, before) = (world.node(0), world.node(1), world.state.clone());
+    let lost = world.node(0);
+    let other = world.node(1);
+    let before = world.state.clone();
     let loss = plan_node_loss(&before, &BTreeSet::from([lost])).unwrap();
     let find = |name: &str| {
         let is_meant = |task| before.task_name(before.task(task).unwrap()).starts_with(name);

@@ -23,7 +23,8 @@ fn create_cluster() -> State {
     let mut state = State::default();
     for id in 1..=3 {
         let controller = ControllerId(id);
-        let (name, address) = (format!("c{id}"), format!("c{id}:7400"));
+        let name = format!("c{id}");
+        let address = format!("c{id}:7400");
         execute(&mut state, Command::SetControllerAddress { controller, name, address });
     }
     state

@@ -1,5 +1,5 @@
-//! Settings and credentials of registries, and the default registry. The tests run in a simulated cluster with one node
-//! (`World`). `request` executes a command of a client.
+//! Settings and credentials of registries, and the default registry. The tests run in a simulated cluster
+//! with one node (`World`). `request` executes a command of a client.
 
 use crate::world::{World, spec::replicated};
 use wharf_cluster::{
@@ -123,7 +123,8 @@ fn at_most_one_registry_is_the_cache() {
     world.recreate_replica();
     world.request(set_cache(REGISTRY, false)).unwrap();
     assert_eq!((world.state.cache_registry(), world.state.registries().count()), (None, 1));
-    // Older controllers do not know this setting, so only the command that changes it needs the fourth feature level.
+    // Older controllers do not know this setting, so only the command that changes it needs the fourth
+    // feature level.
     let levels = [set_cache(REGISTRY, true), set_plain_http(REGISTRY)].map(|set| set.level());
     assert_eq!(levels, [Level::FOURTH, Level::THIRD]);
 }

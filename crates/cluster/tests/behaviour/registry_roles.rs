@@ -85,8 +85,8 @@ fn a_stalled_leader_causes_no_failover() {
 #[test]
 fn a_primary_with_an_old_disk_gives_way() {
     for (writes, primary) in [(6, "b"), (7, "a")] {
-        let (mut leader, started) =
-            (Leader::new(), ReplicaReport { is_starting: true, writes, ..report("a") });
+        let mut leader = Leader::new();
+        let started = ReplicaReport { is_starting: true, writes, ..report("a") };
         assert_eq!(leader.received.decide("a", Some(&leader.roles), &started, at(0)), Decision::Wait);
         assert_eq!(leader.run(1..2, &[&report("b"), &report("c"), &started]), replica(primary));
         let delayed = ReplicaReport { in_sync: [replica("c")].into(), ..report("a") };

@@ -46,8 +46,8 @@ fn a_clock_jump_does_not_drop_recent_responses() {
     let count = |level, old| list_requests_with_responses(&execute_requests(level, old)).len();
     let requests = list_requests_with_responses(&execute_requests(Level::THIRD, 100));
     assert_eq!((requests.len(), requests[0]), (101, RequestId(0)));
-    // Of more old responses, only the latest are kept: with the last request there are ten too many. Below feature
-    // level 3, all old responses are deleted.
+    // Of more old responses, only the latest are kept: with the last request there are ten too many. Below
+    // feature level 3, all old responses are deleted.
     let requests = list_requests_with_responses(&execute_requests(Level::THIRD, ALWAYS_KEPT_RESPONSES + 9));
     assert_eq!((requests.len(), requests[0]), (ALWAYS_KEPT_RESPONSES, RequestId(10)));
     assert_eq!(count(Level::SECOND, 100), 1);

@@ -1,5 +1,5 @@
-//! Restarts of ended tasks. In the simulated cluster, containers of `failing` images exit with an error, those of `job`
-//! images complete, and `missing` images cannot be pulled.
+//! Restarts of ended tasks. In the simulated cluster, containers of `failing` images exit with an error,
+//! those of `job` images complete, and `missing` images cannot be pulled.
 
 use crate::world::{
     World,
@@ -139,7 +139,8 @@ fn the_number_of_ended_tasks_is_limited() {
 #[test]
 fn a_node_with_repeated_failures_is_avoided() {
     let mut world = World::with_nodes(2);
-    let (idle, busy) = (world.node(0), world.node(1));
+    let idle = world.node(0);
+    let busy = world.node(1);
     // Without failures, each task would go to the idle node.
     let busy_service = modify(replicated("web:1", 3), |spec| {
         spec.template.placement.constraints.push("node.hostname==node-2".parse().unwrap());

@@ -1,5 +1,5 @@
-//! Lost nodes that return: their healthy tasks are kept. The tests run in a simulated cluster (`World`). `request` executes a
-//! command of a client, and `propose` one of the leader. Times are in milliseconds.
+//! Lost nodes that return: their healthy tasks are kept. The tests run in a simulated cluster (`World`).
+//! `request` executes a command of a client, and `propose` one of the leader. Times are in milliseconds.
 
 use crate::world::{
     World,
@@ -85,8 +85,8 @@ fn the_tasks_that_are_spread_better_are_kept() {
         assert_eq!(running.iter().filter(|task| task.node == Some(*node)).count(), 2, "{running:#?}");
     }
     assert_eq!(list_task_ids(&world, "shop/web"), before, "the previous tasks were spread evenly");
-    // If a single node is lost, its two tasks move. When it returns, at least the six tasks of other nodes continue, although
-    // another service was added meanwhile.
+    // If a single node is lost, its two tasks move. When it returns, at least the six tasks of other nodes
+    // continue, although another service was added meanwhile.
     world.lose_node(lost[0]);
     world.run_for(5_000);
     world.apply("other", vec![("web", replicated("web:1", 1))]).unwrap();
@@ -196,7 +196,8 @@ fn an_unstarted_task_of_a_lost_node_does_not_start_when_the_node_returns() {
         world.run_round();
     }
     let task = world.tasks("shop/db").remove(0);
-    let (lost, other) = (task.node.unwrap(), world.agents.keys().copied().find(|id| Some(*id) != task.node));
+    let lost = task.node.unwrap();
+    let other = world.agents.keys().copied().find(|id| Some(*id) != task.node);
     // The agent of the lost node makes no progress until the successor runs.
     world.set_node(lost, NodeState::Down);
     while world.running("shop/db").is_empty() {

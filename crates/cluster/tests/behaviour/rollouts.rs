@@ -1,6 +1,7 @@
-//! Rollouts: order, delays, failures and rollbacks. In the simulated cluster, containers of `failing` images exit with an
-//! error when they start, those of `job` images complete, and each node has 1,000 bytes of memory. With `update_config`, the
-//! monitoring period is five seconds: if a new task fails after it has run for longer, the update ignores that.
+//! Rollouts: order, delays, failures and rollbacks. In the simulated cluster, containers of `failing` images
+//! exit with an error when they start, those of `job` images complete, and each node has 1,000 bytes of
+//! memory. With `update_config`, the monitoring period is five seconds: if a new task fails after it has run
+//! for longer, the update ignores that.
 
 use crate::world::{
     World,
@@ -35,11 +36,13 @@ fn get_rollout_state(world: &World) -> RolloutState {
 
 /// Runs until the end of the rollout. Returns the lowest and the highest number of running tasks.
 fn observe_rollout(world: &mut World) -> (usize, usize) {
-    let (mut min, mut max) = (usize::MAX, 0);
+    let mut min = usize::MAX;
+    let mut max = 0;
     let mut rounds = 0;
     while get_rollout_state(world).is_active() {
         let running = world.running("shop/web").len();
-        (min, max) = (min.min(running), max.max(running));
+        min = min.min(running);
+        max = max.max(running);
         if !world.run_round() {
             match world.queue.next_wake() {
                 Some(wake) => world.now = wake,
@@ -300,7 +303,8 @@ fn a_new_update_replaces_an_active_one() {
         apply(&mut world, create_web_service("web:1", 4, &config));
         world.run_until_idle();
         apply(&mut world, create_web_service("web:2", 4, &config));
-        // After seven rounds, the first update is not complete yet. So the rollback returns to the version before it.
+        // After seven rounds, the first update is not complete yet. So the rollback returns to the version
+        // before it.
         for _ in 0..7 {
             world.run_round();
         }
@@ -459,7 +463,8 @@ fn a_global_service_updates_unavailable_nodes_later() {
             |image| modify(global(image), |spec| spec.update = update_config(1, order, FailureAction::Pause));
         apply(&mut world, spec("web:1"));
         world.run_until_idle();
-        let (lost, cordoned) = (world.node(0), world.node(1));
+        let lost = world.node(0);
+        let cordoned = world.node(1);
         world.lose_node(lost);
         let availability = Availability::Cordoned;
         world.request(Command::SetAvailability { node: cordoned, availability }).unwrap();

@@ -147,7 +147,8 @@ fn a_host_port_is_left_only_on_its_node_if_a_label_selects_the_proxies() {
     world.request(own).unwrap();
     world.run_until_idle();
     let list_left = |world: &World| {
-        let (routing, nodes) = (Routing::derive(&world.state), world.state.nodes().map(|node| node.id));
+        let routing = Routing::derive(&world.state);
+        let nodes = world.state.nodes().map(|node| node.id);
         Vec::from_iter(nodes.filter(|node| routing.find_port_owner(80, *node).is_some()))
     };
     assert_eq!(list_left(&world).len(), 3);

@@ -1,4 +1,5 @@
-//! Routes of standalone containers, and what routes get from the cluster's settings and from Traefik's options and files.
+//! Routes of standalone containers, and what routes get from the cluster's settings and from Traefik's
+//! options and files.
 
 use crate::{
     access::{permit, refuse},
@@ -53,7 +54,8 @@ fn create_container(
     let spec = modify(job("web:1", 1, 1), |spec| {
         spec.run = Some(Run::default());
         let container = &mut spec.template.container;
-        (container.lifecycle, container.joins_ingress) = (Some(Lifecycle::default()), true);
+        container.lifecycle = Some(Lifecycle::default());
+        container.joins_ingress = true;
         container.labels = parse_labels(labels);
         change(spec);
     });
@@ -147,7 +149,8 @@ fn running_containers_of_the_clusters_users_have_routes() {
 #[test]
 fn containers_of_users_need_permits() {
     let mut world = World::at_newest_level(1);
-    let (labels, state) = ("wharf.route=shop.test\ncom.docker.compose.project=shop", world.state.clone());
+    let labels = "wharf.route=shop.test\ncom.docker.compose.project=shop";
+    let state = world.state.clone();
     let mark =
         |spec: &mut ServiceSpec| record_author(&state, &Rights::default(), None, spec, SocketUpdate::Whole);
     assert!(
@@ -259,7 +262,9 @@ fn a_users_middleware_reads_no_foreign_secret_that_an_admins_service_mounts() {
         world.request(add_secret(create_stack(owner, ""))).unwrap();
         let labels = format!("{BARE}\n~routers.a.middlewares=m\n~middlewares.m.basicauth.usersfile=/users");
         let command = add_service(create_stack_of_user("shop", &labels), "admin", |spec| {
-            let (source, version, target) = (source.clone(), String::new(), "/users".to_owned());
+            let source = source.clone();
+            let version = String::new();
+            let target = "/users".to_owned();
             let used =
                 FileUse { kind: FileKind::Secret, source, version, target, uid: 0, gid: 0, mode: 0o444 };
             spec.template.container.files.push(used);
@@ -319,10 +324,8 @@ fn only_new_clusters_redirect_routers_that_choose_nothing() {
 #[test]
 fn routers_inherit_from_the_traefik_in_their_stack() {
     let both = "--entrypoints.web.address=:80 --entryPoints.public.address :443";
-    let (resolver, redirect) = (
-        "--certificatesresolvers.le.acme.tlschallenge",
-        "--entrypoints.web.http.redirections.entryPoint.to=public",
-    );
+    let resolver = "--certificatesresolvers.le.acme.tlschallenge";
+    let redirect = "--entrypoints.web.http.redirections.entryPoint.to=public";
     let labels = format!("{BARE}\n~middlewares.zip.compress=true");
     for (options, expected) in [
         ("--entrypoints.web.address=:80".to_owned(), (true, Tls::Off, 0)),
@@ -471,7 +474,9 @@ fn old_agents_lose_only_the_routes_with_new_middlewares() {
             "{BARE}\n~routers.a.middlewares=m\n~services.pages.loadbalancer.server.port=80\n~middlewares.m.{middleware}"
         );
         let mut command = change_services(create_stack("shop", &labels), |spec| {
-            let (source, version, target) = ("shop_users".to_owned(), String::new(), "/users".to_owned());
+            let source = "shop_users".to_owned();
+            let version = String::new();
+            let target = "/users".to_owned();
             spec.template.container.files.push(FileUse {
                 kind: FileKind::Secret,
                 source,

@@ -29,7 +29,8 @@ use wharf_cluster::{
 };
 use wharf_routes::{step::Step, table::RouteTarget};
 
-/// Returns a stack with one service and its network. `labels` has one in each line, and `~` stands for `traefik.http.`.
+/// Returns a stack with one service and its network. `labels` has one in each line, and `~` stands for
+/// `traefik.http.`.
 pub fn create_stack(name: &str, labels: &str) -> Command {
     let network = format!("{name}_default");
     let service = modify(replicated("web:1", 1), |spec| {
@@ -38,8 +39,8 @@ pub fn create_stack(name: &str, labels: &str) -> Command {
             pairs.map(|(label, value)| (label.replace('~', "traefik.http."), value.to_owned())).collect();
         spec.template.container.networks.insert(network.clone(), NetworkUse::default());
     });
-    let (services, networks) =
-        ([("web".to_owned(), service)].into(), [(network, NetworkSpec::default())].into());
+    let services = [("web".to_owned(), service)].into();
+    let networks = [(network, NetworkSpec::default())].into();
     Command::ApplyStack {
         spec: StackSpec { name: name.to_owned(), services, networks, ..StackSpec::default() },
         expected_version: None,
@@ -207,7 +208,8 @@ fn create_certificate(name: &str, directory: &str) -> SiteCertificate {
         expires: Timestamp(90 * DAY),
         directory: directory.to_owned(),
     };
-    let (issued, due) = (Some(issued), Timestamp(60 * DAY));
+    let issued = Some(issued);
+    let due = Timestamp(60 * DAY);
     SiteCertificate {
         issuer: Issuer::Acme,
         name: name.into(),
@@ -264,7 +266,8 @@ fn names_below_a_failing_wildcard_get_certificates_only_on_its_last_day() {
 
 #[test]
 fn a_busy_authority_gets_its_pause_and_the_same_challenge() {
-    let (mut world, now) = (World::at_newest_level(1), Timestamp(DAY));
+    let mut world = World::at_newest_level(1);
+    let now = Timestamp(DAY);
     let routing = apply(&mut world, "shop", "wharf.route=shop.org");
     let entrances = list_entrances(&world.state, &routing);
     for (pause, delay, next) in [
@@ -294,7 +297,8 @@ fn only_certificates_that_are_not_renewed_cause_a_warning() {
         Some(69)
     );
     // Without its private authority, the cluster issues the certificate of an internal name.
-    let (state, none) = (World::at_newest_level(1).state, BTreeSet::new());
+    let state = World::at_newest_level(1).state;
+    let none = BTreeSet::new();
     assert!(is_served(&state, &none, &healthy));
     assert!(!is_served(&state, &none, &create_certificate("db.internal", "https://ca.internal")));
 }
@@ -314,7 +318,8 @@ fn a_route_that_changes_to_the_clusters_authority_gets_no_certificate_of_acme() 
 
 #[test]
 fn manual_renewals_do_not_delay_the_next_attempt_for_long() {
-    let (mut world, now) = (World::at_newest_level(1), Timestamp(DAY));
+    let mut world = World::at_newest_level(1);
+    let now = Timestamp(DAY);
     let routing = apply(&mut world, "shop", "wharf.route=shop.org");
     let mut challenges = Vec::new();
     for _ in 0..8 {
@@ -344,7 +349,8 @@ fn tasks_in_the_network_of_a_lost_node_get_no_requests() {
         world.request(Command::DescribeNode { node, description }).unwrap();
     }
     let stack = change_services(create_stack("shop", "wharf.route=shop.test:80"), |spec| {
-        (spec.mode, spec.template.container.network_mode) = (Mode::Global, NetworkMode::Host);
+        spec.mode = Mode::Global;
+        spec.template.container.network_mode = NetworkMode::Host;
         spec.template.container.networks.clear();
     });
     world.request(stack).unwrap();

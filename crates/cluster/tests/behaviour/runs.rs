@@ -1,7 +1,7 @@
 //! Runs (services of one task that is never replaced), and tasks that an operator stops or pauses.
 //!
-//! In the simulated cluster, tasks of `job…` images complete at once, those of `failing…` images fail, and others run until
-//! they are stopped. The cluster starts at feature level 1.
+//! In the simulated cluster, tasks of `job…` images complete at once, those of `failing…` images fail, and
+//! others run until they are stopped. The cluster starts at feature level 1.
 
 use crate::world::{
     World,
@@ -130,7 +130,8 @@ fn a_pause_is_recorded_from_the_third_level() {
         never_started: false,
         exposed_port: None,
     };
-    let (pause, resume) = (report(true), report(false));
+    let pause = report(true);
+    let resume = report(false);
     let send_report = |world: &mut World, report: &TaskReport| {
         world.propose(Command::ReportTasks { reports: vec![report.clone()] }).unwrap();
         world.running("shop/web")[0].status.clone()

@@ -1,4 +1,5 @@
-//! The number of tasks follows the load. Unless a test says otherwise, the target is 10 requests per second, and the cooldown a minute.
+//! The number of tasks follows the load. Unless a test says otherwise, the target is 10 requests per second,
+//! and the cooldown a minute.
 
 use crate::world::{
     World,
@@ -174,7 +175,8 @@ fn updates_and_rollbacks_keep_the_number() {
     let mut rig = Rig::new(vec![("web", scaled("web:1", 1, 20))]);
     let planned = rig.world.state.stack("shop").unwrap().version;
     rig.run_requests(1, 50);
-    let (version, tasks) = (rig.world.service(WEB).version, rig.world.running(WEB));
+    let version = rig.world.service(WEB).version;
+    let tasks = rig.world.running(WEB);
     rig.world.apply("shop", vec![("web", scaled("web:1", 1, 20))]).unwrap();
     assert_eq!(rig.world.state.stack("shop").unwrap().version, planned, "an earlier plan stays valid");
     assert_eq!((rig.world.service(WEB).version, rig.world.running(WEB)), (version, tasks));

@@ -1,5 +1,5 @@
-//! Jobs with a schedule. In the simulated cluster, containers of `job` images complete, those of `failing` images exit with
-//! an error, and all others run until they are stopped.
+//! Jobs with a schedule. In the simulated cluster, containers of `job` images complete, those of `failing`
+//! images exit with an error, and all others run until they are stopped.
 
 use crate::world::{
     World,
@@ -200,7 +200,8 @@ fn each_listed_run_keeps_its_first_and_its_last_attempt() {
         spec.template.restart = restart_policy(RestartCondition::OnFailure, 100, Some(3));
     }));
     world.run_for(13 * MINUTE);
-    let (service, tasks) = (world.service(JOB), world.tasks(JOB));
+    let service = world.service(JOB);
+    let tasks = world.tasks(JOB);
     assert_eq!(service.executions.len(), 10);
     for run in service.executions.iter().filter(|run| run.state == Failed) {
         let own = tasks.iter().filter(|task| service.find_execution(task) == Some(run));
@@ -238,7 +239,8 @@ fn a_service_that_gets_a_schedule_stops_and_needs_the_fifth_level() {
 /// Counts how often the log has handled each due time, and how many tasks it has created.
 fn count_in_log(world: &World) -> (BTreeMap<Timestamp, Vec<ExecutionState>>, usize) {
     let mut state = State::default();
-    let (mut handled, mut tasks) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    let mut handled = BTreeMap::<_, Vec<_>>::new();
+    let mut tasks = 0;
     for event in world.log.iter().flat_map(|envelope| state.execute(envelope).1) {
         match event {
             Event::ExecutionRecorded { execution, .. } if matches!(execution.state, Running | Skipped) => {
@@ -254,7 +256,8 @@ fn count_in_log(world: &World) -> (BTreeMap<Timestamp, Vec<ExecutionState>>, usi
 proptest! {
     #![proptest_config(Config { cases: 150, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
 
-    /// Leaders fail between any two commands, their commands arrive late and twice, and nodes and reports are lost.
+    /// Leaders fail between any two commands, their commands arrive late and twice, and nodes and reports are
+    /// lost.
     #[test]
     fn each_due_time_is_handled_once_whatever_fails(
         steps in prop::collection::vec((0..9_u8, 0..4_usize), 40..120),
@@ -298,8 +301,8 @@ proptest! {
 /// Starts a stack in which the labels of `web` declare a job that runs a command in it.
 fn start_with_command(replicas: u32) -> World {
     let command = modify(every_minute("job:1", Overlap::Skip), |spec| {
-        (spec.template.container.exec_in, spec.declared_by) =
-            (Some("web".to_owned()), Some("web".to_owned()));
+        spec.template.container.exec_in = Some("web".to_owned());
+        spec.declared_by = Some("web".to_owned());
     });
     let mut world = World::at_newest_level(3);
     world.apply("shop", vec![("job", command), ("web", replicated("web:1", replicas))]).unwrap();

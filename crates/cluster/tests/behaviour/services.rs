@@ -1,5 +1,5 @@
-//! Replicated and global services: scaling, changes of nodes, and removal. `World` is a simulated cluster, here at
-//! feature level 1.
+//! Replicated and global services: scaling, changes of nodes, and removal. `World` is a simulated cluster,
+//! here at feature level 1.
 
 use crate::world::{
     World,
@@ -115,7 +115,8 @@ fn a_drained_node_loses_its_tasks_and_a_cordoned_node_keeps_them() {
     let mut world = World::with_nodes(3);
     world.apply("shop", vec![("web", replicated("web:1", 6)), ("agent", global("agent:1"))]).unwrap();
     world.run_until_idle();
-    let (drained, cordoned) = (world.node(0), world.node(1));
+    let drained = world.node(0);
+    let cordoned = world.node(1);
     set_availability(&mut world, cordoned, Availability::Cordoned);
     set_availability(&mut world, drained, Availability::Drained);
     world.run_until_idle();

@@ -1,5 +1,5 @@
-//! Programs with the restart condition `none` start at most once, whatever happens to their node. Containers of `web`
-//! images do not end, so they stand for jobs that take long.
+//! Programs with the restart condition `none` start at most once, whatever happens to their node. Containers
+//! of `web` images do not end, so they stand for jobs that take long.
 
 use crate::world::{
     World,

@@ -13,7 +13,8 @@ use wharf_cluster::{
 
 /// Creates or changes a service. `expected_version` is the version that it must have; 0 if it must not exist.
 fn apply(world: &mut World, name: &str, spec: &ServiceSpec, expected_version: u64) -> Outcome {
-    let (service, spec) = (name.parse().unwrap(), spec.clone().into());
+    let service = name.parse().unwrap();
+    let spec = spec.clone().into();
     world.request(Command::ApplyService { service, spec, expected_version })
 }
 

@@ -1,6 +1,6 @@
 //! Replacement of tasks that write data: the previous task of the slot ends before the next one starts.
-//! [`World`] simulates a cluster with a given number of nodes. `world::single_writer` checks after every step that no two
-//! of these tasks run at the same time.
+//! [`World`] simulates a cluster with a given number of nodes. `world::single_writer` checks after every step
+//! that no two of these tasks run at the same time.
 
 use crate::world::{
     World,
@@ -183,7 +183,8 @@ fn a_recreated_service_waits_for_the_tasks_of_the_removed_one() {
     let next = find_waiting_task(&world);
     assert_eq!(next.status.state, TaskState::Ready, "the task is prepared");
     assert!(world.state.explain_wait(&next).is_some());
-    // A controller that restarts from a snapshot knows about the wait too. The next steps compare both states.
+    // A controller that restarts from a snapshot knows about the wait too. The next steps compare both
+    // states.
     world.recreate_replica();
     world.agents.get_mut(&node).unwrap().ignores_stop = false;
     world.run_until_idle();
@@ -212,7 +213,8 @@ fn a_run_waits_for_a_removed_run_of_the_same_name() {
     assert_eq!(world.running("run/once").len(), 1);
 }
 
-/// Returns a cluster with a database on a network file system whose node is lost, the node and the previous task.
+/// Returns a cluster with a database on a network file system whose node is lost, the node and the previous
+/// task.
 fn lose_node_with_shared_data(file_system: &str) -> (World, NodeId, TaskId) {
     let mut world = World::at_newest_level(2);
     let options = [("type".to_owned(), file_system.to_owned())].into();

@@ -1,4 +1,5 @@
-//! A sleeping service together with dependencies, jobs, updates, backups, the scheduler and plans. The cooldown is 5 seconds.
+//! A sleeping service together with dependencies, jobs, updates, backups, the scheduler and plans. The
+//! cooldown is 5 seconds.
 
 use crate::world::{
     World,
@@ -228,7 +229,8 @@ fn nobody_waits_for_a_service_whose_sleeping_dependency_has_lost_its_node() {
     rig.world.lose_node(node);
     rig.leased = Some(("shop/web", Purpose::Command));
     rig.run(3);
-    let (state, web) = (&rig.world.state, rig.world.service("shop/web"));
+    let state = &rig.world.state;
+    let web = rig.world.service("shop/web");
     let reason = explain_missing_node(state, web).unwrap_or_default();
     assert!(reason.starts_with("it needs shop/db, which finds no node"), "{reason} {web:?}");
     assert!(!is_about_to_run(state, web.id));

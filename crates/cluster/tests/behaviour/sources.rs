@@ -76,7 +76,8 @@ fn apply(world: &mut World, spec: StackSpec) -> Outcome {
     take_step(world, &name, |prepared| DeploymentStep::Apply { prepared, command })
 }
 
-/// Runs the cluster until the applied commit has its result, but at most `seconds`. Returns the last deployment.
+/// Runs the cluster until the applied commit has its result, but at most `seconds`. Returns the last
+/// deployment.
 fn await_verdict(world: &mut World, seconds: u64) -> Deployment {
     for _ in 0..seconds {
         world.run_for(1000);
@@ -100,8 +101,8 @@ fn deploy(world: &mut World, commit: char, services: &[(&str, ServiceSpec)]) -> 
 
 fn watch(image: &str, replicas: u32) -> ServiceSpec {
     modify(replicated(image, replicas), |spec| {
-        (spec.update, spec.template.restart.delay) =
-            (update_config(1, Order::StopFirst, FailureAction::Pause), 1000);
+        spec.update = update_config(1, Order::StopFirst, FailureAction::Pause);
+        spec.template.restart.delay = 1000;
     })
 }
 
@@ -241,7 +242,8 @@ fn no_commit_succeeds_while_the_stack_does_not_run() {
     assert_eq!(deploy(&mut world, '1', &create_stack("web:1")).state, DeploymentState::Deployed);
     let push_same = |world: &mut World, commit: char| {
         look(world, &[("heads/main", commit)]);
-        let (state, now) = (world.state.clone(), world.now);
+        let state = world.state.clone();
+        let now = world.now;
         let fingerprint = read_stack(world, "shop").running.unwrap().fingerprint.clone();
         take_step(world, "shop", |prepared| {
             plan_skip(&state, "shop", Preparation { fingerprint, ..prepared }, now)
@@ -252,7 +254,8 @@ fn no_commit_succeeds_while_the_stack_does_not_run() {
     assert_eq!(push_same(&mut world, '2').state, DeploymentState::Unchanged);
 
     world.failing = true;
-    let (task, now) = (world.running("shop/api").remove(0), world.now);
+    let task = world.running("shop/api").remove(0);
+    let now = world.now;
     world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, now);
     world.run_for(100);
     let results = [
@@ -362,7 +365,8 @@ fn late_looks_steps_and_approvals_change_nothing() {
     let wait = |prepared| DeploymentStep::Wait { prepared, plan: b"plan".to_vec().into() };
     let approve = |number| Command::from(SourceChange::Approve { stack: "shop".to_owned(), number });
     take_step(&mut world, "shop", wait).unwrap();
-    let (first, spec) = (read_last(&world).number, create_spec("shop", &[("web", watch("web:1", 1))]));
+    let first = read_last(&world).number;
+    let spec = create_spec("shop", &[("web", watch("web:1", 1))]);
     assert!(apply(&mut world, spec.clone()).is_err(), "the plan is not approved");
     let mut item = SnapshotItem::Source(world.state.source("shop").unwrap().clone());
     item.remove_secrets();

@@ -1,4 +1,5 @@
-//! Standbys of volumes in the state: their units, plans, and the commands of users. The simulation tests the lease.
+//! Standbys of volumes in the state: their units, plans, and the commands of users. The simulation tests the
+//! lease.
 
 use crate::world::{
     World,
@@ -26,7 +27,8 @@ fn create_stack(copied: &[&str]) -> StackSpec {
         let standby = copied.contains(&name).then(StandbyPolicy::default);
         (name.to_owned(), VolumeSpec { standby, ..VolumeSpec::default() })
     };
-    let (services, volumes) = ([("db".to_owned(), db)].into(), [DATA, LOGS].map(declare).into());
+    let services = [("db".to_owned(), db)].into();
+    let volumes = [DATA, LOGS].map(declare).into();
     StackSpec { name: "shop".to_owned(), services, volumes, ..StackSpec::default() }
 }
 

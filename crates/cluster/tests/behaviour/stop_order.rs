@@ -17,8 +17,8 @@ use wharf_cluster::{
     preview::preview,
 };
 
-/// Time in milliseconds that a task has after its grace period to report its end. Then its dependencies stop without
-/// waiting for it.
+/// Time in milliseconds that a task has after its grace period to report its end. Then its dependencies stop
+/// without waiting for it.
 const EXTRA_STOP_TIME: u64 = 5_000;
 
 /// Returns the spec with dependencies and a grace period of 10 s.
@@ -80,7 +80,8 @@ fn a_removed_stack_stops_dependents_first() {
 fn a_drained_node_stops_dependents_first() {
     let mut world = World::at_newest_level(2);
     // All tasks run on `full`, because the other node is cordoned when the stack starts.
-    let (full, other) = (world.node(0), world.node(1));
+    let full = world.node(0);
+    let other = world.node(1);
     let set = |world: &mut World, node, availability| {
         world.request(Command::SetAvailability { node, availability }).unwrap();
     };
@@ -103,9 +104,10 @@ fn a_dependent_that_does_not_stop_delays_others_only_for_its_grace_period() {
         let node = world.node(0);
         world.agents.get_mut(&node).unwrap().ignores_stop = true;
         world
-            .request(match drain {
-                true => Command::SetAvailability { node, availability: Availability::Drained },
-                false => Command::RemoveStack { stack: "shop".to_owned() },
+            .request(if drain {
+                Command::SetAvailability { node, availability: Availability::Drained }
+            } else {
+                Command::RemoveStack { stack: "shop".to_owned() }
             })
             .unwrap();
         let is_stopping = |world: &World, service| {
@@ -187,11 +189,12 @@ fn create_name(index: usize) -> String {
 
 fn create_stack(random: &[RandomService]) -> StackSpec {
     let services = random.iter().enumerate().map(|(index, service)| {
-        let spec = match service.is_job {
-            true => modify(job("job:1", service.replicas, 0), |spec| {
+        let spec = if service.is_job {
+            modify(job("job:1", service.replicas, 0), |spec| {
                 spec.template.restart.condition = RestartCondition::OnFailure;
-            }),
-            false => replicated("web:1", service.replicas),
+            })
+        } else {
+            replicated("web:1", service.replicas)
         };
         let others = service.dependencies.iter().filter(|_| index > 0).map(|(other, started)| {
             let other = other % index.max(1);

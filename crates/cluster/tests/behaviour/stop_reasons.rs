@@ -23,8 +23,8 @@ fn explain(world: &World, task: &Task) -> String {
     world.state.explain_end(task, &task.status.message)
 }
 
-/// Runs a service with two tasks on two nodes, and `change` while they run. Returns the reasons in the events about stopped
-/// tasks, and checks that the tasks have the same reasons.
+/// Runs a service with two tasks on two nodes, and `change` while they run. Returns the reasons in the events
+/// about stopped tasks, and checks that the tasks have the same reasons.
 fn stop(change: impl FnOnce(&mut World, &[Task])) -> Vec<String> {
     let mut world = World::at_newest_level(2);
     apply(&mut world, replicated("web:1", 2));

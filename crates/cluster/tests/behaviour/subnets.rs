@@ -31,7 +31,8 @@ fn a_subnet_is_split_completely() {
 #[test]
 fn subnets_of_a_network_have_no_gaps() {
     // The first sixteenth of an overlay network is for services, and the rest is divided among the nodes.
-    let (overlay, bridge) = (NetworkDriver::Overlay, NetworkDriver::Bridge);
+    let overlay = NetworkDriver::Overlay;
+    let bridge = NetworkDriver::Bridge;
     // Returns the subnet of the node with this number, or "" if the network has no space for it.
     let part = |driver: NetworkDriver, text, number| {
         driver.node_subnet(parse_subnet(text), number).map(|part| part.to_string()).unwrap_or_default()

@@ -1,6 +1,6 @@
 //! Replacement of running tasks: a task stops only when its successor has a node, and only for changes that
-//! affect it. `World` is a simulated cluster, whose nodes have 1,000 bytes of memory each. `World::at_newest_level` takes
-//! the number of nodes.
+//! affect it. `World` is a simulated cluster, whose nodes have 1,000 bytes of memory each.
+//! `World::at_newest_level` takes the number of nodes.
 
 use crate::world::{
     World,
@@ -174,7 +174,8 @@ fn a_change_of_constraints_does_not_repeat_a_job() {
 #[test]
 fn a_task_on_an_unsuitable_node_runs_until_another_node_is_available() {
     let mut world = World::at_newest_level(2);
-    let (first, second) = (world.node(0), world.node(1));
+    let first = world.node(0);
+    let second = world.node(1);
     set_zone(&mut world, first, "a");
     apply(&mut world, &place_in_zone(&replicated("web:1", 2), "a"));
     world.run_until_idle();
@@ -211,7 +212,8 @@ fn a_restart_waits_while_the_only_node_is_cordoned() {
     let mut world = World::at_newest_level(1);
     apply(&mut world, &replicated("web:1", 1));
     world.run_until_idle();
-    let (node, before) = (world.node(0), list_task_ids(&world));
+    let node = world.node(0);
+    let before = list_task_ids(&world);
     world.request(Command::SetAvailability { node, availability: Availability::Cordoned }).unwrap();
     world.request(Command::RestartService { service: "shop/db".parse().unwrap() }).unwrap();
     world.run_until_idle();
@@ -221,7 +223,8 @@ fn a_restart_waits_while_the_only_node_is_cordoned() {
     assert_ne!(list_task_ids(&world), before);
 }
 
-/// Returns a service of which each node can run one task, so that a previous task has to stop for its successor.
+/// Returns a service of which each node can run one task, so that a previous task has to stop for its
+/// successor.
 fn filling_nodes(image: &str, replicas: u32) -> ServiceSpec {
     modify(replicated(image, replicas), |spec| {
         spec.template.resources.reservations.memory = 800;

@@ -10,7 +10,8 @@ use wharf_cluster::{
     model::{Availability, DesiredState, NetworkMode, ServiceSpec},
 };
 
-/// Returns a cluster of two nodes with the service `shop/db`, a task of it, the task's node and the other node.
+/// Returns a cluster of two nodes with the service `shop/db`, a task of it, the task's node and the other
+/// node.
 fn start(spec: ServiceSpec) -> (World, TaskId, NodeId, NodeId) {
     let mut world = World::at_newest_level(2);
     for node in [world.node(0), world.node(1)] {

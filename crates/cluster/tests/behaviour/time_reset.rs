@@ -58,7 +58,8 @@ fn schedules_and_delays_continue_from_the_new_time_and_nothing_runs_again() {
     let to = world.now.plus_millis(10 * MINUTE + 30_000);
     world.now = world.now.plus_millis(70 * DAY);
     apply(&mut world, "db:2");
-    let (worker, now) = (world.running("shop/worker").remove(0), world.now);
+    let worker = world.running("shop/worker").remove(0);
+    let now = world.now;
     world.agents.get_mut(&worker.node.unwrap()).unwrap().fail(worker.id, now);
     world.run_for(MINUTE);
     let list_ids = |world: &World| {
@@ -66,7 +67,8 @@ fn schedules_and_delays_continue_from_the_new_time_and_nothing_runs_again() {
             ["shop/db", "shop/migrate"].iter().flat_map(|name| world.tasks(name)).map(|task| task.id),
         )
     };
-    let (ids, before) = (list_ids(&world), list_times(&world));
+    let ids = list_ids(&world);
+    let before = list_times(&world);
 
     let from = std::mem::replace(&mut world.now, to);
     world.propose(Command::SetTimeBack { from, to }).unwrap();

@@ -78,7 +78,8 @@ fn invalid_schedules_are_rejected_with_the_cause() {
 
 #[test]
 fn the_last_of_many_missed_times_is_found() {
-    let (after, until) = (parse_time("1990-01-01T00:00Z"), parse_time("2026-06-01T12:00:00.5Z"));
+    let after = parse_time("1990-01-01T00:00Z");
+    let until = parse_time("2026-06-01T12:00:00.5Z");
     for (cron, last) in [("* * * * * *", "2026-06-01T12:00Z"), ("* * 3 1 1 *", "2026-01-01T03:59:59Z")] {
         assert_eq!(parse(cron, "").unwrap().find_last(after, until), Some(parse_time(last)));
     }

@@ -68,7 +68,8 @@ fn trust_and_keys_are_not_checked_before_all_controllers_can() {
 #[test]
 fn proxies_and_sockets_need_trust_unless_their_own_switches_are_set() {
     let mut world = World::at_newest_level(3);
-    let (trusted, other) = (world.node(0), world.node(1));
+    let trusted = world.node(0);
+    let other = world.node(1);
     set_label(&mut world, trusted, TRUST_LABEL, "true");
     world.apply("first", vec![("all", with_socket(global("a:1")))]).unwrap();
     world.run_until_idle();
@@ -107,7 +108,8 @@ fn a_distrusted_node_relays_only_if_no_trusted_node_can() {
 #[test]
 fn a_node_cannot_claim_the_wireguard_key_of_another() {
     let mut world = World::at_newest_level(2);
-    let (owner, thief) = (world.node(0), world.node(1));
+    let owner = world.node(0);
+    let thief = world.node(1);
     let claim = |world: &mut World, node: NodeId, keys: &str| {
         describe(world, node, |own| keys.clone_into(&mut own.wireguard_key));
         world.state.node(node).unwrap().description.wireguard_key.clone()

@@ -21,8 +21,11 @@ const HOUR: u64 = 3_600_000;
 /// Creates a cluster with the secret `password`.
 pub(crate) fn create_world() -> World {
     let mut world = World::at_newest_level(2);
-    let (kind, name, version) = (FileKind::Secret, "password".to_owned(), "1".to_owned());
-    let (labels, data) = (Default::default(), vec![1].into());
+    let kind = FileKind::Secret;
+    let name = "password".to_owned();
+    let version = "1".to_owned();
+    let labels = Default::default();
+    let data = vec![1].into();
     world.request(Command::StoreFile { kind, name, labels, version, data, size: 1, replace: false }).unwrap();
     world
 }
@@ -91,7 +94,8 @@ fn a_failed_backup_is_tried_three_times_and_keeps_the_last_good_one() {
     apply(&mut world, "shop", "@daily", "password").unwrap();
     record(&mut world, None, Some("good"));
     world.run_for(24 * HOUR);
-    let (due, mut attempts) = (find_due(&world), 0);
+    let due = find_due(&world);
+    let mut attempts = 0;
     while attempts < 10 && find_due(&world) == due {
         attempts += 1;
         record(&mut world, due, None);
@@ -110,7 +114,8 @@ fn declared_backups_are_never_ignored() {
     let missing = apply(&mut world, "shop", "@daily", "other").unwrap_err().to_string();
     assert!(missing.contains("need secret other, which does not exist"), "{missing}");
     // A user has created the volume, for example to restore it.
-    let (name, spec) = (VOLUME.to_owned(), VolumeSpec::default());
+    let name = VOLUME.to_owned();
+    let spec = VolumeSpec::default();
     world.request(Command::CreateVolume { name, spec, node: Some(world.node(0)) }).unwrap();
     apply(&mut world, "shop", "@daily", "password").unwrap();
     world.run_for(24 * HOUR);

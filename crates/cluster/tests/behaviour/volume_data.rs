@@ -1,6 +1,6 @@
-//! Data of volumes on nodes: found after a recovery, deleted on all nodes, or moved. The tests run in a simulated cluster
-//! (`World`). `at_newest_level(3)` creates one with three nodes and all features. `request` executes a command of a client,
-//! and `propose` one of the leader.
+//! Data of volumes on nodes: found after a recovery, deleted on all nodes, or moved. The tests run in a
+//! simulated cluster (`World`). `at_newest_level(3)` creates one with three nodes and all features. `request`
+//! executes a command of a client, and `propose` one of the leader.
 
 use crate::world::{
     World,
@@ -82,7 +82,8 @@ fn a_volume_moved_after_the_backup_is_found_on_its_new_node() {
     world.run_until_idle();
     let before = find_running_node(&world).unwrap();
     let after = list_nodes(&world).into_iter().find(|node| *node != before).unwrap();
-    // In the backup the volume is on `before`. The reports after the recovery say that its data is on `after`.
+    // In the backup the volume is on `before`. The reports after the recovery say that its data is on
+    // `after`.
     let backup = world.state.clone();
     world.restore_backup(backup);
     assert_eq!(find_running_node(&world), Some(before));

@@ -1,4 +1,5 @@
-//! Volumes of plugins: their tasks run on nodes with the plugin, and its scope decides whether they stay there.
+//! Volumes of plugins: their tasks run on nodes with the plugin, and its scope decides whether they stay
+//! there.
 
 use crate::world::{
     World,
@@ -32,7 +33,8 @@ fn apply(world: &mut World, driver: &str) -> Outcome {
     world.request(Command::ApplyStack { spec, expected_version: None })
 }
 
-/// Returns a cluster with the stack, in which the last two of three nodes have got the plugin, and the nodes with tasks.
+/// Returns a cluster with the stack, in which the last two of three nodes have got the plugin, and the nodes
+/// with tasks.
 fn start(scope: PluginScope) -> (World, BTreeSet<NodeId>) {
     let mut world = World::at_newest_level(3);
     apply(&mut world, "disks").unwrap();

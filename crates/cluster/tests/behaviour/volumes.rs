@@ -1,5 +1,6 @@
-//! Volumes and the nodes of the tasks that use them. `with_volume` mounts the volume `shop_data` in a service's tasks. The
-//! tests run in a simulated cluster (`World`). `request` executes a command of a client, and `propose` one of the leader.
+//! Volumes and the nodes of the tasks that use them. `with_volume` mounts the volume `shop_data` in a
+//! service's tasks. The tests run in a simulated cluster (`World`). `request` executes a command of a client,
+//! and `propose` one of the leader.
 
 use crate::world::{
     World,

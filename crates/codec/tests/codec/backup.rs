@@ -42,7 +42,8 @@ fn a_written_backup_can_be_read() {
     assert_eq!((&read.header, read.size), (&create_header(), bytes.len() as u64));
     assert_eq!(read.state().unwrap(), create_state());
     assert_eq!(read.vault, SecretsKey::default());
-    // The header of a backup can contain the key that encrypts the secrets. `open` takes the key out of the header.
+    // The header of a backup can contain the key that encrypts the secrets. `open` takes the key out of the
+    // header.
     let header = Header { vault: SecretsKey(vec![7; 32]), ..create_header() };
     let mut writer = BackupWriter::start(Vec::new(), &header).unwrap();
     encode_snapshot(&create_state(), &mut writer).unwrap();

@@ -1,11 +1,12 @@
-//! Compatibility with feature level 1, the first version of the commands and stored data: its log and snapshot can be
-//! read, and the current program writes the same bytes while a cluster has this level.
+//! Compatibility with feature level 1, the first version of the commands and stored data: its log and
+//! snapshot can be read, and the current program writes the same bytes while a cluster has this level.
 //!
 //! An old program (commit 6e2e0c5) has written `fixtures/level1`; see the README there. These tests fail if a
 //! new field of a command or of the state is written while it has its default value. Such a field may only be
 //! used at a higher feature level (`wharf_cluster::level`).
 //!
-//! The second argument of `decode_command` and `decode_snapshot` is the highest level that the reader supports.
+//! The second argument of `decode_command` and `decode_snapshot` is the highest level that the reader
+//! supports.
 
 mod log;
 

@@ -1,5 +1,5 @@
-//! Compatibility with the versions whose highest feature level is 3 to 6 (see ADR 6): their backups can be read, and the
-//! current version encodes the state in the same way.
+//! Compatibility with the versions whose highest feature level is 3 to 6 (see ADR 6): their backups can be
+//! read, and the current version encodes the state in the same way.
 
 use crate::{decompress, encode};
 use std::{collections::HashSet, io::Cursor, mem::discriminant};
@@ -13,8 +13,8 @@ const BACKUPS: [(Level, &[u8]); 4] = [
     (Level::SIXTH, include_bytes!("../fixtures/level6/backup")),
 ];
 
-/// Returns the snapshot in a backup. Before it are 16 bytes (magic, format version and header length) and the header; after
-/// it are 40 bytes (length of the snapshot and checksum).
+/// Returns the snapshot in a backup. Before it are 16 bytes (magic, format version and header length) and the
+/// header; after it are 40 bytes (length of the snapshot and checksum).
 fn get_snapshot(backup: &[u8]) -> &[u8] {
     let header = u32::from_le_bytes(backup[12..16].try_into().unwrap()) as usize;
     &backup[16 + header..backup.len() - 40]
@@ -32,8 +32,8 @@ fn backups_of_released_versions_can_be_read() {
     }
 }
 
-/// Controllers of these versions read snapshots of a newer leader until the feature level of the cluster is raised.
-/// Therefore a new field must not be written while it has its default value.
+/// Controllers of these versions read snapshots of a newer leader until the feature level of the cluster is
+/// raised. Therefore a new field must not be written while it has its default value.
 #[test]
 fn states_of_released_versions_are_encoded_as_before() {
     for (level, backup) in BACKUPS {

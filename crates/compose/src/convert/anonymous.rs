@@ -1,10 +1,11 @@
-//! Names of anonymous volumes. As in Compose, each one belongs to a slot and is kept across restarts and updates.
+//! Names of anonymous volumes. As in Compose, each one belongs to a slot and is kept across restarts and
+//! updates.
 
 use super::compose;
 use std::fmt::Write;
 
-/// Returns the name of the volume that a service has at `target`. The cluster expands the placeholder for the slot. Tasks
-/// of jobs start with an empty volume that is deleted with them, and has no name.
+/// Returns the name of the volume that a service has at `target`. The cluster expands the placeholder for the
+/// slot. Tasks of jobs start with an empty volume that is deleted with them, and has no name.
 pub(super) fn volume_name(
     project: &compose::Project,
     service: &compose::Service,
@@ -15,8 +16,8 @@ pub(super) fn volume_name(
     is_kept.then(|| format!("{}_{}_{}-{{{{.Task.Slot}}}}", project.name, service.name, encode_path(target)))
 }
 
-/// Encodes a path for use in a name: `/` becomes `_`, and characters other than letters, digits and `-` become `.XX`.
-/// Different paths have different results.
+/// Encodes a path for use in a name: `/` becomes `_`, and characters other than letters, digits and `-`
+/// become `.XX`. Different paths have different results.
 fn encode_path(target: &str) -> String {
     let parts = target.split('/').filter(|part| !part.is_empty() && *part != ".");
     let mut text = String::new();

@@ -4,16 +4,16 @@ use super::{cluster, compose};
 
 /// Returns the options of a tmpfs for `mount -o`, without options that have no effect there.
 pub(super) fn tmpfs_options(tmpfs: &compose::Tmpfs) -> Vec<String> {
-    // `ro` is stored in the field `read_only` of the mount. Nodes always mount a tmpfs with `noexec`, `nosuid` and
-    // `nodev`, unless an option such as `exec` replaces them.
+    // `ro` is stored in the field `read_only` of the mount. Nodes always mount a tmpfs with `noexec`,
+    // `nosuid` and `nodev`, unless an option such as `exec` replaces them.
     const OMITTED: [&str; 6] = ["defaults", "rw", "ro", "noexec", "nosuid", "nodev"];
     let flags = tmpfs.flags.iter().filter(|flag| !OMITTED.contains(&flag.as_str())).cloned();
     let owner = tmpfs.uid.map(|uid| format!("uid={uid}"));
     flags.chain(owner).chain(tmpfs.gid.map(|gid| format!("gid={gid}"))).collect()
 }
 
-/// Parses a platform such as `linux/amd64`. `linux` alone matches every node, and returns `None`. The Compose parser
-/// has removed the variant, as in `linux/arm64/v8`.
+/// Parses a platform such as `linux/amd64`. `linux` alone matches every node, and returns `None`. The Compose
+/// parser has removed the variant, as in `linux/arm64/v8`.
 pub(super) fn parse_platform(text: &str) -> Option<cluster::Platform> {
     let (os, architecture) = text.split_once('/')?;
     Some(cluster::Platform { os: os.to_owned(), architecture: architecture.to_owned() })
@@ -61,8 +61,8 @@ mod tests {
             "a task that shares namespaces is always replaced with their owner"
         );
 
-        // The spec does not change when it is sent to the controller. The controller adds missing dependencies, and
-        // rejects unknown services.
+        // The spec does not change when it is sent to the controller. The controller adds missing
+        // dependencies, and rejects unknown services.
         let received = |stack: &StackSpec| StackSpec::try_from(wharf_proto::v1::StackSpec::from(stack));
         assert_eq!(received(&stack).unwrap(), stack);
         let mut unordered = stack.clone();

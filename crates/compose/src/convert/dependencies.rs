@@ -13,8 +13,8 @@ pub(super) fn convert_dependencies(service: &compose::Service) -> BTreeMap<Strin
     dependencies
 }
 
-/// Returns whether another service waits for the service `name` to complete. Such a service is not restarted after it
-/// exits successfully.
+/// Returns whether another service waits for the service `name` to complete. Such a service is not restarted
+/// after it exits successfully.
 pub(super) fn is_completion_awaited(project: &compose::Project, name: &str) -> bool {
     let completed = cluster::Condition::Completed;
     project

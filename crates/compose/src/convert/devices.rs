@@ -17,7 +17,8 @@ pub(super) fn convert_device_requests(
     let mut requests = Vec::new();
     for request in reservations {
         let kind = device_kind(request)?;
-        // An ID with `=` is already a full name. A kind without a vendor, such as `gpu`, becomes Docker's default.
+        // An ID with `=` is already a full name. A kind without a vendor, such as `gpu`, becomes Docker's
+        // default.
         let full_name = |id: &String| match (id.contains('='), kind.contains('/')) {
             (true, _) => id.clone(),
             (false, true) => format!("{kind}={id}"),

@@ -1,5 +1,5 @@
-//! Turns the encrypted variables of a project into secrets. A service with marks in its environment gets one secret with their
-//! values, so it is updated exactly when one of these changes.
+//! Turns the encrypted variables of a project into secrets. A service with marks in its environment gets one
+//! secret with their values, so it is updated exactly when one of these changes.
 
 use std::collections::BTreeMap;
 
@@ -27,12 +27,14 @@ pub struct Decrypted {
     pub warnings: Vec<String>,
 }
 
-/// Gives the marks in a container's environment names that do not depend on other services. Returns the new name of each.
+/// Gives the marks in a container's environment names that do not depend on other services. Returns the new
+/// name of each.
 fn rename_marks(
     project: &compose::Project,
     environment: &mut BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    let (mut names, mut renamed) = (MarkNames::default(), BTreeMap::<String, String>::new());
+    let mut names = MarkNames::default();
+    let mut renamed = BTreeMap::<String, String>::new();
     for value in environment.values_mut() {
         *value = replace_marks(value, |old| {
             project.encrypted.has_mark(old).then(|| {
@@ -55,8 +57,8 @@ fn name_secret(project: &compose::Project, service: &str) -> String {
     format!("{}_{hash:08x}", project.name)
 }
 
-/// Lets a container with marks use the secret with their values. The stack declares that secret only after the decryption,
-/// so the cluster rejects a stack that was not decrypted.
+/// Lets a container with marks use the secret with their values. The stack declares that secret only after
+/// the decryption, so the cluster rejects a stack that was not decrypted.
 pub(super) fn add_secret(
     project: &compose::Project,
     service: &str,
@@ -93,13 +95,14 @@ pub fn uses_encrypted_variables(project: &compose::Project) -> bool {
     variables.chain(secrets).any(|text| project.encrypted.find_variable(text).is_some())
 }
 
-/// Decrypts the env files of a project, and inserts their values into its secrets. `keys` has the data key for each of
-/// [`EncryptedVariables::files`](compose::EncryptedVariables::files).
+/// Decrypts the env files of a project, and inserts their values into its secrets. `keys` has the data key
+/// for each of [`EncryptedVariables::files`](compose::EncryptedVariables::files).
 ///
 /// # Errors
 /// If a file is damaged, or a value is invalid or too large.
 pub fn decrypt_variables(project: &mut compose::Project, keys: &[DataKey]) -> Result<Decrypted> {
-    let (mut decrypted, mut budget) = (Decrypted::default(), MAX_BYTES);
+    let mut decrypted = Decrypted::default();
+    let mut budget = MAX_BYTES;
     let values = project.encrypted.decrypt(keys, &mut decrypted.warnings)?;
     let mut insert = |text: &str| {
         insert_marked_values(text, &values, &mut budget)

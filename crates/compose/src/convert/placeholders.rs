@@ -7,8 +7,8 @@ use wharf_cluster::expand::{Field, NAMESPACE_LABEL, Part, has_placeholder, parse
 /// Maximum length of a placeholder in a warning, in characters.
 const MAX_PLACEHOLDER_LENGTH: usize = 60;
 
-/// Returns a warning for each placeholder that Swarm does not support. As in Compose, the text that contains it is passed
-/// to the containers unchanged.
+/// Returns a warning for each placeholder that Swarm does not support. As in Compose, the text that contains
+/// it is passed to the containers unchanged.
 pub fn find_unknown_placeholders(project: &compose::Project) -> Vec<compose::Diagnostic> {
     let mut warnings = Vec::new();
     for (name, service) in &project.services {
@@ -37,8 +37,8 @@ fn list_texts_with_placeholders(service: &compose::Service) -> impl Iterator<Ite
     environment.chain(hostname).chain(mounts)
 }
 
-/// Returns the reason why the placeholders in a string are not expanded, or `None` if they are. Unclosed braces are not a
-/// placeholder.
+/// Returns the reason why the placeholders in a string are not expanded, or `None` if they are. Unclosed
+/// braces are not a placeholder.
 fn explain_unknown(text: &str, labels: &BTreeMap<String, String>) -> Option<String> {
     if !has_placeholder(text) {
         return None;

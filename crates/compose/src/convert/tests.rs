@@ -1,4 +1,5 @@
-//! Tests of the conversion of whole Compose files, and functions that the tests of the submodules use as well.
+//! Tests of the conversion of whole Compose files, and functions that the tests of the submodules use as
+//! well.
 
 use super::{cluster, compose, to_stack_spec};
 use std::path::Path;
@@ -326,7 +327,8 @@ services:
     // The image's own check is used with another interval. 0 stands for the image's timeout.
     let check = container.healthcheck.as_ref().unwrap();
     assert_eq!((&check.test, check.interval, check.timeout), (&cluster::HealthTest::Image, 5_000, 0));
-    // A profile of AppArmor requires the seventh feature level of a cluster, and settings such as `privileged` the third.
+    // A profile of AppArmor requires the seventh feature level of a cluster, and settings such as
+    // `privileged` the third.
     assert_eq!(spec.level(), wharf_cluster::level::Level::SEVENTH);
     let mut without_profile = service.clone();
     without_profile.template.container.isolation.apparmor = None;

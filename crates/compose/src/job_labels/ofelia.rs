@@ -1,5 +1,5 @@
-//! Labels of ofelia, `ofelia.KIND.JOB.SETTING`. Each job becomes a service of its own with a schedule. A job that Wharf
-//! cannot run causes a warning and keeps its labels, so that ofelia can still run it.
+//! Labels of ofelia, `ofelia.KIND.JOB.SETTING`. Each job becomes a service of its own with a schedule. A job
+//! that Wharf cannot run causes a warning and keeps its labels, so that ofelia can still run it.
 
 mod container;
 
@@ -92,7 +92,8 @@ pub fn parse(service: LabelledService<'_>) -> OfeliaJobs {
     found
 }
 
-/// Returns the service to which Docker's name of a container or service refers, such as `web` for `shop-web-1`.
+/// Returns the service to which Docker's name of a container or service refers, such as `web` for
+/// `shop-web-1`.
 pub fn find_named_service(stack: &str, container: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
     let in_stack = container.strip_prefix(stack).and_then(|rest| rest.strip_prefix(['-', '_']));
     let without_number = in_stack.and_then(|rest| rest.strip_suffix('1')?.strip_suffix(['-', '_']));
@@ -114,8 +115,8 @@ fn group_by_job(labels: [&Labels; 2]) -> impl Iterator<Item = JobLabels<'_>> {
     jobs.into_values()
 }
 
-/// Parses a schedule as ofelia 0.3 does: the second comes first, and the weekday may be missing. Warns if cron would read it
-/// differently.
+/// Parses a schedule as ofelia 0.3 does: the second comes first, and the weekday may be missing. Warns if
+/// cron would read it differently.
 fn parse_times(label: &str, text: &str) -> Result<(Schedule, Option<LabelProblem>), LabelProblem> {
     let written = split_time_zone(text).cron;
     let [second, minute, hour, day, month] = written.split_whitespace().collect::<Vec<_>>()[..] else {
@@ -156,7 +157,8 @@ fn add_job(
         let message = format!("the name {name} is taken or longer than {MAX_NAME_LENGTH} characters");
         return Err(LabelProblem::new(label, message, "rename the job"));
     }
-    // ofelia lets runs overlap by default. Waiting comes closest, because it omits no run of a job that is rarely late.
+    // ofelia lets runs overlap by default. Waiting comes closest, because it omits no run of a job that is
+    // rarely late.
     let overlap = if is_true(labels.take_value("no-overlap")) { Overlap::Skip } else { Overlap::Wait };
     found.warnings.extend(difference.into_iter().chain(warn_about_utc(label, &times, "ofelia")));
     let hint = "Wharf runs the job without it; results are in wharf get jobs and wharf events";

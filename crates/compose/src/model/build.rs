@@ -29,8 +29,8 @@ pub struct Build {
     pub secrets: Vec<FileUse>,
     /// Images to import caches from.
     pub cache_from: Vec<String>,
-    /// Image to export the cache to, at most one: `NAME`, or `type=registry,ref=NAME,mode=min` to export only steps whose
-    /// layers are part of the image.
+    /// Image to export the cache to, at most one: `NAME`, or `type=registry,ref=NAME,mode=min` to export only
+    /// steps whose layers are part of the image.
     pub cache_to: Vec<String>,
     /// Platforms of the image, as `OS/ARCHITECTURE`.
     pub platforms: Vec<String>,
@@ -98,7 +98,8 @@ impl BuildNetwork {
 }
 
 impl super::Project {
-    /// Returns the services with a build section. Each service comes after the services whose images its build uses.
+    /// Returns the services with a build section. Each service comes after the services whose images its
+    /// build uses.
     ///
     /// # Errors
     /// If builds depend on each other.

@@ -94,8 +94,8 @@ impl DeployMode {
 /// Devices that a task requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeviceRequest {
-    /// Provider of the devices, such as `nvidia` or `cdi`. If absent, any provider whose devices have the capabilities
-    /// is used.
+    /// Provider of the devices, such as `nvidia` or `cdi`. If absent, any provider whose devices have the
+    /// capabilities is used.
     pub driver: Option<String>,
     /// Number of devices. If absent, the task gets the devices in `ids`, or all devices if `ids` is empty.
     pub count: Option<u32>,
@@ -129,8 +129,8 @@ pub struct UpdateConfig {
     pub delay: Duration,
     /// Action after a failure.
     pub failure_action: FailureAction,
-    /// Time during which a failure of a new task counts as a failed update. If it is set, the next batch waits for it, so
-    /// a missing one is not replaced by the default.
+    /// Time during which a failure of a new task counts as a failed update. If it is set, the next batch
+    /// waits for it, so a missing one is not replaced by the default.
     pub monitor: Option<Duration>,
     /// Accepted proportion of failed tasks, 0 to 1.
     pub max_failure_ratio: f64,

@@ -12,11 +12,13 @@ use wharf_cluster::model::{NetworkDriver, NetworkUse};
 pub struct Network {
     /// Name in the cluster: the value of `name:`, or `<project>_<key>`, or the key of an external network.
     pub name: String,
-    /// Network driver. The drivers `host` and `none` become the [`NetworkMode`] of the services that use such a network.
+    /// Network driver. The drivers `host` and `none` become the [`NetworkMode`] of the services that use such
+    /// a network.
     pub driver: NetworkDriver,
     /// Encrypt the traffic between nodes (`driver_opts: {encrypted: "true"}`).
     pub encrypted: bool,
-    /// Name of the CNI configuration list (`driver_opts: {conflist: NAME}`). The default is the name of the network.
+    /// Name of the CNI configuration list (`driver_opts: {conflist: NAME}`). The default is the name of the
+    /// network.
     pub conf_list: Option<String>,
     /// Largest MTU of its containers (`driver_opts: {com.docker.network.driver.mtu: 1300}`).
     pub mtu: Option<u16>,
@@ -48,8 +50,8 @@ impl Network {
 /// Network namespace and networks of a service's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkMode {
-    /// Networks by key in [`Project::networks`](super::Project::networks). Containers have an address in each of
-    /// them.
+    /// Networks by key in [`Project::networks`](super::Project::networks). Containers have an address in each
+    /// of them.
     Networks(IndexMap<String, NetworkUse>),
     /// Bridge of the node. Containers can only reach their node and external networks.
     Bridge,

@@ -34,7 +34,8 @@ pub(crate) fn parse_port_range(text: &str) -> Result<PortRange> {
         number.with_context(|| format!("{text:?} is not a port number from 0 to 65535"))
     };
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (port(first)?, port(last)?);
+    let first = port(first)?;
+    let last = port(last)?;
     ensure!(first <= last, "the port range {first}-{last} is reversed");
     let range = PortRange { first, last };
     ensure!(range.numbers().len() <= MAX_PORTS, "the port range {range} has more than {MAX_PORTS} ports");

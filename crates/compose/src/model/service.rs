@@ -24,8 +24,8 @@ pub(crate) const CONDITIONS: [(&str, Condition); 3] = [
 pub struct Service {
     /// Name within the project.
     pub name: String,
-    /// Settings of the containers that the cluster gets unchanged. Settings that have their own field below, such as ports
-    /// and mounts, have their defaults here.
+    /// Settings of the containers that the cluster gets unchanged. Settings that have their own field below,
+    /// such as ports and mounts, have their defaults here.
     pub container: ContainerSpec,
     /// Settings for building the image with `wharf apply --build`.
     pub build: Option<Build>,

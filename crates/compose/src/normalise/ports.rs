@@ -1,4 +1,5 @@
-//! Expands short port forms such as `127.0.0.1:8000-8001:80-81/udp` to the long form, with one entry per port.
+//! Expands short port forms such as `127.0.0.1:8000-8001:80-81/udp` to the long form, with one entry per
+//! port.
 
 use std::ops::RangeInclusive;
 
@@ -9,8 +10,8 @@ use crate::model::parse_port_range;
 use crate::report::{Pos, Report};
 use crate::tree::{Budget, Node, Value};
 
-/// Cost of one expanded port, a mapping with up to four keys. It counts against the budget that limits the size of a
-/// project.
+/// Cost of one expanded port, a mapping with up to four keys. It counts against the budget that limits the
+/// size of a project.
 const PORT_COST: usize = 8;
 
 /// Hint for malformed short forms.
@@ -62,8 +63,8 @@ impl<'a> ShortPort<'a> {
                 Some(Ok((address, published))) => {
                     (Some(address), Some(published).filter(|published| !published.is_empty()))
                 }
-                // Without a second colon, the text is the published port. It is empty if it results from a variable
-                // without a value.
+                // Without a second colon, the text is the published port. It is empty if it results from a
+                // variable without a value.
                 Some(Err(published)) => (None, Some(published).filter(|published| !published.is_empty())),
             };
         let target = parse_port_range(target)?;

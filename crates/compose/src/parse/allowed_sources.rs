@@ -13,14 +13,16 @@ const KEY: &str = "x-wharf-allow";
 /// Word for all IPv4 and IPv6 addresses.
 const EVERYBODY: &str = "everybody";
 
-/// Parses the key of a service: the sources for all its ports, or a mapping from ports of the container to their sources.
+/// Parses the key of a service: the sources for all its ports, or a mapping from ports of the container to
+/// their sources.
 pub(super) fn parse_allowed_sources(
     service: &Object<'_>,
     network: &NetworkMode,
     ports: &[Port],
     report: &mut Report,
 ) -> AllowedSources {
-    // Unlike for other keys, an empty value does not mean an absent key: a variable without a value must not open the ports.
+    // Unlike for other keys, an empty value does not mean an absent key: a variable without a value must not
+    // open the ports.
     let Some((.., field)) = service.entries().find(|(key, ..)| *key == KEY) else {
         return AllowedSources::default();
     };

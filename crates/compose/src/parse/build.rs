@@ -121,7 +121,8 @@ fn parse_contexts(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, Bu
     contexts
 }
 
-/// Parses `entitlements`. Returns whether they include the network of the node, which is the only supported one.
+/// Parses `entitlements`. Returns whether they include the network of the node, which is the only supported
+/// one.
 fn parse_entitlements(field: &Field<'_>, report: &mut Report) -> bool {
     let mut has_host_network = false;
     for item in field.parse_items(report) {
@@ -143,9 +144,9 @@ enum CacheUse {
     Export,
 }
 
-/// Parses the names of cache images: `NAME` or `type=registry,ref=NAME`. Other cache types are ignored, because a
-/// build without a cache has the same result. For exports, the second form stays if it has `mode=min`, which exports fewer
-/// steps than `NAME`.
+/// Parses the names of cache images: `NAME` or `type=registry,ref=NAME`. Other cache types are ignored,
+/// because a build without a cache has the same result. For exports, the second form stays if it has
+/// `mode=min`, which exports fewer steps than `NAME`.
 fn parse_caches(field: &Field<'_>, cache_use: CacheUse, report: &mut Report) -> Vec<String> {
     let mut names = Vec::new();
     for item in field.parse_items(report) {

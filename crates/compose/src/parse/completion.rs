@@ -1,9 +1,10 @@
 //! Decides which services are done when their program ends with code 0, and which ones run for ever.
 //!
-//! A service without a restart policy has another meaning in each of Docker's programs: `docker compose up` runs it once,
-//! and `docker stack deploy` restarts it always. Set-up jobs rely on the first, and servers in the second kind of file on
-//! the latter. The files differ in `deploy`, which only Swarm evaluates completely. Its section `resources` is common in
-//! both kinds, because it also selects GPUs for Compose. Wharf's own keys say nothing about the kind.
+//! A service without a restart policy has another meaning in each of Docker's programs: `docker compose up`
+//! runs it once, and `docker stack deploy` restarts it always. Set-up jobs rely on the first, and servers in
+//! the second kind of file on the latter. The files differ in `deploy`, which only Swarm evaluates
+//! completely. Its section `resources` is common in both kinds, because it also selects GPUs for Compose.
+//! Wharf's own keys say nothing about the kind.
 
 use indexmap::IndexMap;
 use wharf_cluster::model::RestartCondition;
@@ -12,8 +13,9 @@ use super::field::Field;
 use crate::model::{RestartPolicy, Service};
 use crate::schema::WHARF_EXTENSION;
 
-/// Gives services without a restart policy one that restarts them only after failures, if the files were written for
-/// Docker Compose. Returns the names of these services. `definitions` contains all services of the files.
+/// Gives services without a restart policy one that restarts them only after failures, if the files were
+/// written for Docker Compose. Returns the names of these services. `definitions` contains all services of
+/// the files.
 pub(super) fn add_restart_policies(
     services: &mut IndexMap<String, Service>,
     definitions: &[(&str, Field<'_>)],

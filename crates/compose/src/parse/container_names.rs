@@ -10,8 +10,8 @@ use crate::report::Report;
 /// Longest alias in a network.
 const MAX_ALIAS_LENGTH: usize = 63;
 
-/// Adds each `container_name` as an alias in all networks of its service. `definitions` contains the services as they are
-/// defined in the Compose files.
+/// Adds each `container_name` as an alias in all networks of its service. `definitions` contains the services
+/// as they are defined in the Compose files.
 pub(super) fn add_aliases(
     services: &mut IndexMap<String, Service>,
     definitions: &[(&str, Field<'_>)],

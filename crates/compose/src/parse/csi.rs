@@ -1,4 +1,5 @@
-//! Parses the settings for CSI: `x-wharf-csi` of a service that is a driver, and Swarm's `x-cluster-spec` of a volume.
+//! Parses the settings for CSI: `x-wharf-csi` of a service that is a driver, and Swarm's `x-cluster-spec` of
+//! a volume.
 
 use std::collections::BTreeMap;
 

@@ -32,8 +32,8 @@ pub(super) fn parse_dependencies(field: &Field<'_>, report: &mut Report) -> BTre
 /// Dependencies of each service, with their positions.
 type DependencyGraph<'a> = BTreeMap<&'a str, Vec<(&'a str, Pos)>>;
 
-/// Checks that the dependencies of all enabled services exist and have no cycles. `is_available` returns whether a
-/// service is enabled or has a `provider`, so that others may depend on it.
+/// Checks that the dependencies of all enabled services exist and have no cycles. `is_available` returns
+/// whether a service is enabled or has a `provider`, so that others may depend on it.
 pub(super) fn check_dependencies(
     session: &mut Session<'_>,
     services: &[(&str, Field<'_>)],
@@ -123,7 +123,8 @@ fn is_optional(service: &Field<'_>, name: &str) -> bool {
     find_required() == Some(false)
 }
 
-/// Returns each cycle once, with the position of the entry that closes it. Searches depth-first, without recursion.
+/// Returns each cycle once, with the position of the entry that closes it. Searches depth-first, without
+/// recursion.
 fn find_cycles<'a>(graph: &DependencyGraph<'a>) -> Vec<(Vec<&'a str>, Pos)> {
     let mut found = Vec::new();
     // Visited services. The value is true if all dependencies of the service were followed.

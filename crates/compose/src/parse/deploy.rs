@@ -170,7 +170,8 @@ fn parse_resources(
     let mut get_section = |key: &str| {
         section.as_ref().and_then(|section| section.field(key)).and_then(|field| field.parse_object(report))
     };
-    let (limits, reservations) = (get_section("limits"), get_section("reservations"));
+    let limits = get_section("limits");
+    let reservations = get_section("reservations");
     let devices = reservations.as_ref().and_then(|section| section.field("devices"));
     let devices = devices::parse_device_requests(service, devices, report);
     // Reads the key `key` of a section, or the equivalent key `alias` of the service.
@@ -180,7 +181,8 @@ fn parse_resources(
         // A malformed value counts as unlimited, so that it causes no second error.
         let mut value =
             |field: &Option<Field<'_>>| field.as_ref().map(|field| read(field, report).unwrap_or(0));
-        let (long_value, short_value) = (value(&long), value(&short));
+        let long_value = value(&long);
+        let short_value = value(&short);
         if let (Some(long), Some(short)) = (&long, &short)
             && long_value != short_value
         {
@@ -276,7 +278,8 @@ fn parse_constraint(field: &Field<'_>, report: &mut Report) -> Option<Constraint
             "for example node.labels.disk==ssd",
         );
     };
-    let (key, value) = (text[..position].trim(), text[position + 2..].trim());
+    let key = text[..position].trim();
+    let value = text[position + 2..].trim();
     if value.is_empty() {
         field.warn(report, "has no effect", "the value is empty, so every node matches");
         return None;
@@ -295,7 +298,8 @@ fn parse_constraint(field: &Field<'_>, report: &mut Report) -> Option<Constraint
     Some(Constraint { key, comparison, value: value.to_owned() })
 }
 
-/// Parses the node attribute of a constraint or preference. As in Swarm, only the names of labels are case-sensitive.
+/// Parses the node attribute of a constraint or preference. As in Swarm, only the names of labels are
+/// case-sensitive.
 fn parse_node_key(field: &Field<'_>, key: &str, report: &mut Report) -> Option<NodeProperty> {
     if let Some(property) = key.parse().ok().filter(|_| !key.contains(char::is_whitespace)) {
         return Some(property);
@@ -317,8 +321,8 @@ fn parse_preference(field: &Field<'_>, report: &mut Report) -> Option<Preference
     Some(Preference { spread: parse_node_key(&spread, &key, report)? })
 }
 
-/// Parses `restart_policy` or the equivalent key `restart`. Returns `None` if neither is set; the client then chooses a policy
-/// that suits the service.
+/// Parses `restart_policy` or the equivalent key `restart`. Returns `None` if neither is set; the client then
+/// chooses a policy that suits the service.
 fn parse_restart_policy(
     service: &Object<'_>,
     section: Option<Field<'_>>,

@@ -30,7 +30,8 @@ pub(super) fn parse_device_requests(
         }));
     }
     for item in service.field("devices").map(|field| field.parse_items(report)).unwrap_or_default() {
-        // Short forms were already expanded to mappings. Other sources are paths, which `isolation.rs` parses.
+        // Short forms were already expanded to mappings. Other sources are paths, which `isolation.rs`
+        // parses.
         let source = item.as_object().and_then(|device| device.field("source"));
         if let Some(name) = source.and_then(|source| source.raw_text()).filter(|name| is_cdi_name(name)) {
             requests.push(DeviceRequest {
@@ -45,7 +46,8 @@ pub(super) fn parse_device_requests(
     requests
 }
 
-/// Returns whether the name is a qualified name of the Container Device Interface, such as `nvidia.com/gpu=0`.
+/// Returns whether the name is a qualified name of the Container Device Interface, such as
+/// `nvidia.com/gpu=0`.
 pub(super) fn is_cdi_name(name: &str) -> bool {
     let parts = name.split_once('=').and_then(|(kind, name)| Some((kind.split_once('/')?, name)));
     parts.is_some_and(|((vendor, class), name)| {
@@ -73,7 +75,8 @@ fn parse_device_request(field: &Field<'_>, report: &mut Report) -> Option<Device
     Some(request)
 }
 
-/// Parses a share, and returns its thousandths. It is rounded to the nearest one, so that three times 0.3333 fits.
+/// Parses a share, and returns its thousandths. It is rounded to the nearest one, so that three times 0.3333
+/// fits.
 fn parse_share(field: &Field<'_>, report: &mut Report) -> Option<u16> {
     let thousandths = (field.parse_ratio(report)? * f64::from(WHOLE_DEVICE)).round() as u16;
     if thousandths == 0 {

@@ -1,6 +1,6 @@
-//! Reads the environment and labels of a service. The keys `environment` and `labels` have precedence over the files
-//! that the service lists. `normalise` has expanded short forms before. It has also filled in keys of `environment`
-//! without a value, if there is a variable with this name.
+//! Reads the environment and labels of a service. The keys `environment` and `labels` have precedence over
+//! the files that the service lists. `normalise` has expanded short forms before. It has also filled in keys
+//! of `environment` without a value, if there is a variable with this name.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,8 @@ use crate::interpolate::Variables;
 use crate::schema::join_path;
 use crate::session::{MissingFile, Session};
 
-/// Largest size of a variable's name and value together. The kernel accepts 128 KiB including `=` and the final NUL.
+/// Largest size of a variable's name and value together. The kernel accepts 128 KiB including `=` and the
+/// final NUL.
 pub(crate) const MAX_VARIABLE_SIZE: usize = (128 << 10) - 2;
 
 /// Reads `env_file` and `environment`.
@@ -68,7 +69,8 @@ pub(super) fn read_environment(
         let message = if value.contains('\0') {
             format!("{}.environment: {name:?} contains a NUL character", service.path())
         } else if name.len() + value.len() > MAX_VARIABLE_SIZE {
-            let (found, path) = (value.len(), service.path());
+            let found = value.len();
+            let path = service.path();
             format!(
                 "{path}.environment: {name:?} has {found} bytes, but Linux allows {MAX_VARIABLE_SIZE} including the name"
             )

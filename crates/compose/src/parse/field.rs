@@ -1,5 +1,5 @@
-//! Typed access to the values of a parsed Compose file. Methods report a value of the wrong type and return `None` or
-//! an empty value.
+//! Typed access to the values of a parsed Compose file. Methods report a value of the wrong type and return
+//! `None` or an empty value.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -38,8 +38,8 @@ impl<'a> Object<'a> {
         &self.path
     }
 
-    /// Returns the value of a key. Returns `None` if the value is absent, null or an empty string, which can result
-    /// from a variable without a value.
+    /// Returns the value of a key. Returns `None` if the value is absent, null or an empty string, which can
+    /// result from a variable without a value.
     pub(super) fn field(&self, key: &str) -> Option<Field<'a>> {
         self.raw_field(key).filter(|field| !field.is_blank())
     }
@@ -148,7 +148,8 @@ impl<'a> Field<'a> {
         report.warn_about(self.node.pos, &self.path, message, Some(hint.into()));
     }
 
-    /// Reports a list that is an item of another list. Usually it is a YAML alias whose items should be added.
+    /// Reports a list that is an item of another list. Usually it is a YAML alias whose items should be
+    /// added.
     fn report_nested_list(&self, report: &mut Report) {
         let hint = "YAML cannot merge lists: write out the entries";
         self.error_hint(report, "is a list inside a list", hint);
@@ -215,7 +216,8 @@ impl<'a> Field<'a> {
         self.node.as_text()
     }
 
-    /// Returns a string. Numbers are accepted. Booleans are rejected, because `true` could also mean `yes` or `1`.
+    /// Returns a string. Numbers are accepted. Booleans are rejected, because `true` could also mean `yes` or
+    /// `1`.
     pub(super) fn parse_text(&self, report: &mut Report) -> Option<String> {
         match &self.node.value {
             Value::Scalar(Scalar { text, style: Style::Plain }) if is_bool(text) => self.reject_with_hint(
@@ -278,7 +280,8 @@ impl<'a> Field<'a> {
         if range.contains(&number) {
             return Some(number);
         }
-        let (from, to) = (range.start(), range.end());
+        let from = range.start();
+        let to = range.end();
         match (*from, *to) {
             (from, i64::MAX) => {
                 self.error(report, format_args!("{number} is too small: the minimum is {from}"));
@@ -362,13 +365,15 @@ impl<'a> Field<'a> {
         None
     }
 
-    /// Returns a mapping of strings. Booleans and numbers are accepted; a missing value becomes an empty string.
+    /// Returns a mapping of strings. Booleans and numbers are accepted; a missing value becomes an empty
+    /// string.
     pub(super) fn parse_pairs(&self, report: &mut Report) -> BTreeMap<String, String> {
         let values = self.parse_optional_pairs(report);
         values.into_iter().map(|(key, value, _)| (key, value.unwrap_or_default())).collect()
     }
 
-    /// Returns a mapping of strings with optional values. Lists of `KEY=VALUE` have been converted to mappings before.
+    /// Returns a mapping of strings with optional values. Lists of `KEY=VALUE` have been converted to
+    /// mappings before.
     pub(super) fn parse_optional_pairs(&self, report: &mut Report) -> Vec<(String, Option<String>, Pos)> {
         let Value::Map(map) = &self.node.value else {
             self.report_unexpected(report, "a mapping or a list of KEY=VALUE");

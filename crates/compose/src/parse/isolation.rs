@@ -22,13 +22,15 @@ struct Profile {
     _default_action: String,
 }
 
-/// Parses the isolation settings and devices of a service into `container`. Returns the path of its seccomp profile.
+/// Parses the isolation settings and devices of a service into `container`. Returns the path of its seccomp
+/// profile.
 pub(super) fn parse_isolation(
     session: &mut Session<'_>,
     service: &Object<'_>,
     container: &mut ContainerSpec,
 ) -> Option<String> {
-    let (isolation, shared) = (&mut container.isolation, &mut container.shared_namespaces);
+    let isolation = &mut container.isolation;
+    let shared = &mut container.shared_namespaces;
     let seccomp_path =
         service.field("security_opt").and_then(|field| parse_security(session, &field, isolation));
     let report = &mut session.report;
@@ -95,7 +97,8 @@ fn parse_ipc(field: &Field<'_>, report: &mut Report) -> (IpcMode, Option<String>
         ("private", IpcMode::Private),
         ("host", IpcMode::Host),
         ("none", IpcMode::None),
-        // Containers cannot join a namespace by the name of another container, so this is the same as `private`.
+        // Containers cannot join a namespace by the name of another container, so this is the same as
+        // `private`.
         ("shareable", IpcMode::Private),
     ];
     (field.parse_choice(report, &modes).unwrap_or_default(), None)
@@ -118,7 +121,8 @@ fn parse_security(session: &mut Session<'_>, field: &Field<'_>, isolation: &mut 
     for item in field.parse_items(&mut session.report) {
         let Some(text) = item.parse_non_empty_text(&mut session.report) else { continue };
         let (key, value) = text.split_once(['=', ':']).unwrap_or((&text, ""));
-        let (key, value) = (key.trim(), value.trim());
+        let key = key.trim();
+        let value = value.trim();
         let report = &mut session.report;
         match (key, value) {
             ("no-new-privileges", "" | "true") => isolation.no_new_privileges = Some(true),

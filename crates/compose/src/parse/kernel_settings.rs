@@ -1,5 +1,5 @@
-//! Kernel settings that are not part of `deploy.resources`: their keys, their parser and their printed form. All three are
-//! in this file, so that a new setting needs no other file of this crate.
+//! Kernel settings that are not part of `deploy.resources`: their keys, their parser and their printed form.
+//! All three are in this file, so that a new setting needs no other file of this crate.
 
 use std::ops::RangeInclusive;
 
@@ -70,7 +70,8 @@ pub(super) fn parse_kernel_settings(
     settings
 }
 
-/// Prints the kernel settings of a container, and its limits of block devices. As in Compose, sizes are printed as text.
+/// Prints the kernel settings of a container, and its limits of block devices. As in Compose, sizes are
+/// printed as text.
 pub(crate) fn print_kernel_settings(container: &ContainerSpec) -> Mapping {
     let settings = &container.kernel_settings;
     Mapping::default()
@@ -88,7 +89,8 @@ pub(crate) fn print_kernel_settings(container: &ContainerSpec) -> Mapping {
         .with_set_text("shm_size", &settings.shm_size)
 }
 
-/// Parses an integer in `range`. Returns `None` if the key is absent, or if the integer does not fit into `T`.
+/// Parses an integer in `range`. Returns `None` if the key is absent, or if the integer does not fit into
+/// `T`.
 fn parse_number<T: TryFrom<i64>>(
     object: &Object<'_>,
     key: &str,
@@ -110,7 +112,8 @@ fn parse_microseconds(field: &Field<'_>, report: &mut Report) -> Option<i64> {
 fn parse_period(field: &Field<'_>, range: RangeInclusive<i64>, report: &mut Report) -> Option<u64> {
     let value = parse_microseconds(field, report).filter(|value| *value != 0)?;
     if !range.contains(&value) {
-        let (from, to) = (range.start(), range.end());
+        let from = range.start();
+        let to = range.end();
         return field.reject(report, format_args!("{value} microseconds are not between {from} and {to}"));
     }
     u64::try_from(value).ok()
@@ -213,7 +216,8 @@ fn parse_device_values<T>(
     let mut values: Vec<(String, T)> = Vec::new();
     for item in field.parse_items(report) {
         let Some(object) = item.parse_object(report) else { continue };
-        let (path, value) = (object.field("path"), object.field(key));
+        let path = object.field("path");
+        let value = object.field(key);
         let (Some(path), Some(value)) = (path, value) else {
             item.error(report, format_args!("requires the keys path and {key}"));
             continue;

@@ -129,7 +129,8 @@ fn parse_soft_and_hard(field: &Field<'_>, report: &mut Report) -> Option<Ulimit>
         Some(value) => value.parse_integer(report, -1..=i64::MAX),
         None => field.reject(report, format_args!("the key {key} is missing")),
     };
-    let (soft, hard) = (get_value("soft"), get_value("hard"));
+    let soft = get_value("soft");
+    let hard = get_value("hard");
     let ulimit = Ulimit { soft: soft?, hard: hard? };
     let unlimited = |value: i64| if value == -1 { i64::MAX } else { value };
     if unlimited(ulimit.soft) > unlimited(ulimit.hard) {

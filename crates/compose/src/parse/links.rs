@@ -7,9 +7,9 @@ use super::names::is_host_name;
 use crate::model::{NetworkMode, Service};
 use crate::report::Report;
 
-/// Adds the link names as aliases in the networks that both services use. An alias is visible to all services in a
-/// network, so a name that is already in use there is an error. `definitions` contains the services as they are
-/// defined in the Compose files.
+/// Adds the link names as aliases in the networks that both services use. An alias is visible to all services
+/// in a network, so a name that is already in use there is an error. `definitions` contains the services as
+/// they are defined in the Compose files.
 pub(super) fn add_aliases(
     services: &mut IndexMap<String, Service>,
     definitions: &[(&str, Field<'_>)],

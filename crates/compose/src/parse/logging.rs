@@ -39,8 +39,8 @@ pub(super) fn parse_logging(field: &Field<'_>, report: &mut Report) -> Option<Lo
     Some(logging)
 }
 
-/// Returns whether an option adds fields to log lines, although the driver's format has no place for them. If it were kept, a
-/// change of it would replace tasks for nothing.
+/// Returns whether an option adds fields to log lines, although the driver's format has no place for them. If
+/// it were kept, a change of it would replace tasks for nothing.
 fn has_no_place(driver: Option<LogDriver>, name: &str) -> bool {
     let selects_fields = ["env", "env-regex", "labels", "labels-regex"].contains(&name);
     match driver {

@@ -1,4 +1,5 @@
-//! Parses `volumes` in the long form, and `tmpfs`. `normalise` has expanded short forms such as `./data:/data` before.
+//! Parses `volumes` in the long form, and `tmpfs`. `normalise` has expanded short forms such as
+//! `./data:/data` before.
 
 use std::collections::BTreeSet;
 
@@ -39,8 +40,8 @@ const TMPFS_FLAGS: &[&str] = &[
 /// Permission bits with the sticky, set-user-id and set-group-id bits.
 const MODE_RANGE: std::ops::RangeInclusive<i64> = 0..=0o7777;
 
-/// Parses the mounts of a service. `targets` contains the mount points that the service already uses, and `declared`
-/// the volumes of the project.
+/// Parses the mounts of a service. `targets` contains the mount points that the service already uses, and
+/// `declared` the volumes of the project.
 pub(super) fn parse_mounts(
     field: &Field<'_>,
     report: &mut Report,
@@ -55,7 +56,8 @@ pub(super) fn parse_mounts(
             check_declared(&item, source, declared, report);
         }
         let earlier = mounts.iter_mut().find(|earlier| earlier.target == mount.target);
-        // The later of two entries in `volumes` wins. A target that another key uses is an error (`reserve_target`).
+        // The later of two entries in `volumes` wins. A target that another key uses is an error
+        // (`reserve_target`).
         if let Some(earlier) = earlier {
             let hint = "remove one of them";
             item.warn(report, "replaces an earlier entry with the same target", hint);
@@ -97,7 +99,8 @@ fn check_declared(item: &Field<'_>, source: &str, declared: &IndexMap<String, Vo
     item.error_hint(report, format_args!("the volume {source:?} is not declared"), hint);
 }
 
-/// Adds a mount point to `targets`, the mount points of the service. Reports an error if it is already in use.
+/// Adds a mount point to `targets`, the mount points of the service. Reports an error if it is already in
+/// use.
 pub(super) fn reserve_target(
     field: &Field<'_>,
     target: &str,
@@ -245,8 +248,8 @@ fn parse_tmpfs_mount(
     })
 }
 
-/// Parses permission bits. Quoted numbers and numbers that start with 0 are octal. Other numbers are decimal, as in
-/// YAML and Compose.
+/// Parses permission bits. Quoted numbers and numbers that start with 0 are octal. Other numbers are decimal,
+/// as in YAML and Compose.
 pub(super) fn parse_mode(field: &Field<'_>, report: &mut Report) -> Option<u32> {
     let text = field.parse_text(report)?;
     let is_plain = text.len() > 1 && !text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -276,7 +279,8 @@ fn parse_target(field: &Field<'_>, report: &mut Report) -> Option<String> {
     }
 }
 
-/// Checks that a path in the container can be a mount point. Only paths of `volumes` have no `.` and `..` any more.
+/// Checks that a path in the container can be a mount point. Only paths of `volumes` have no `.` and `..` any
+/// more.
 pub(super) fn check_target(path: &str) -> Result<()> {
     ensure!(path.starts_with('/'), "the target {path:?} is not an absolute path");
     if path.split('/').any(|part| part == "..") || path.contains('\0') {

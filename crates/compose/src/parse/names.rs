@@ -11,7 +11,8 @@ use crate::report::Report;
 /// Docker's placeholder for the address of the node.
 const HOST_GATEWAY: &str = "host-gateway";
 
-/// Parses the host name and name resolution of a service into `container`. `get_field` returns the value of a key.
+/// Parses the host name and name resolution of a service into `container`. `get_field` returns the value of a
+/// key.
 pub(super) fn parse_names<'a>(
     get_field: impl Fn(&str) -> Option<Field<'a>>,
     network: &NetworkMode,

@@ -60,8 +60,8 @@ fn parse_affinity(field: &Field<'_>, report: &mut Report) -> Option<Affinity> {
     Some(Affinity::new(distance, &name.parse_non_empty_text(report)?, required))
 }
 
-/// Returns the services of the same file that the affinities of a service name, each with its position and with whether
-/// the service must be near it.
+/// Returns the services of the same file that the affinities of a service name, each with its position and
+/// with whether the service must be near it.
 pub(super) fn find_neighbours<'a>(service: &Field<'a>) -> Vec<(&'a str, Pos, bool)> {
     // Errors were already reported when the value was parsed.
     let report = &mut Report::default();

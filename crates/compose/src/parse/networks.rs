@@ -48,7 +48,8 @@ pub(super) fn parse_networks(
 
 /// Parses a network. `key` is its name in the file, and `name` the default for its name in the cluster.
 fn parse_network(object: &Object<'_>, key: &str, name: String, report: &mut Report) -> DeclaredNetwork {
-    // Networks have the same keys `external` and `name` as secrets and configs, for which `stored_files` parses them.
+    // Networks have the same keys `external` and `name` as secrets and configs, for which `stored_files`
+    // parses them.
     let external = object
         .field("external")
         .map(|field| stored_files::parse_external(&field, report))
@@ -375,8 +376,8 @@ fn parse_attachment(field: &Field<'_>, network: &Network, report: &mut Report) -
             aliases.push(alias);
         }
     }
-    // `priority` is the older key. In Docker, `priority` has another meaning, but most files use it to select the
-    // default gateway.
+    // `priority` is the older key. In Docker, `priority` has another meaning, but most files use it to select
+    // the default gateway.
     let priority = object.field("gw_priority").or_else(|| object.field("priority"));
     let priority = priority.and_then(|field| field.parse_integer(report, -1_000_000..=1_000_000));
     if let Some(field) = object.field("ipv6_address") {

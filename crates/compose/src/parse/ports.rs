@@ -16,7 +16,8 @@ type Listener = (Option<IpAddr>, u16);
 /// Parses the ports of a service, without duplicates.
 pub(super) fn parse_ports(field: &Field<'_>, report: &mut Report) -> Vec<Port> {
     let mut ports: Vec<Port> = Vec::new();
-    // Ports that are published on any free port, or on a free one of a range. They cannot conflict with each other.
+    // Ports that are published on any free port, or on a free one of a range. They cannot conflict with each
+    // other.
     let mut without_fixed_port = BTreeSet::new();
     // Listeners by published port.
     let mut listeners: BTreeMap<(u16, Protocol), Vec<Listener>> = BTreeMap::new();

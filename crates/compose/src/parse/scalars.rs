@@ -1,4 +1,5 @@
-//! Converts scalars without quotes to text, where a key accepts strings, numbers and booleans, such as in `environment`.
+//! Converts scalars without quotes to text, where a key accepts strings, numbers and booleans, such as in
+//! `environment`.
 
 use crate::tree::is_bool;
 
@@ -10,8 +11,8 @@ pub(super) struct ScalarText {
     pub(super) in_docker: Option<String>,
 }
 
-/// Returns the text for a scalar without quotes. Booleans are written in lower case, as by Docker Compose. Numbers keep
-/// their notation: `1.10` can be a version, which would be damaged by a conversion.
+/// Returns the text for a scalar without quotes. Booleans are written in lower case, as by Docker Compose.
+/// Numbers keep their notation: `1.10` can be a version, which would be damaged by a conversion.
 pub(super) fn convert_scalar(text: &str) -> ScalarText {
     if is_bool(text) {
         return ScalarText { text: text.to_ascii_lowercase(), in_docker: None };

@@ -24,8 +24,8 @@ pub(super) struct ScheduledJob {
     pub(super) replicas: Option<u32>,
 }
 
-/// Parses the schedule in a section `deploy`. The labels of swarm-cronjob are removed from `labels`, so that this program
-/// does not start the job a second time.
+/// Parses the schedule in a section `deploy`. The labels of swarm-cronjob are removed from `labels`, so that
+/// this program does not start the job a second time.
 pub(super) fn parse_schedule(
     deploy: &Object<'_>,
     labels: &mut BTreeMap<String, String>,

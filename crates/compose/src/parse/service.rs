@@ -218,12 +218,13 @@ fn parse_expose(field: &Field<'_>, report: &mut Report) -> Vec<String> {
     ports
 }
 
-/// Parses `os[/architecture[/variant]]`, and converts the architecture to the name that images use. The variant is
-/// omitted from the result.
+/// Parses `os[/architecture[/variant]]`, and converts the architecture to the name that images use. The
+/// variant is omitted from the result.
 fn parse_platform(field: &Field<'_>, report: &mut Report) -> Option<String> {
     let text = field.parse_non_empty_text(report)?.to_ascii_lowercase();
     let mut parts = text.split('/');
-    let (os, architecture) = (parts.next().unwrap_or_default(), parts.next());
+    let os = parts.next().unwrap_or_default();
+    let architecture = parts.next();
     let is_valid = |part: &str| {
         !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
     };

@@ -71,7 +71,8 @@ fn parse_file(
     // `raw_field` also returns an empty text, which is valid as `content`.
     let given = ["file", "environment", "content"].map(|name| object.raw_field(name));
     let mut origins = given.iter().flatten();
-    let (first, second) = (origins.next(), origins.next());
+    let first = origins.next();
+    let second = origins.next();
     if let Some(second) = second {
         second.error(report, "only one of file, environment and content can be set");
     }
@@ -110,7 +111,8 @@ fn parse_file(
     Some(StoredFile { name, origin, labels })
 }
 
-/// Returns the default name of a secret or config. Wharf chooses the name of a preview, so it also shortens the names within it.
+/// Returns the default name of a secret or config. Wharf chooses the name of a preview, so it also shortens
+/// the names within it.
 fn name_in_project(project: &str, key: &str) -> String {
     let name = format!("{project}_{key}");
     if is_valid_name(&name) || !project.contains(wharf_cluster::sources::PREVIEW_MARK) {
@@ -187,7 +189,8 @@ pub(super) fn parse_references(
         };
         let Some(source) = source_field.parse_non_empty_text(report) else { continue };
         if !declared.contains_key(&source) {
-            let (word, section) = (kind.keyword(), section(kind));
+            let word = kind.keyword();
+            let section = section(kind);
             let hint = match find_similar(&source, declared.keys().map(String::as_str)) {
                 Some(near) => format!("did you mean {near:?}?"),
                 None => format!("declare it at the top level: {section}: {{{source}: {{file: ./{source}}}}}"),
@@ -211,7 +214,8 @@ pub(super) fn parse_references(
             let number = object.field(key)?.parse_integer(report, 0..=i64::from(u32::MAX - 1))?;
             u32::try_from(number).ok()
         };
-        let (uid, gid) = (id("uid", report), id("gid", report));
+        let uid = id("uid", report);
+        let gid = id("gid", report);
         let mode = object.field("mode").and_then(|field| mounts::parse_mode(&field, report));
         uses.push(FileUse { source, target, uid, gid, mode });
     }

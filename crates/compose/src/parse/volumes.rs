@@ -23,7 +23,8 @@ pub(super) fn parse_volumes(
             let external = object.field("external").map(|field| stored_files::parse_external(&field, report));
             let external = external.unwrap_or_default();
             if external.is_external {
-                (volume.external, volume.name) = (true, external.name.unwrap_or_else(|| key.to_owned()));
+                volume.external = true;
+                volume.name = external.name.unwrap_or_else(|| key.to_owned());
                 reject_with_external(
                     &object,
                     &["driver", "driver_opts", "labels", backup::KEY, standby::KEY],

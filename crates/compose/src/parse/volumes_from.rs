@@ -21,8 +21,9 @@ struct VolumesFrom {
     read_only: bool,
 }
 
-/// Adds the mounts of other services. A shared anonymous volume becomes a volume of the project, because both services
-/// must use the same one. `definitions` contains the definitions of the services in the Compose files.
+/// Adds the mounts of other services. A shared anonymous volume becomes a volume of the project, because both
+/// services must use the same one. `definitions` contains the definitions of the services in the Compose
+/// files.
 pub(super) fn add_mounts(
     services: &mut IndexMap<String, Service>,
     volumes: &mut IndexMap<String, Volume>,

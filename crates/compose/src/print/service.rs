@@ -78,7 +78,8 @@ impl Print for ImagePolicy {
 
 fn print_isolation(service: &Service) -> Mapping {
     let container = &service.container;
-    let (isolation, shared) = (&container.isolation, &container.shared_namespaces);
+    let isolation = &container.isolation;
+    let shared = &container.shared_namespaces;
     let seccomp = match isolation.seccomp {
         Seccomp::Default => None,
         Seccomp::Unconfined => Some("unconfined"),

@@ -1,6 +1,6 @@
-//! Keys of the Compose specification. `keys` are the supported ones, each with the type of its value ([`super::Kind`])
-//! and the rule for merging several files (`Merge`). `unsupported` keys are errors, or are `ignored` with a
-//! warning.
+//! Keys of the Compose specification. `keys` are the supported ones, each with the type of its value
+//! ([`super::Kind`]) and the rule for merging several files (`Merge`). `unsupported` keys are errors, or are
+//! `ignored` with a warning.
 
 use super::Kind::{Free, List, Named, Object, Value};
 use super::Merge::{Append, Deep, Files, Keyed, Logging, Ports, Replace, Targets, Unique};

@@ -1,5 +1,5 @@
-//! Builds the tree of [`Node`]s of a Compose file from the events of the YAML parser. Handles anchors, merge keys,
-//! duplicate keys and limits.
+//! Builds the tree of [`Node`]s of a Compose file from the events of the YAML parser. Handles anchors, merge
+//! keys, duplicate keys and limits.
 
 use std::collections::BTreeMap;
 
@@ -48,8 +48,8 @@ struct Builder<'a, 'input> {
     unterminated_end: Option<usize>,
 }
 
-/// Value of an anchor, which replaces its aliases. `weight` is its cost (see [`Node::weight`]), and `height` the
-/// number of nested levels in it.
+/// Value of an anchor, which replaces its aliases. `weight` is its cost (see [`Node::weight`]), and `height`
+/// the number of nested levels in it.
 struct AnchorValue {
     node: Node,
     weight: usize,
@@ -111,8 +111,8 @@ impl<'input> Builder<'_, 'input> {
         }
     }
 
-    /// Returns a non-breaking space that may have caused the error at `error`. After a colon or dash, it turns its line into
-    /// plain text, which the parser notices only in one of the next lines.
+    /// Returns a non-breaking space that may have caused the error at `error`. After a colon or dash, it
+    /// turns its line into plain text, which the parser notices only in one of the next lines.
     fn find_non_breaking_space(&self, error: Pos) -> Option<Pos> {
         let find = |line: usize, text: &str| {
             self.report.locate(Pos { line, column: 1, ..error }, text, 0).filter(|found| found.line == line)
@@ -148,7 +148,8 @@ impl<'input> Builder<'_, 'input> {
             return Err(self.report_too_deep(pos));
         }
         self.charge_budget(1, pos)?;
-        let (anchor, tag) = (event.anchor_id(), self.parse_tag(event.tag(), pos));
+        let anchor = event.anchor_id();
+        let tag = self.parse_tag(event.tag(), pos);
         let mut result = match event {
             Event::Scalar(text, style, ..) => {
                 // One unit for every 32 bytes, as in `Node::weight`.
@@ -202,13 +203,14 @@ impl<'input> Builder<'_, 'input> {
             self.report.error(pos, "the alias refers to a value that contains it");
             return Err(Aborted);
         };
-        let (weight, height) = (anchored.weight, anchored.height);
+        let weight = anchored.weight;
+        let height = anchored.height;
         if depth + height > MAX_DEPTH {
             return Err(self.report_too_deep(pos));
         }
         self.charge_budget(weight, pos)?;
-        // The budget is checked before the copy, so that aliases cannot consume too much memory. The anchor is looked
-        // up again, because `charge_budget` needs the whole builder.
+        // The budget is checked before the copy, so that aliases cannot consume too much memory. The anchor
+        // is looked up again, because `charge_budget` needs the whole builder.
         match self.anchors.get(&id) {
             Some(anchored) => Ok(NodeWithHeight { node: anchored.node.clone(), height }),
             None => Err(Aborted),
@@ -216,7 +218,8 @@ impl<'input> Builder<'_, 'input> {
     }
 
     fn read_list(&mut self, pos: Pos, depth: usize) -> Result<NodeWithHeight, Aborted> {
-        let (mut items, mut height) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut height = 0;
         loop {
             let (event, span) = self.next_event()?;
             if matches!(event, Event::SequenceEnd) {
@@ -240,7 +243,9 @@ impl<'input> Builder<'_, 'input> {
     }
 
     fn read_map(&mut self, pos: Pos, depth: usize) -> Result<NodeWithHeight, Aborted> {
-        let (mut map, mut merged, mut height) = (Map::new(), None, 0);
+        let mut map = Map::new();
+        let mut merged = None;
+        let mut height = 0;
         loop {
             let (event, span) = self.next_event()?;
             if matches!(event, Event::MappingEnd) {
@@ -283,9 +288,10 @@ impl<'input> Builder<'_, 'input> {
             let (_, after) = self.report.line(pos)?.split_once('*')?;
             Some(after.chars().take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '-')).collect())
         };
-        let (first_alias, second_alias) = (alias(first), alias(pos));
-        let (first_alias, second_alias) =
-            (first_alias.as_deref().unwrap_or("one"), second_alias.as_deref().unwrap_or("other"));
+        let first_alias = alias(first);
+        let second_alias = alias(pos);
+        let first_alias = first_alias.as_deref().unwrap_or("one");
+        let second_alias = second_alias.as_deref().unwrap_or("other");
         let hint = format!("merge several mappings with one list: <<: [*{first_alias}, *{second_alias}]");
         self.report.error_hint(pos, message, hint);
     }

@@ -6,7 +6,8 @@ use wharf_compose::{Service, load};
 
 fn load_merged(base: &str, over: &str) -> Service {
     let file = |keys: &str| format!("services: {{web: {{image: a, {keys}}}}}");
-    let (base, over) = (file(base), file(over));
+    let base = file(base);
+    let over = file(over);
     let files = Files::new([("compose.yaml", base.as_str()), ("over.yaml", over.as_str())]);
     let loaded = load_all(&files, &["compose.yaml", "over.yaml"]).unwrap_or_else(|error| panic!("{error}"));
     loaded.project.services["web"].clone()

@@ -5,7 +5,8 @@ use wharf_compose::Project;
 
 use crate::common::{Files, load_all};
 
-/// Loads a file with these keys of a service, this `x-cluster-spec`, and the secret `word`. Returns the project, or the errors.
+/// Loads a file with these keys of a service, this `x-cluster-spec`, and the secret `word`. Returns the
+/// project, or the errors.
 fn load(service: &str, spec: &str) -> Result<Project, String> {
     let text = format!(
         "services: {{a: {{image: a, {service}}}}}\nsecrets: {{word: {{external: true}}}}\n\

@@ -1,5 +1,5 @@
-//! Files that SOPS has encrypted. Those in `tests/sops` were made by sops 3.13.1, for a key of age 1.3.1 that protects nothing
-//! else. To change one: `SOPS_AGE_KEY_FILE=key.txt sops edit FILE`.
+//! Files that SOPS has encrypted. Those in `tests/sops` were made by sops 3.13.1, for a key of age 1.3.1 that
+//! protects nothing else. To change one: `SOPS_AGE_KEY_FILE=key.txt sops edit FILE`.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,8 @@ fn resolve(spec: &StackSpec, secrets: &BTreeMap<String, Vec<u8>>, service: &str)
 
 #[test]
 fn keys_are_written_as_age_keygen_writes_them() {
-    let (text, other) = (read("key.txt"), Identity::generate().unwrap());
+    let text = read("key.txt");
+    let other = Identity::generate().unwrap();
     let identity = Identity::parse_all(&text).remove(0);
     assert!(text.ends_with(&format!("{}\n{}\n", identity.recipient(), identity.format_secret())), "{text}");
     assert!(Identity::parse_all(&identity.recipient()).is_empty());

@@ -1,5 +1,5 @@
-//! Loads the files in `good/`, and checks that the printed project loads to the same project. Checks that the files
-//! in `bad/` are rejected with the diagnostics in the text files next to them.
+//! Loads the files in `good/`, and checks that the printed project loads to the same project. Checks that the
+//! files in `bad/` are rejected with the diagnostics in the text files next to them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -40,9 +40,8 @@ fn good_files_load_and_printing_preserves_them() {
         let loaded = load(&input(&file), &from_disk).unwrap_or_else(|error| panic!("{name}\n{error}"));
         for text in [to_yaml(&loaded.project).unwrap(), to_json(&loaded.project).unwrap()] {
             // Referenced files, such as a seccomp profile, are read from disk.
-            let files = |path: &Path| match path.ends_with("printed.yaml") {
-                true => Ok(text.clone().into_bytes()),
-                false => from_disk(path),
+            let files = |path: &Path| {
+                if path.ends_with("printed.yaml") { Ok(text.clone().into_bytes()) } else { from_disk(path) }
             };
             // The printed text has no variables any more, so no `.env` file is read.
             let printed = LoadInput { env_files: Some(Vec::new()), ..input(Path::new("/printed.yaml")) };

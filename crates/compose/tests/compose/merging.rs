@@ -1,5 +1,5 @@
-//! Tests of merging: several files, `extends`, `include`, variables and env files. The files are in `/work`, and the
-//! environment contains only `HOME`.
+//! Tests of merging: several files, `extends`, `include`, variables and env files. The files are in `/work`,
+//! and the environment contains only `HOME`.
 
 use std::path::Path;
 
@@ -216,7 +216,8 @@ volumes: {pg: {}}
     ]);
     let project = load_all(&files, &["compose.yaml"]).unwrap_or_else(|error| panic!("{error}")).project;
     assert_eq!(project.name, "main");
-    // Variables of the including project have precedence over those of the included one, such as `SHARED` here.
+    // Variables of the including project have precedence over those of the included one, such as `SHARED`
+    // here.
     let postgres = &project.services["postgres"];
     assert_eq!(
         (postgres.container.image.as_str(), postgres.container.environment["S"].as_str()),
@@ -289,8 +290,8 @@ services:
     let loaded = load_all(&files, &["compose.yaml"]).unwrap_or_else(|error| panic!("{error}"));
     let environment = &loaded.project.services["a"].container.environment;
     let pairs: Vec<_> = environment.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    // `HOME` and `D` have no value in `environment`. `HOME` gets it from the process environment, and `D` from
-    // `one.env`.
+    // `HOME` and `D` have no value in `environment`. `HOME` gets it from the process environment, and `D`
+    // from `one.env`.
     assert_eq!(pairs, ["A=1", "B=2 # $x", "C=own", "D=file", "E=unset", "HOME=/home/me", "R='${x}'"]);
     let warnings: Vec<_> = loaded.warnings.iter().map(|warning| warning.message.as_str()).collect();
     assert_eq!(
@@ -346,7 +347,8 @@ fn names_from_the_directory_have_the_same_limit_as_given_ones() {
             .map_err(|error| error.to_string())
     };
     let services = "services: {a: {image: a}}";
-    let (longest, too_long) = ("a".repeat(63), "a".repeat(64));
+    let longest = "a".repeat(63);
+    let too_long = "a".repeat(64);
     assert_eq!(load_in(&longest, services).unwrap(), longest);
     let error = load_in(&too_long, services).unwrap_err();
     assert!(error.contains(&too_long) && error.contains("add name: to the file"), "{error}");

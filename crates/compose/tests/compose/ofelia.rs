@@ -5,8 +5,8 @@ use wharf_compose::job_labels::{Labels, ofelia::OfeliaJobs};
 
 use crate::common::{Files, load_all};
 
-/// Loads a project whose service `web` has these labels, one in each line. Returns its jobs, the labels that stay, and the
-/// warnings.
+/// Loads a project whose service `web` has these labels, one in each line. Returns its jobs, the labels that
+/// stay, and the warnings.
 fn load(labels: &str) -> (OfeliaJobs, Labels, String) {
     let labels: String = labels.lines().map(|line| format!("      {}\n", line.trim())).collect();
     let text = format!(
@@ -14,7 +14,8 @@ fn load(labels: &str) -> (OfeliaJobs, Labels, String) {
     );
     let loaded = load_all(&Files::new([("compose.yaml", text.as_str())]), &["compose.yaml"]).unwrap();
     let web = &loaded.project.services["web"];
-    let (found, mut labels) = (loaded.project.find_ofelia_jobs(web), web.container.labels.clone());
+    let found = loaded.project.find_ofelia_jobs(web);
+    let mut labels = web.container.labels.clone();
     found.remove_labels(&mut labels);
     (found, labels, loaded.warnings.iter().map(ToString::to_string).collect())
 }
@@ -27,7 +28,8 @@ fn a_command_runs_in_the_labelled_service() {
         ofelia.job-exec.clean up.no-overlap: "true""#;
     let (found, labels, warnings) = load(&format!("ofelia.enabled: 'true'\n{job}"));
     let spec = &found.jobs["web-clean-up"];
-    let (container, schedule) = (&spec.template.container, spec.schedule.as_ref().unwrap());
+    let container = &spec.template.container;
+    let schedule = spec.schedule.as_ref().unwrap();
     assert_eq!((container.exec_in.as_deref(), spec.declared_by.as_deref()), (Some("web"), Some("web")));
     assert_eq!(container.command.as_ref().unwrap(), &["sh", "-c", "rm /tmp/*"]);
     assert_eq!((container.user.as_deref(), &*container.environment["B"]), (Some("0"), "2=3"));
@@ -67,8 +69,8 @@ fn other_jobs_get_a_container_of_their_own() {
         ofelia.job-service-run.mail.image: tools
         ofelia.job-service-run.mail.command: send all"#,
     );
-    let (copy, mail) =
-        (&found.jobs["web-copy"].template.container, &found.jobs["web-mail"].template.container);
+    let copy = &found.jobs["web-copy"].template.container;
+    let mail = &found.jobs["web-mail"].template.container;
     assert_eq!(
         (&*copy.image, copy.mounts[0].volume_name(), copy.mounts[0].read_only),
         ("tools", Some("shop_data"), true)

@@ -1,4 +1,5 @@
-//! Property tests: no input causes a panic or excessive memory use, and printed projects load to the same project.
+//! Property tests: no input causes a panic or excessive memory use, and printed projects load to the same
+//! project.
 
 use crate::common::{self, Files, create_input, load_all, load_diagnostics};
 use proptest::prelude::*;
@@ -97,7 +98,8 @@ fn service() -> impl Strategy<Value = String> {
         prop::collection::btree_map("[A-Za-z_][A-Za-z0-9_.]{0,8}", text, 0..4),
         prop::collection::vec(text, 0..4),
         prop::collection::btree_map(1u16..=65_535, (1u16..=65_535, any::<bool>()), 0..4),
-        // Replicas, billionths of a CPU, bytes of memory (at least 6 MiB, the smallest limit), and nanoseconds.
+        // Replicas, billionths of a CPU, bytes of memory (at least 6 MiB, the smallest limit), and
+        // nanoseconds.
         (0u32..1000, 0u64..100_000_000_000, 6_291_456u64..1 << 40, 0u64..1 << 50),
         prop::sample::select(vec!["replicated", "global", "replicated-job", "global-job"]),
         prop::collection::vec("/[a-z]{1,8}", 0..4),

@@ -1,5 +1,5 @@
-//! Tests with realistic files: everything that Compose accepts is accepted, keys without effect cause warnings, and
-//! errors refer to the right line. The files are in `/work`.
+//! Tests with realistic files: everything that Compose accepts is accepted, keys without effect cause
+//! warnings, and errors refer to the right line. The files are in `/work`.
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,8 @@ fn override_file_is_merged_by_default() {
     ]);
     let load_found_files = |input: &mut wharf_compose::LoadInput| {
         let found = find_files(input, &files).unwrap();
-        (input.files, input.env_files) = (found.files, found.env_files);
+        input.files = found.files;
+        input.env_files = found.env_files;
         let service = load(input, &files).unwrap().project.services.swap_remove("app").unwrap();
         (service.container.environment["FROM"].clone(), service.container.image, found.ignored_files)
     };
@@ -64,7 +65,8 @@ fn env_file_can_set_files_and_project_name() {
     ]);
     let mut input = create_input(&[]);
     let found = find_files(&input, &files).unwrap();
-    (input.files, input.env_files) = (found.files, found.env_files);
+    input.files = found.files;
+    input.env_files = found.env_files;
     let project = load(&input, &files).unwrap().project;
     assert_eq!(
         (project.name.as_str(), project.services["app"].container.image.as_str()),

@@ -1,5 +1,5 @@
-//! Generates the manual's list of Compose keys and the JSON schema for editors from the tables of known keys. With
-//! `UPDATE_EXPECT=1`, the tests rewrite both files.
+//! Generates the manual's list of Compose keys and the JSON schema for editors from the tables of known keys.
+//! With `UPDATE_EXPECT=1`, the tests rewrite both files.
 
 use serde_json::{Map, Value, json};
 use std::{fs, path::Path, ptr};
@@ -210,7 +210,8 @@ fn format_table(header: &str, rows: &str) -> String {
 }
 
 fn format_section(Mapping { shape, paths }: &Mapping) -> String {
-    let (mut standard, mut own) = (Vec::new(), String::new());
+    let mut standard = Vec::new();
+    let mut own = String::new();
     let mut without_effect = String::new();
     for key in shape.keys {
         let path = join(&paths[0], key);
@@ -244,7 +245,8 @@ fn name_definition(mapping: &Mapping) -> String {
     mapping.paths[0].replace(".NAME", "").replace("[]", "")
 }
 
-/// Describes the keys of a mapping. Types stay open, because most values have a short form or can be a variable.
+/// Describes the keys of a mapping. Types stay open, because most values have a short form or can be a
+/// variable.
 fn describe_mapping(mapping: &Mapping, all: &[Mapping]) -> Value {
     let refer = |shape: &Shape| {
         let inner = all.iter().find(|inner| ptr::eq(inner.shape, shape)).unwrap();

@@ -5,7 +5,8 @@ use wharf_compose::{Deploy, DeployMode};
 
 use crate::common::{Files, load_all};
 
-/// Loads a file with a service that has this section `deploy`. Returns the section and the warnings, or the errors.
+/// Loads a file with a service that has this section `deploy`. Returns the section and the warnings, or the
+/// errors.
 fn load(deploy: &str) -> Result<(Deploy, String), String> {
     let text = format!("services: {{job: {{image: a, deploy: {deploy}}}}}");
     let loaded = load_all(&Files::new([("compose.yaml", text.as_str())]), &["compose.yaml"])?;

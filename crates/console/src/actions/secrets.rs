@@ -13,15 +13,17 @@ use crate::{
 
 /// Creates a secret, or with `replace` gives an existing one a new value.
 pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Result<Reply> {
-    let (name, stack) = (form.get("name").trim(), form.get("stack").trim());
+    let name = form.get("name").trim();
+    let stack = form.get("stack").trim();
     // Some browsers send the lines of a text area as Windows ends them.
     let value = form.get("value").replace("\r\n", "\n");
     if value.is_empty() {
         return Err(Status::invalid_argument("value: is empty"));
     }
-    let mut labels = match replace {
-        true => visitor.find::<StoredFile>(Kind::Secret, name).await?.labels,
-        false => Default::default(),
+    let mut labels = if replace {
+        visitor.find::<StoredFile>(Kind::Secret, name).await?.labels
+    } else {
+        Default::default()
     };
     if !stack.is_empty() {
         labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
@@ -45,7 +47,8 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, replace: bool) -> Re
 }
 
 pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
-    let (kind, name) = (form.get("kind").to_owned(), form.get("name").to_owned());
+    let kind = form.get("kind").to_owned();
+    let name = form.get("name").to_owned();
     let done = format!("The {kind} {name} is removed.");
     visitor.api().remove_file(RemoveFileRequest { request_id: request_id(), kind, name }).await?;
     Ok(Reply::done(&done))

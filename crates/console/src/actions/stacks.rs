@@ -77,7 +77,8 @@ pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
 
 /// Does what `wharf update --image` does.
 pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
-    let (name, image) = (form.get("name"), form.get("image").trim());
+    let name = form.get("name");
+    let image = form.get("image").trim();
     let (stack, short_name) = name
         .split_once('/')
         .filter(|(stack, _)| *stack != RUN_STACK)

@@ -23,7 +23,8 @@ const CODE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Adds a user, and shows its code. `registry` is the registry of the visitor's context.
 pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
-    let (name, roles) = (form.get("name").trim(), parse_roles(form.get("role"), form.get("stacks"))?);
+    let name = form.get("name").trim();
+    let roles = parse_roles(form.get("role"), form.get("stacks"))?;
     let groups: Vec<String> =
         form.list("group").filter(|group| !group.is_empty()).map(str::to_owned).collect();
     if roles.is_empty() && groups.is_empty() {

@@ -28,7 +28,8 @@ fn create_request(name: &str, what: What) -> VolumeJobRequest {
 
 /// Starts the job of a button.
 pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply> {
-    let (name, id) = (form.get("name"), form.get("id").to_owned());
+    let name = form.get("name");
+    let id = form.get("id").to_owned();
     let (what, noun) = match form.get("job") {
         "back-up" | "resume" => (What::CreateBackup(NoArguments {}), "backup"),
         "check" => (What::CheckRepository(NoArguments {}), "check of the backups"),
@@ -55,7 +56,8 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
     Ok(Reply::done(&(text + &omission)))
 }
 
-/// Returns the snapshots or backups that a job has named. `omissions` gets the note about the volumes that it leaves out.
+/// Returns the snapshots or backups that a job has named. `omissions` gets the note about the volumes that it
+/// leaves out.
 async fn wait_for_end(
     mut progress: Streaming<VolumeJobProgress>,
     omissions: Option<mpsc::UnboundedSender<String>>,

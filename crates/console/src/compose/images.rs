@@ -1,4 +1,5 @@
-//! Pins the images of a stack to their digests, as `wharf apply` does. Nodes ask the registries, because they have the cluster's logins.
+//! Pins the images of a stack to their digests, as `wharf apply` does. Nodes ask the registries, because they
+//! have the cluster's logins.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ pub(crate) async fn pin_images(
     spec: &mut StackSpec,
     context_registry: Option<&str>,
 ) -> Result<Vec<Finding>> {
-    let (client, request) = (visitor.client(), list_request(Kind::Registry));
+    let client = visitor.client();
+    let request = list_request(Kind::Registry);
     let (registries, current) =
         tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(&client, &spec.name))?;
     let default_registry = images::find_default_registry(&registries);

@@ -19,7 +19,8 @@ use crate::route::Fields;
 
 /// Name of the text in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
-/// Directory in which a text without a project pretends to be while it is checked. It is so deep that paths with `..` stay below [`ROOT`].
+/// Directory in which a text without a project pretends to be while it is checked. It is so deep that paths
+/// with `..` stay below [`ROOT`].
 const DIRECTORY: &str = "/wharf-console/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/-/unnamed-stack-of-the-console";
 const ROOT: &str = "/wharf-console";
 
@@ -134,7 +135,8 @@ fn convert_diagnostics(diagnostics: Vec<Diagnostic>) -> Vec<Finding> {
     diagnostics.into_iter().map(convert).collect()
 }
 
-/// Refuses relative paths. Their files are on the user's machine, so the containers would get empty directories.
+/// Refuses relative paths. Their files are on the user's machine, so the containers would get empty
+/// directories.
 fn check_paths(spec: &model::StackSpec) -> anyhow::Result<()> {
     for (name, service) in &spec.services {
         for mount in &service.template.container.mounts {

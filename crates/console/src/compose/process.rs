@@ -1,5 +1,5 @@
-//! Runs the parser in a process of its own. Variables, anchors and ranges let a short file stand for a huge stack, and that must not take
-//! the memory or the time of a controller.
+//! Runs the parser in a process of its own. Variables, anchors and ranges let a short file stand for a huge
+//! stack, and that must not take the memory or the time of a controller.
 
 use std::{
     io::{self, Read, Write},
@@ -62,8 +62,8 @@ pub(super) async fn parse_edit(edit: &Edit) -> Result<Draft> {
     }))
 }
 
-/// Loads a stack within this process, because its decryption needs more than a draft has. Call it only after [`parse_edit`] has
-/// shown that the stack stays within the limits.
+/// Loads a stack within this process, because its decryption needs more than a draft has. Call it only after
+/// [`parse_edit`] has shown that the stack stays within the limits.
 pub(super) async fn load_checked(edit: Edit) -> Result<Stack> {
     let turn = TURN.acquire().await;
     let loaded = tokio::task::spawn_blocking(move || {

@@ -20,10 +20,11 @@ pub(crate) fn read_text(project: &StoredProject, path: &str) -> Option<String> {
     encoding::decode(content).ok().filter(|text| !text.contains('\0'))
 }
 
-/// Changes a file, and keeps its ends of lines. One with the same text keeps all its bytes, so no service that mounts it is
-/// replaced. An empty text creates no file.
+/// Changes a file, and keeps its ends of lines. One with the same text keeps all its bytes, so no service
+/// that mounts it is replaced. An empty text creates no file.
 pub(super) fn write_text(project: &mut StoredProject, path: &str, text: &str) -> io::Result<()> {
-    let (known, text) = (read_text(project, path).unwrap_or_default(), normalize(text));
+    let known = read_text(project, path).unwrap_or_default();
+    let text = normalize(text);
     if normalize(&known) == text {
         return Ok(());
     }
@@ -39,7 +40,8 @@ pub(crate) fn find_variables_file(project: &StoredProject, stack: &str) -> Strin
     path.unwrap_or_else(|| Path::new(project.directory()).join(".env")).to_string_lossy().into_owned()
 }
 
-/// Returns a hash of all that the editor shows of a project with this file. It tells if somebody else has changed that.
+/// Returns a hash of all that the editor shows of a project with this file. It tells if somebody else has
+/// changed that.
 pub(crate) fn hash_shown(project: &StoredProject, stack: &str, path: &str) -> String {
     let files = [path, &find_variables_file(project, stack)].map(|path| read_text(project, path));
     hex::encode(digest(&SHA256, format!("{files:?} {:?}", project.variables()).as_bytes()))

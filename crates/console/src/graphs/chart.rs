@@ -1,5 +1,5 @@
-//! Draws a history. The SVG has only lines, and stretches to any width. All texts are HTML around it, so they keep their size on a
-//! phone, and they state what the lines show.
+//! Draws a history. The SVG has only lines, and stretches to any width. All texts are HTML around it, so they
+//! keep their size on a phone, and they state what the lines show.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -15,7 +15,8 @@ use crate::html::{count, render_time};
 /// Size of the drawing.
 const WIDTH: u64 = 1000;
 const HEIGHT: f64 = 100.0;
-/// Largest ratio of a limit to the highest value at which the limit is drawn. A higher limit would flatten the line.
+/// Largest ratio of a limit to the highest value at which the limit is drawn. A higher limit would flatten
+/// the line.
 const MAX_LIMIT_RATIO: f64 = 10.0;
 /// Largest number of marks that are listed as text.
 const MAX_LISTED_MARKS: usize = 30;
@@ -135,10 +136,8 @@ pub(super) fn render_history(kind: Kind, history: &UsageHistory, limits: Limits)
         _ => &[CPU, MEMORY, DISK, NETWORK],
     };
     let points = list_points(kind, history);
-    let (is_deployed, has_restarted) = (
-        history.marks.iter().any(|mark| mark.kind == DEPLOYMENT),
-        history.marks.iter().any(|mark| mark.kind != DEPLOYMENT),
-    );
+    let is_deployed = history.marks.iter().any(|mark| mark.kind == DEPLOYMENT);
+    let has_restarted = history.marks.iter().any(|mark| mark.kind != DEPLOYMENT);
     html! {
         @if let Some(gap) = describe_missing_nodes(&history.missing_nodes, "measurements") {
             p .graphs-gap .warning { "Incomplete: " (gap) "." }
@@ -172,7 +171,8 @@ fn list_points(kind: Kind, history: &UsageHistory) -> Vec<UsagePoint> {
     for point in history.series.iter().flat_map(|series| &series.points) {
         points.entry(point.at).or_insert(UsagePoint { at: point.at, ..UsagePoint::default() }).add(point);
     }
-    // A route without requests has no points, but that is a measurement, too. Before its first request, it may not have existed.
+    // A route without requests has no points, but that is a measurement, too. Before its first request, it
+    // may not have existed.
     if let Some(first) = points.keys().next().copied().filter(|_| kind == Kind::Route) {
         for at in (first..history.until).step_by(history.step.max(1) as usize) {
             points.entry(at).or_insert(UsagePoint { at, ..UsagePoint::default() });
@@ -255,9 +255,11 @@ fn compute_y(value: f64, top: f64) -> f64 {
 
 /// Returns a path with a level for each value. A step without a value is a gap.
 fn draw_steps(history: &UsageHistory, values: &[(u64, f64)], top: f64) -> String {
-    let (mut path, mut last_end) = (String::new(), None);
+    let mut path = String::new();
+    let mut last_end = None;
     for (at, value) in values {
-        let (end, y) = (at + history.step, compute_y(*value, top));
+        let end = at + history.step;
+        let y = compute_y(*value, top);
         // Writing to a string cannot fail.
         let _ = if last_end.replace(end) == Some(*at) {
             write!(path, "V{y:.0}H{}", compute_x(history, end))

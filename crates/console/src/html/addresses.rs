@@ -86,9 +86,10 @@ impl Addresses<'_> {
 
 /// Returns the nodes, if one of the services has a port. Large clusters have many.
 pub(crate) async fn load_publishers(visitor: &Visitor, services: &[Service]) -> Result<Vec<Node>> {
-    match services.iter().all(|service| list_ports(service).is_empty()) {
-        true => Ok(Vec::new()),
-        false => visitor.get(list_request(Kind::Node)).await,
+    if services.iter().all(|service| list_ports(service).is_empty()) {
+        Ok(Vec::new())
+    } else {
+        visitor.get(list_request(Kind::Node)).await
     }
 }
 

@@ -77,10 +77,8 @@ pub(crate) fn render_run(job: &str) -> Markup {
 
 /// The version is named, because "the previous one" can change between the click and the request.
 pub(crate) fn render_rollback(service: &str, version: u64) -> Markup {
-    let (label, question) = (
-        format!("Return to version {version}"),
-        format!("Replace the tasks of {service} with those of version {version}?"),
-    );
+    let label = format!("Return to version {version}");
+    let question = format!("Replace the tasks of {service} with those of version {version}?");
     render_button("roll-back", &[("name", service), ("version", &version.to_string())], &label, &question)
 }
 

@@ -6,7 +6,8 @@ use wharf_proto::kinds::PAGES;
 
 use crate::{api::Visitor, assets::link_asset, pages::View};
 
-/// Address and name of an entry of the navigation, the action that it needs in some stack, and the path of its icon.
+/// Address and name of an entry of the navigation, the action that it needs in some stack, and the path of
+/// its icon.
 type Section = (&'static str, &'static str, Action, &'static str);
 
 /// Entries before the lists that the descriptions of kinds have.

@@ -33,11 +33,14 @@ impl RemedyControl {
 
 pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights) -> RemedyControl {
     let Problem { service, stack, .. } = problem;
-    let restrict = |action, purpose: &str, role: &str, button| match rights.allows(action, stack) {
-        true => RemedyControl::Button(button),
-        false => RemedyControl::Advice(
-            html! { "To " (purpose) ", ask somebody with the role " (role) " in " (stack) "." },
-        ),
+    let restrict = |action, purpose: &str, role: &str, button| {
+        if rights.allows(action, stack) {
+            RemedyControl::Button(button)
+        } else {
+            RemedyControl::Advice(
+                html! { "To " (purpose) ", ask somebody with the role " (role) " in " (stack) "." },
+            )
+        }
     };
     match remedy.action.as_str() {
         "logs" => RemedyControl::Button(render_link(&link("logs", "of", &remedy.task), "Read its last log")),
@@ -58,7 +61,8 @@ pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights
     }
 }
 
-/// Returns the button or link that does what a command does, if the console has one and the visitor may use it.
+/// Returns the button or link that does what a command does, if the console has one and the visitor may use
+/// it.
 fn replace_command(command: &str, problem: &Problem, rights: &Rights) -> Option<Markup> {
     let stack = problem.stack.as_str();
     let words =

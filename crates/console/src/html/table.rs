@@ -107,7 +107,8 @@ impl Table<'_> {
         Table { empty: &empty, ..*self }.render_rows(&rows, rows.len() + matching.count())
     }
 
-    /// Returns the text of a row in small letters, without its buttons, and without times, which the script rewrites.
+    /// Returns the text of a row in small letters, without its buttons, and without times, which the script
+    /// rewrites.
     fn extract_text(&self, cells: &[Markup]) -> String {
         let mut text = String::new();
         for (cell, _) in

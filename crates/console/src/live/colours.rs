@@ -8,7 +8,8 @@ const MAX_CHANGES: usize = 50;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct TextStyle {
-    /// One of the 16 colours of terminals. Others and backgrounds are left out, because they may be unreadable on the page.
+    /// One of the 16 colours of terminals. Others and backgrounds are left out, because they may be
+    /// unreadable on the page.
     colour: Option<u8>,
     is_bold: bool,
 }
@@ -55,7 +56,9 @@ pub(super) fn make_plain(text: &str) -> String {
 }
 
 pub(super) fn render_coloured(line: &str) -> Markup {
-    let (mut parts, mut pen, mut start) = (Vec::new(), TextStyle::default(), 0);
+    let mut parts = Vec::new();
+    let mut pen = TextStyle::default();
+    let mut start = 0;
     for (position, opening) in line.match_indices("\x1b[").take(MAX_CHANGES) {
         let rest = &line[position + opening.len()..];
         let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');

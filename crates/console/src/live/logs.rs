@@ -124,7 +124,8 @@ impl LogQuery {
         try_join_all(self.list_sources(visitor).await?.into_iter().map(open)).await
     }
 
-    /// Returns the text of a line if it matches. Messages of Wharf itself always do, because they explain missing lines.
+    /// Returns the text of a line if it matches. Messages of Wharf itself always do, because they explain
+    /// missing lines.
     fn filter(&self, entry: &LogEntry) -> Option<String> {
         let text = make_plain(&String::from_utf8_lossy(&entry.line));
         (self.search.is_empty()
@@ -134,7 +135,8 @@ impl LogQuery {
     }
 }
 
-/// Returns the services of which nodes have logs, and that are not among `existing`, the latest first. An empty `stack` means all.
+/// Returns the services of which nodes have logs, and that are not among `existing`, the latest first. An
+/// empty `stack` means all.
 pub(crate) async fn list_removed_services(
     visitor: &Visitor,
     stack: &str,
@@ -180,8 +182,8 @@ async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> 
     let mut entries =
         stream::select_all(query.open(visitor, query.until == 0 || query.until > read_clock(), tail).await?);
     output.send(render_state("New lines appear as they are written.")).await;
-    let (mut lines, mut sends) =
-        (VecDeque::<(LogEntry, String)>::new(), tokio::time::interval(SEND_INTERVAL));
+    let mut lines = VecDeque::<(LogEntry, String)>::new();
+    let mut sends = tokio::time::interval(SEND_INTERVAL);
     sends.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let end = tokio::select! {

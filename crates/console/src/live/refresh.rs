@@ -23,15 +23,19 @@ use crate::{
 /// cause no notification.
 const MIN_INTERVAL: Duration = Duration::from_millis(150);
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a load is at least this many times as long as the load. So a page of a large and busy cluster cannot keep a controller busy.
+/// The pause after a load is at least this many times as long as the load. So a page of a large and busy
+/// cluster cannot keep a controller busy.
 const PAUSE_FACTOR: u32 = 4;
 /// Delay before a watch that has ended is opened again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Sends the page and its changes, while this controller can.
 pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output) {
-    let (changed, mut meters) = (Arc::new(Notify::new()), Meters::new());
-    let (mut sent, mut watched, mut watches) = (String::new(), Vec::new(), JoinSet::new());
+    let changed = Arc::new(Notify::new());
+    let mut meters = Meters::new();
+    let mut sent = String::new();
+    let mut watched = Vec::new();
+    let mut watches = JoinSet::new();
     loop {
         let started = Instant::now();
         let view = pages::load(visitor, route).await.unwrap_or_else(|status| View::from_error(&status));
@@ -58,7 +62,8 @@ pub(super) async fn serve(visitor: &Visitor, route: &Route, output: &mut Output)
             }
         }
         meters.measure(visitor, &view.measured);
-        let (earliest, latest) = (Instant::now() + pause, Instant::now() + MAX_INTERVAL);
+        let earliest = Instant::now() + pause;
+        let latest = Instant::now() + MAX_INTERVAL;
         let mut due = std::pin::pin!(async {
             sleep_until(earliest).await;
             // A timeout is as good as a notification.

@@ -1,4 +1,5 @@
-//! Connects the terminal of a page to a shell in a container. The browser sends keys as binary messages, and its size as `ROWS COLUMNS`.
+//! Connects the terminal of a page to a shell in a container. The browser sends keys as binary messages, and
+//! its size as `ROWS COLUMNS`.
 
 use std::time::Duration;
 
@@ -26,10 +27,11 @@ use crate::{
 const COMMAND: [&str; 3] = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
 /// Shortest time between two pictures of the screen.
 const FRAME_INTERVAL: Duration = Duration::from_millis(16);
-/// Additional pause for each line that has left the screen. A flood of output then skips lines, so that Ctrl+C does not wait for the browser.
+/// Additional pause for each line that has left the screen. A flood of output then skips lines, so that
+/// Ctrl+C does not wait for the browser.
 const LINE_PAUSE: Duration = Duration::from_micros(500);
-/// A few bytes of output can repeat a character thousands of times. So output is interpreted in slices, and other visitors get their turn
-/// after this time.
+/// A few bytes of output can repeat a character thousands of times. So output is interpreted in slices, and
+/// other visitors get their turn after this time.
 const MAX_WORK_TIME: Duration = Duration::from_millis(2);
 const SLICE_BYTES: usize = 32;
 /// Number of keys and of the terminal's answers that can wait for the shell.
@@ -51,13 +53,15 @@ async fn run_shell(visitor: &Visitor, task: &str, mut input: Input, output: &mut
     let size = input.next().await.and_then(|message| Size::parse(message.ok()?.to_text().ok()?));
     let size =
         size.ok_or_else(|| Status::invalid_argument("the first message must be the size of the terminal"))?;
-    let (command, env) = (COMMAND.map(str::to_owned).into(), vec!["TERM=xterm-256color".to_owned()]);
+    let command = COMMAND.map(str::to_owned).into();
+    let env = vec!["TERM=xterm-256color".to_owned()];
     let exec = Exec { command, env, input: true, tty: true, size: Some(size.into()), ..Exec::default() };
     let interaction = Interaction { target: task.to_owned(), what: Some(What::Exec(exec)) };
     let Session { sender: shell, mut frames } =
         visitor.client().open_session(interaction, SEND_QUEUE).await?;
     output.send(html! { p #shell-state .more role="status" { "Connected." } }).await;
-    let (terminal, changed) = (Mutex::new(Terminal::new(size)), Notify::new());
+    let terminal = Mutex::new(Terminal::new(size));
+    let changed = Notify::new();
     let draw = async {
         loop {
             changed.notified().await;

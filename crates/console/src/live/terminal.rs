@@ -101,7 +101,8 @@ impl Terminal {
             scrolled.push(render_row(screen, 0, None));
         }
         screen.clear_scrollback();
-        let ((rows, columns), (cursor_row, cursor_column)) = (screen.size(), screen.cursor_position());
+        let (rows, columns) = screen.size();
+        let (cursor_row, cursor_column) = screen.cursor_position();
         let find_cursor = |row| {
             (row == cursor_row && !screen.hide_cursor()).then_some(cursor_column.min(columns.get() - 1))
         };
@@ -114,7 +115,8 @@ impl Terminal {
     }
 }
 
-/// Look of a cell. The first 16 colours are classes. The script sets the others, because the page may have no inline styles.
+/// Look of a cell. The first 16 colours are classes. The script sets the others, because the page may have no
+/// inline styles.
 #[derive(Default, PartialEq)]
 struct Style {
     classes: String,
@@ -123,7 +125,8 @@ struct Style {
 }
 
 fn find_style(cell: &Cell, is_cursor: bool) -> Style {
-    let (mut style, mut colours) = (Style::default(), [cell.fgcolor(), cell.bgcolor()]);
+    let mut style = Style::default();
+    let mut colours = [cell.fgcolor(), cell.bgcolor()];
     if cell.inverse() {
         colours.reverse();
     }
@@ -174,10 +177,8 @@ fn render_row(screen: &Screen, row: u16, cursor: Option<u16>) -> Markup {
         let Some(cell) = screen.cell(row, column).filter(|cell| !cell.is_wide_continuation()) else {
             continue;
         };
-        let (style, text) = (
-            find_style(cell, cursor == Some(column)),
-            if cell.has_contents() { cell.contents() } else { " " },
-        );
+        let style = find_style(cell, cursor == Some(column));
+        let text = if cell.has_contents() { cell.contents() } else { " " };
         match runs.last_mut() {
             Some((last, run)) if *last == style => run.push_str(text),
             _ => runs.push((style, text.to_owned())),
@@ -259,8 +260,9 @@ mod tests {
         for _ in 0..100 {
             let mut terminal = create_terminal();
             for step in 0..200 {
-                let (first, second, command) =
-                    (random.u8(..30), random.u8(..30), char::from(random.u8(b'@'..b'u')));
+                let first = random.u8(..30);
+                let second = random.u8(..30);
+                let command = char::from(random.u8(b'@'..b'u'));
                 match random.u8(..20) {
                     0 => terminal.resize(Size::parse(&format!("{} {first}", second / 3)).unwrap()),
                     1..6 => drop(terminal.write(format!("\x1b[{first};{second}{command}").as_bytes())),

@@ -16,7 +16,8 @@ const MAX_MEASURED: usize = 30;
 const CHART_SECONDS: usize = 30;
 /// Height of the chart.
 const CHART_HEIGHT: u64 = 18;
-/// Share of a CPU at the top of the chart of an idle task, in thousandths. Without it, noise would look like load.
+/// Share of a CPU at the top of the chart of an idle task, in thousandths. Without it, noise would look like
+/// load.
 const MIN_CHART_SCALE: u64 = 100;
 
 fn is_measurable(task: &Task) -> bool {
@@ -72,7 +73,8 @@ async fn read_usage(visitor: Visitor, task: String, readings: mpsc::Sender<Marku
     let Ok(mut session) = visitor.client().interact(&task, What::Stats(Stats {})).await else {
         return;
     };
-    let (mut previous, mut loads) = (None::<Usage>, VecDeque::new());
+    let mut previous = None::<Usage>;
+    let mut loads = VecDeque::new();
     while let Ok(Some(frame)) = session.frames.next().await {
         let Frame::Usage(usage) = frame else { continue };
         loads.extend(previous.and_then(|previous| compute_load(&previous, &usage)));

@@ -145,15 +145,16 @@ pub(crate) fn render_invitation(name: &str, code: &str, expires: u64) -> Markup 
 }
 
 pub(super) async fn load_audit(visitor: &Visitor, query: &Fields) -> Result<View> {
-    let (user, stack) = (query.get("user").trim(), query.get("stack").trim());
+    let user = query.get("user").trim();
+    let stack = query.get("stack").trim();
     let request = ReadAuditRequest {
         user: user.to_owned(),
         stack: stack.to_owned(),
         tail: Some(AUDIT_ENTRIES),
         ..ReadAuditRequest::default()
     };
-    let (mut batches, mut entries) =
-        (AuditApiClient::new(visitor.transport.clone()).read_audit(request).await?.into_inner(), Vec::new());
+    let mut batches = AuditApiClient::new(visitor.transport.clone()).read_audit(request).await?.into_inner();
+    let mut entries = Vec::new();
     while let Some(batch) = batches.message().await? {
         entries.extend(batch.entries);
     }

@@ -48,7 +48,8 @@ struct Start {
 
 pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     visitor.require(Action::Deploy)?;
-    let (stack, client) = (query.get("stack"), visitor.client());
+    let stack = query.get("stack");
+    let client = visitor.client();
     let (project, source) = match stack {
         "" => (None, None),
         _ => (client.read_project(stack).await?, find_source(visitor, stack).await?),

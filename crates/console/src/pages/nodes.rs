@@ -93,7 +93,8 @@ pub(super) fn render_list(
     })
 }
 
-/// Renders the use of CPUs, memory and the fullest disk, with the reservations. A node that is down or old reports no use.
+/// Renders the use of CPUs, memory and the fullest disk, with the reservations. A node that is down or old
+/// reports no use.
 fn render_use(node: &Node, used: Option<&NodeUse>) -> [Markup; 3] {
     let (cpus, memory) =
         node.description.as_ref().map_or((0, 0), |machine| (machine.nano_cpus, machine.memory));

@@ -58,9 +58,10 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
             html! { @if route.urls.is_empty() { code { (route.rule) } } @else { (render_route_addresses(route)) } };
         let (tone, state) = judge_route(route, &problems);
         let state = html! { (render_state(tone, state)) @if !route.problem.is_empty() { small { (route.problem) } } };
-        let (service, tasks) = match route.service.is_empty() {
-            true => Default::default(),
-            false => (link_service(&route.service), wharf_proto::display::format_route_tasks(route)),
+        let (service, tasks) = if route.service.is_empty() {
+            Default::default()
+        } else {
+            (link_service(&route.service), wharf_proto::display::format_route_tasks(route))
         };
         let sum = traffic.as_ref().map(|sums| sums.get(&*route.name()).copied().unwrap_or_default());
         let requests = html! { @if let Some(sum) = sum { (sum.requests) } };
@@ -153,7 +154,8 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
             graphs::Limits::default()
         ),
     );
-    let (mut certificates, mut problems) = (certificates?, problems?);
+    let mut certificates = certificates?;
+    let mut problems = problems?;
     certificates.retain(|certificate| certificate.hosts.iter().any(|host| is_served(&route, host)));
     problems.retain(|problem| find_subject(problem) == Some(Subject::Route(name)));
     let (tone, state) = judge_route(&route, &problems);

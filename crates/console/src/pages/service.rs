@@ -54,7 +54,8 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let (mut ended, current): (Vec<Task>, Vec<Task>) =
         tasks.into_iter().partition(|task| task.state().is_some_and(TaskState::is_final));
     ended.sort_by_key(|task| std::cmp::Reverse(task.since));
-    let (rights, (tone, state)) = (&visitor.rights, judge_service(&service, &problems));
+    let rights = &visitor.rights;
+    let (tone, state) = judge_service(&service, &problems);
     let running = format_running(&service);
     let addresses = Addresses { routes: &routes, nodes: &nodes, tasks: &current }.render(&service);
     let content = html! {
@@ -186,8 +187,8 @@ fn render_versions(service: &Service, rights: &Rights) -> Markup {
 
 fn render_settings(service: &Service, routes: &[Route]) -> Markup {
     let template = service.spec.as_ref().and_then(|spec| spec.template.clone()).unwrap_or_default();
-    let (container, resources) =
-        (template.container.unwrap_or_default(), template.resources.unwrap_or_default());
+    let container = template.container.unwrap_or_default();
+    let resources = template.resources.unwrap_or_default();
     let mut further = list_further_settings(service).unwrap_or_default();
     let environment = further.remove("environment").unwrap_or_default();
     let further: Vec<(&str, String)> =

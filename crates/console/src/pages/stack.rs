@@ -54,7 +54,8 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     Ok(View { watches, ..View::new("Stacks", "stacks", content) })
 }
 
-/// Returns the routes and the nodes for the addresses of all stacks. The list is more important, so a failure leaves them out.
+/// Returns the routes and the nodes for the addresses of all stacks. The list is more important, so a failure
+/// leaves them out.
 pub(super) async fn load_addresses(visitor: &Visitor, services: &[Service]) -> (Vec<Route>, Vec<Node>) {
     let (routes, nodes) = tokio::join!(visitor.list_routes(""), load_publishers(visitor, services));
     (routes.unwrap_or_default(), nodes.unwrap_or_default())
@@ -94,10 +95,8 @@ pub(super) fn render_list(
             |read: fn(&Service) -> u32| services.iter().map(|service| u64::from(read(service))).sum::<u64>();
         let desired = sum(|service| service.desired.saturating_sub(service.finished.max(service.completed)));
         let changed = services.iter().map(|service| service.updated).max().unwrap_or_default();
-        let (address, tasks) = (
-            html! { a href=(link("stack", "name", name)) { (name) } },
-            format!("{}/{desired}", sum(|service| service.running)),
-        );
+        let address = html! { a href=(link("stack", "name", name)) { (name) } };
+        let tasks = format!("{}/{desired}", sum(|service| service.running));
         (
             (*name).to_owned(),
             cells![
@@ -169,7 +168,8 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
 }
 
 fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, rights: &Rights) -> Markup {
-    let (name, is_declared) = (stack.name.as_str(), !stack.undeclared);
+    let name = stack.name.as_str();
+    let is_declared = !stack.undeclared;
     let may_deploy = is_declared && rights.allows(Action::Deploy, name);
     let can = |switch: Switch| {
         (if is_declared { may_deploy } else { rights.allows(Action::Restart, name) })

@@ -70,7 +70,8 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     Ok(View { watches, retry_hint, ..View::new(&title, "./", content) })
 }
 
-/// `roots` is the number of problems without their consequences. `incomplete` says why problems may be missing.
+/// `roots` is the number of problems without their consequences. `incomplete` says why problems may be
+/// missing.
 fn render_verdict(
     services: &[Service],
     nodes: &[Node],
@@ -108,7 +109,8 @@ fn render_figures(services: &[Service], nodes: &[Node], used: &BTreeMap<String, 
     let usable = || ready().filter(|node| node.availability() != Some(Availability::Drained));
     // Without measurements, as with old agents, the reservations are all that is known.
     let is_measured = usable().any(|node| used.contains_key(&node.id));
-    let (mut cpus, mut memory) = ((0, 0), (0, 0));
+    let mut cpus = (0, 0);
+    let mut memory = (0, 0);
     for node in usable().filter(|node| !is_measured || used.contains_key(&node.id)) {
         let Some(machine) = &node.description else { continue };
         let reserved = node.reserved.unwrap_or_default();

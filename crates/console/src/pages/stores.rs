@@ -104,8 +104,8 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
     let replies = visitor.api().node_images(request).await?.into_inner();
     let deadline = Instant::now() + NODE_TIMEOUT;
     let mut replies = std::pin::pin!(replies.take_until(sleep_until(deadline)));
-    let (mut images, mut failures) =
-        (BTreeMap::<(String, String), (NodeImage, BTreeSet<String>)>::new(), BTreeMap::new());
+    let mut images = BTreeMap::<(String, String), (NodeImage, BTreeSet<String>)>::new();
+    let mut failures = BTreeMap::new();
     while let Some(reply) = replies.next().await.transpose()? {
         match reply.reply {
             Some(Reply::Images(list)) => {
@@ -171,8 +171,8 @@ fn merge_unnamed(images: &mut BTreeMap<(String, String), (NodeImage, BTreeSet<St
     }
 }
 
-/// Returns the name under which users know an image; empty if it only has an id. The cluster's registry stores the images of
-/// Docker's clients as `docker/HOST/NAME:TAG`, and as `docker/images:ID`.
+/// Returns the name under which users know an image; empty if it only has an id. The cluster's registry
+/// stores the images of Docker's clients as `docker/HOST/NAME:TAG`, and as `docker/images:ID`.
 fn shorten_image_name(name: &str) -> String {
     let name = strip_digest(name);
     let stored = name.split_once('/').and_then(|(_, path)| path.strip_prefix("docker/"));

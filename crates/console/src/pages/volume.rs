@@ -36,7 +36,8 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         visitor.list_problems(""),
         read_jobs(visitor),
     )?;
-    let (name, rights) = (&volume.name, &visitor.rights);
+    let name = &volume.name;
+    let rights = &visitor.rights;
     problems.retain(|problem| find_subject(problem) == Some(Subject::Volume(name)));
     work.jobs.retain(|job| job.volumes.contains(name));
     work.ended_jobs.retain(|job| job.volumes.contains(name));
@@ -159,7 +160,8 @@ pub(super) fn render_next_backup(volume: &Volume) -> Markup {
 pub(super) async fn read_jobs(visitor: &Visitor) -> Result<VolumeJobProgress> {
     let request =
         VolumeJobRequest { what: Some(What::ListJobs(NoArguments {})), ..VolumeJobRequest::default() };
-    // A leader of an older version has no such list. The page's other requests show whether the cluster answers.
+    // A leader of an older version has no such list. The page's other requests show whether the cluster
+    // answers.
     let Ok(answer) = visitor.api().run_volume_job(request).await else {
         return Ok(VolumeJobProgress::default());
     };
@@ -239,7 +241,8 @@ pub(crate) fn render_copies(
         empty: "There are no snapshots.",
         command: "wharf volume snapshots NAME",
     };
-    let (name, may_change) = (volume.name.as_str(), may_change(volume, rights));
+    let name = volume.name.as_str();
+    let may_change = may_change(volume, rights);
     let restart = match volume.used_by.as_slice() {
         [] => String::new(),
         services => format!(", and restart {}", services.join(", ")),

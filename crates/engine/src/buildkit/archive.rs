@@ -45,7 +45,8 @@ impl Stat {
     }
 }
 
-/// Input of a node. After an error of the node, the data is ignored, because the node reports the reason itself.
+/// Input of a node. After an error of the node, the data is ignored, because the node reports the reason
+/// itself.
 pub(super) struct NodeInput<'a> {
     sender: &'a FrameSender,
     /// Data that does not fill a frame yet.
@@ -96,8 +97,8 @@ impl TarHeaders {
         TarHeaders(Builder::new(Vec::new()))
     }
 
-    /// Encodes the header of a file. The caller adds the content and its [`padding`]. Returns `None` for devices, pipes and
-    /// sockets, which build contexts cannot contain.
+    /// Encodes the header of a file. The caller adds the content and its [`padding`]. Returns `None` for
+    /// devices, pipes and sockets, which build contexts cannot contain.
     pub(super) fn encode(&mut self, file: &Stat) -> io::Result<Option<Vec<u8>>> {
         let mut header = Header::new_gnu();
         header.set_mode(unix_permissions(file.mode));

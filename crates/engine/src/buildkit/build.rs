@@ -43,8 +43,8 @@ pub(super) struct Build {
     pub(super) inputs: BTreeMap<String, Arc<Job>>,
     pub(super) output: Output,
     pub(super) cache: CacheExport,
-    /// Archive with context and Dockerfile that the client has sent in a request of its own. It replaces the source in
-    /// the definition.
+    /// Archive with context and Dockerfile that the client has sent in a request of its own. It replaces the
+    /// source in the definition.
     pub(super) upload: Option<Body>,
 }
 
@@ -77,7 +77,8 @@ pub(super) async fn run(
     }
     image.names = output.names().to_vec();
     image.output = output.on_node().into();
-    (image.cache_to, image.cache_min) = (cache.image, cache.is_minimal);
+    image.cache_to = cache.image;
+    image.cache_min = cache.is_minimal;
     // The node asks for credentials, secrets and SSH agents when it needs them.
     image.interactive = true;
     let (sender, mut frames) = images::start_action(engine, What::Build(image)).await?.split();
@@ -125,7 +126,8 @@ async fn answer_node(
     steps: &mut NodeSteps<'_>,
 ) -> Result<Option<ImageDetails>, ApiError> {
     let mut agents = SshAgents::new(client.clone(), sender.clone());
-    let (mut image, mut export) = (None, None);
+    let mut image = None;
+    let mut export = None;
     loop {
         match frames.next_frame().await? {
             Frame::Image(message) => match message.reply {
@@ -179,7 +181,8 @@ impl ClientFiles<'_> {
         }
     }
 
-    /// Returns the text of the Dockerfile `name`, and remembers the patterns of the `.dockerignore` file that applies.
+    /// Returns the text of the Dockerfile `name`, and remembers the patterns of the `.dockerignore` file that
+    /// applies.
     async fn load_dockerfile(
         &mut self,
         context: &Directory,

@@ -1,5 +1,5 @@
-//! BuildKit's gRPC service `Control`. With it, `docker build` starts a build, follows its progress, and learns what the
-//! builder supports.
+//! BuildKit's gRPC service `Control`. With it, `docker build` starts a build, follows its progress, and
+//! learns what the builder supports.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -23,7 +23,8 @@ use super::{
 };
 use crate::{engine::Engine, error::ApiError, images, system};
 
-/// The only supported frontend. BuildKit's frontends convert a file, here a Dockerfile, into the steps of a build.
+/// The only supported frontend. BuildKit's frontends convert a file, here a Dockerfile, into the steps of a
+/// build.
 pub(super) const FRONTEND: &str = "dockerfile.v0";
 /// Entitlement that lets a Dockerfile use the node's network.
 const HOST_NETWORK: &str = "network.host";
@@ -44,8 +45,8 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// Service for one connection.
 pub(super) struct ControlService(pub(super) Arc<Engine>);
 
-/// Converts an error to the form in which clients of BuildKit print it. They would print any other code before the
-/// message.
+/// Converts an error to the form in which clients of BuildKit print it. They would print any other code
+/// before the message.
 pub(super) fn to_status(error: ApiError) -> Status {
     Status::unknown(error.message)
 }
@@ -69,8 +70,8 @@ impl ControlService {
     async fn build(&self, request: SolveRequest) -> Result<Attributes, ApiError> {
         let job = ActiveJob::start(&self.0, &request.id)?;
         let result = self.run(&job, request).await;
-        // Other builds may wait for the image, or for the reason why there is none. This has no effect if `run` has set
-        // the image already.
+        // Other builds may wait for the image, or for the reason why there is none. This has no effect if
+        // `run` has set the image already.
         job.set_image(image_id(&result));
         result
     }
@@ -78,7 +79,8 @@ impl ControlService {
     async fn run(&self, job: &Job, request: SolveRequest) -> Result<Attributes, ApiError> {
         let has_definition = request.definition.is_some_and(|definition| !definition.operations.is_empty());
         let call = if request.frontend.is_empty() && !has_definition {
-            // The client calls the frontend with separate requests. Then it selects the result of one call, or none.
+            // The client calls the frontend with separate requests. Then it selects the result of one call,
+            // or none.
             let Some(call) = job.wait_for_selection().await? else { return Ok(Attributes::new()) };
             call
         } else {
@@ -98,13 +100,14 @@ impl ControlService {
         let mut definition = options::parse(&call.attributes)?;
         definition.image.allow_host_network = request.entitlements.iter().any(|name| name == HOST_NETWORK);
         let run = |output, cache| {
-            let (definition, inputs) = (definition.clone(), call.inputs.clone());
+            let definition = definition.clone();
+            let inputs = call.inputs.clone();
             let build = Build { definition, inputs, output, cache, upload: None };
             build::run(&self.0, &request.session, build, &job.progress)
         };
         if job.is_context() && !matches!(output, Output::Image { .. }) {
-            // Other builds use the result as a build context. For them, the image is stored, although the client has
-            // not requested it.
+            // Other builds use the result as a build context. For them, the image is stored, although the
+            // client has not requested it.
             let stored = run(Output::Image { names: Vec::new(), push: false }, CacheExport::default()).await;
             job.set_image(image_id(&stored));
             stored?;
@@ -177,7 +180,8 @@ impl Control for ControlService {
             return Err(Status::invalid_argument("the id of the session is missing"));
         }
         let mut incoming = request.into_inner();
-        // Other clients open a connection for the session (`/session`). Here, its data is in the messages of this call.
+        // Other clients open a connection for the session (`/session`). Here, its data is in the messages of
+        // this call.
         let (call_end, session_end) = tokio::io::duplex(SESSION_BUFFER);
         let (outgoing, mut writer) = tokio::io::split(call_end);
         tokio::spawn(async move {

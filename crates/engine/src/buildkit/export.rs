@@ -24,7 +24,8 @@ const MAX_WAITING: usize = 8;
 const PACKET_SIZE: usize = 32 << 10;
 /// Call that receives a directory. Its messages differ from the messages for an archive.
 const SEND_DIRECTORY: &str = "/moby.filesync.v1.FileSend/DiffCopy";
-/// Option with the position of the output in the client's list. It is always 0, because Wharf supports one output.
+/// Option with the position of the output in the client's list. It is always 0, because Wharf supports one
+/// output.
 const OUTPUT_KEY: &str = "buildkit-attachable-exporter-id";
 
 /// Transfer of a tar archive to the client. It is cancelled when this value is dropped.
@@ -97,7 +98,8 @@ async fn exchange_packets(
     service.ready().await.map_err(|error| ApiError::invalid(error.to_string()))?;
     let mut request = Request::new(ReceiverStream::new(outgoing));
     request.metadata_mut().insert(OUTPUT_KEY, AsciiMetadataValue::from_static("0"));
-    let (path, codec) = (PathAndQuery::from_static(SEND_DIRECTORY), ProstCodec::<Packet, Packet>::default());
+    let path = PathAndQuery::from_static(SEND_DIRECTORY);
+    let codec = ProstCodec::<Packet, Packet>::default();
     let mut replies = service.streaming(request, path, codec).await?.into_inner();
     while let Some(packet) = replies.message().await? {
         // Fails if the writer has ended with an error.
@@ -127,7 +129,8 @@ impl Read for ArchiveReader {
     }
 }
 
-/// Sends the files of an archive. Each file waits until the client requests its content, so nothing is stored here.
+/// Sends the files of an archive. Each file waits until the client requests its content, so nothing is stored
+/// here.
 fn write_files(
     archive: impl Read,
     packets: &mpsc::Sender<Packet>,
@@ -178,8 +181,8 @@ fn disconnected() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the client has ended the transfer")
 }
 
-/// Describes a file of an archive. Returns `None` for the root directory, and for devices and pipes, which only root
-/// can create.
+/// Describes a file of an archive. Returns `None` for the root directory, and for devices and pipes, which
+/// only root can create.
 fn describe(entry: &Entry<'_, impl Read>) -> io::Result<Option<Stat>> {
     let header = entry.header();
     // The types of `st_mode`, which `go_mode` converts.
@@ -245,7 +248,8 @@ mod tests {
         let (requests, incoming) = mpsc::channel(1);
         let reader = ArchiveReader { parts, rest: Bytes::new() };
         let writing = tokio::task::spawn_blocking(move || write_files(reader, &packets, incoming));
-        let (mut files, mut content) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut content = Vec::new();
         while let Some(packet) = outgoing.recv().await {
             match (packet.kind(), packet.stat) {
                 (Kind::Stat, Some(file)) => {

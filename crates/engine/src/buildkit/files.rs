@@ -1,5 +1,5 @@
-//! Receives directories of a client, such as the build context. The client lists the files, and then sends the contents
-//! that are requested.
+//! Receives directories of a client, such as the build context. The client lists the files, and then sends
+//! the contents that are requested.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,8 +25,8 @@ use crate::error::ApiError;
 
 /// Largest number of files, as for all build contexts.
 const MAX_FILES: usize = 1_000_000;
-/// Largest number of contents that are requested ahead, so that small files need no round trip each. Clients block if
-/// they get more than 128 requests while they are sending.
+/// Largest number of contents that are requested ahead, so that small files need no round trip each. Clients
+/// block if they get more than 128 requests while they are sending.
 const MAX_REQUESTS: usize = 64;
 /// Largest total size of the contents that are requested ahead, in bytes. A larger file is requested alone.
 const MAX_REQUESTED_BYTES: u64 = 4 << 20;
@@ -124,7 +124,8 @@ impl Transfer {
                 }
                 node.write(&padding(size)).await;
             }
-            // The node accepts no more data, because the build has ended. Its result or error arrives separately.
+            // The node accepts no more data, because the build has ended. Its result or error arrives
+            // separately.
             if !node.is_open() {
                 return Ok(());
             }
@@ -133,8 +134,8 @@ impl Transfer {
         self.finish().await
     }
 
-    /// Reads text files. Each list has the possible names of one file. Returns for each list the content of the first
-    /// name that exists, or `None` if none exists.
+    /// Reads text files. Each list has the possible names of one file. Returns for each list the content of
+    /// the first name that exists, or `None` if none exists.
     pub(super) async fn read_texts(
         mut self,
         lists: &[&[String]],
@@ -149,7 +150,8 @@ impl Transfer {
             if !found.contains(&Some(position)) {
                 continue;
             }
-            let (path, size) = (file.path.clone(), file.content_size());
+            let path = file.path.clone();
+            let size = file.content_size();
             if size > max_size {
                 return Err(ApiError::invalid(format!(
                     "{path} has {size} bytes, at most {max_size} are allowed"
@@ -186,7 +188,8 @@ impl Transfer {
     async fn next_part(&mut self, position: usize) -> Result<Option<Bytes>, ApiError> {
         self.request_contents(position).await?;
         let Some(file) = self.files.get(position) else { return Ok(None) };
-        let (path, expected) = (file.path.clone(), file.content_size());
+        let path = file.path.clone();
+        let expected = file.content_size();
         loop {
             // Empty files are not requested.
             let Some(content) = self.contents.get_mut(&position) else { return Ok(None) };
@@ -276,8 +279,8 @@ fn unexpected_packet() -> ApiError {
     ApiError::invalid("the client does not follow the protocol for the transfer of files")
 }
 
-/// Adds the values of an option to a request. Headers contain only ASCII. If a value has other characters, all values
-/// are encoded, and the option `KEY-encoded` tells the client to decode them.
+/// Adds the values of an option to a request. Headers contain only ASCII. If a value has other characters,
+/// all values are encoded, and the option `KEY-encoded` tells the client to decode them.
 fn add_values<'a>(
     metadata: &mut MetadataMap,
     key: &'static str,

@@ -1,5 +1,5 @@
-//! Service for calls of the frontend, the part of BuildKit that reads Dockerfiles. `buildx` starts a build without a
-//! frontend, calls the frontend with this service, and then selects the result for the build.
+//! Service for calls of the frontend, the part of BuildKit that reads Dockerfiles. `buildx` starts a build
+//! without a frontend, calls the frontend with this service, and then selects the result for the build.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -76,8 +76,8 @@ fn check_call(request: &SolveRequest) -> Result<(), ApiError> {
     options::parse(&request.attributes).map(drop)
 }
 
-/// Returns the id of the selected result. It is empty if the client needs none: the build then ends successfully without
-/// executing any call.
+/// Returns the id of the selected result. It is empty if the client needs none: the build then ends
+/// successfully without executing any call.
 fn selected_id(result: Option<FrontendResult>) -> Result<String, ApiError> {
     let references = match result.and_then(|result| result.images) {
         None => return Ok(String::new()),
@@ -101,13 +101,15 @@ impl LlbBridge for FrontendService {
     }
 
     async fn solve(&self, request: Request<SolveRequest>) -> Result<Response<SolveResponse>, Status> {
-        let (build, job) = (build_id(&request), self.job(&request).await?);
+        let build = build_id(&request);
+        let job = self.job(&request).await?;
         let request = request.into_inner();
         check_call(&request).map_err(to_status)?;
         let inputs = self.find_inputs(request.inputs).await.map_err(to_status)?;
         // The call is executed when the client selects its result.
         let id = job.add_call(FrontendCall { attributes: request.attributes, inputs });
-        // Another build can use the result as a build context. It then sends this definition back (see `find_inputs`).
+        // Another build can use the result as a build context. It then sends this definition back (see
+        // `find_inputs`).
         let images = Some(Images::One(Reference { id, definition: Some(results::encode(&build)) }));
         Ok(Response::new(SolveResponse { result: Some(FrontendResult { images }) }))
     }

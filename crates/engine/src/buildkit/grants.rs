@@ -58,7 +58,8 @@ pub(super) async fn request_login(
     }))
 }
 
-/// Returns a response of the client, or `None` if it does not have the object, or does not offer such objects at all.
+/// Returns a response of the client, or `None` if it does not have the object, or does not offer such objects
+/// at all.
 fn accept_missing<T>(
     object: &str,
     response: Result<tonic::Response<T>, Status>,

@@ -1,5 +1,5 @@
-//! Parses `.dockerignore`. The patterns are sent to the client, which leaves out matching files when it sends a build
-//! context.
+//! Parses `.dockerignore`. The patterns are sent to the client, which leaves out matching files when it sends
+//! a build context.
 
 /// Returns the patterns of a `.dockerignore` file.
 pub(super) fn parse(text: &str) -> Vec<String> {

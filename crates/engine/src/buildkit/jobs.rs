@@ -1,5 +1,5 @@
-//! Builds of clients such as `buildx`. A client starts a build with one call, requests its progress with a second one,
-//! and often calls the frontend, the part of BuildKit that reads Dockerfiles, with further ones.
+//! Builds of clients such as `buildx`. A client starts a build with one call, requests its progress with a
+//! second one, and often calls the frontend, the part of BuildKit that reads Dockerfiles, with further ones.
 
 use std::{
     collections::BTreeMap,
@@ -51,7 +51,8 @@ pub(super) struct FrontendCall {
     pub(super) inputs: BTreeMap<String, Arc<Job>>,
 }
 
-/// The selected call, `None` if the client needs no result, or the error with which the client has ended the build.
+/// The selected call, `None` if the client needs no result, or the error with which the client has ended the
+/// build.
 type CallSelection = Result<Option<FrontendCall>, ApiError>;
 
 impl Job {
@@ -87,8 +88,8 @@ impl Job {
         selected.unwrap_or_else(|| Err(ApiError::internal("the build was dropped")))
     }
 
-    /// Returns whether other builds use the image as a build context. Clients select the result only after these builds
-    /// have called the frontend.
+    /// Returns whether other builds use the image as a build context. Clients select the result only after
+    /// these builds have called the frontend.
     pub(super) fn is_context(&self) -> bool {
         self.is_context.load(Ordering::Acquire)
     }
@@ -143,10 +144,11 @@ impl Drop for ActiveJob {
     fn drop(&mut self) {
         self.job.progress.end();
         self.job.set_image(Err(ApiError::invalid("the build has no image")));
-        // Calls refer to other builds, whose calls may refer to this build. Such a cycle would keep all of them in
-        // memory.
+        // Calls refer to other builds, whose calls may refer to this build. Such a cycle would keep all of
+        // them in memory.
         self.job.calls.lock().clear();
-        let (engine, id) = (self.engine.clone(), std::mem::take(&mut self.id));
+        let engine = self.engine.clone();
+        let id = std::mem::take(&mut self.id);
         // Without a runtime, the process is exiting.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
@@ -179,7 +181,8 @@ mod tests {
 
     #[tokio::test]
     async fn builds_wait_for_the_images_that_they_use() {
-        let (base, app) = (Arc::new(Job::default()), Job::default());
+        let base = Arc::new(Job::default());
+        let app = Job::default();
         assert!(!base.is_context());
         let inputs = BTreeMap::from([("base".to_owned(), base.clone())]);
         app.add_call(FrontendCall { inputs, ..FrontendCall::default() });

@@ -1,5 +1,5 @@
-//! Converts the attributes with which clients call BuildKit's frontend for Dockerfiles to a request for Wharf's own
-//! builder.
+//! Converts the attributes with which clients call BuildKit's frontend for Dockerfiles to a request for
+//! Wharf's own builder.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +24,14 @@ const UPLOAD_PREFIX: &str = "http://buildkit-session/";
 /// Image to build.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Definition {
-    /// Request for the node. The caller adds the text of the Dockerfile, and the names and the destination of the image.
+    /// Request for the node. The caller adds the text of the Dockerfile, and the names and the destination of
+    /// the image.
     pub(super) image: BuildImage,
     pub(super) source: BuildSource,
     /// Directories for the additional build contexts in `image.contexts`, in the same order.
     pub(super) contexts: Vec<Directory>,
-    /// Additional build contexts that are results of other builds: names of the inputs, by the name of the context.
+    /// Additional build contexts that are results of other builds: names of the inputs, by the name of the
+    /// context.
     pub(super) inputs: BTreeMap<String, String>,
 }
 
@@ -77,15 +79,16 @@ pub(super) fn parse(attributes: &Attributes) -> Result<Definition, ApiError> {
             }
         },
     };
-    let (mut contexts, mut inputs) = (Vec::new(), BTreeMap::new());
+    let mut contexts = Vec::new();
+    let mut inputs = BTreeMap::new();
     let mut image = BuildImage {
         dockerfile: get("filename").unwrap_or(DOCKERFILE).to_owned(),
         args: with_prefix(attributes, "build-arg:"),
         labels: with_prefix(attributes, "label:"),
         target: get("target").unwrap_or_default().to_owned(),
         platform: get("platform").unwrap_or_default().to_owned(),
-        // The value may name single stages. Wharf then ignores the cache for all stages: slower, but with the same
-        // result.
+        // The value may name single stages. Wharf then ignores the cache for all stages: slower, but with the
+        // same result.
         no_cache: attributes.contains_key("no-cache"),
         pull: get("image-resolve-mode") == Some("pull"),
         network: parse_network(get("force-network-mode").unwrap_or_default())?,
@@ -190,7 +193,8 @@ pub(super) struct Entry {
     pub(super) attrs: Attributes,
 }
 
-/// Returns the images with caches. Other kinds of caches are ignored, because a cache only makes a build faster.
+/// Returns the images with caches. Other kinds of caches are ignored, because a cache only makes a build
+/// faster.
 fn parse_caches(images: Option<&str>, entries: Option<&str>) -> Result<Vec<String>, ApiError> {
     let mut caches: Vec<String> = split_list(images).map(str::to_owned).collect();
     let entries: Vec<Entry> = json::parse(entries.unwrap_or("[]").as_bytes())?;

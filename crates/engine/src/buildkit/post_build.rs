@@ -1,5 +1,5 @@
-//! `POST /build?version=2`: builds of `docker` 20.10 with BuildKit. The client offers its files in a session, but sends
-//! the options as for the classic builder, and gets the progress in the response.
+//! `POST /build?version=2`: builds of `docker` 20.10 with BuildKit. The client offers its files in a session,
+//! but sends the options as for the classic builder, and gets the progress in the response.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -40,8 +40,8 @@ const UPLOAD_PREFIX: &str = "upload-request:";
 /// Archives that wait for their build, by its id.
 pub(super) type Uploads = Rendezvous<Upload>;
 
-/// Body with an archive, until the build takes it. The build keeps the sender while it reads the body: the upload gets
-/// its response when the sender is dropped.
+/// Body with an archive, until the build takes it. The build keeps the sender while it reads the body: the
+/// upload gets its response when the sender is dropped.
 type Upload = Arc<Mutex<Option<(Body, oneshot::Sender<()>)>>>;
 
 /// Builds an image, and responds with its progress.
@@ -77,7 +77,8 @@ pub(crate) async fn build_by_post(engine: &Arc<Engine>, mut call: Call) -> Reply
     let image = BuildImage { dockerfile, ..image };
     let definition = Definition { image, source, contexts: Vec::new(), inputs: BTreeMap::new() };
     let build = Build { definition, inputs: BTreeMap::new(), output, cache: CacheExport::default(), upload };
-    let (session, is_quiet) = (call.param("session").unwrap_or_default().to_owned(), call.flag("q"));
+    let session = call.param("session").unwrap_or_default().to_owned();
+    let is_quiet = call.flag("q");
     let job = ActiveJob::start(engine, &id)?;
     let progress = job.progress.messages().map(|message| encode_progress(&message));
     let (mut result, last) = oneshot::channel();
@@ -89,7 +90,8 @@ pub(crate) async fn build_by_post(engine: &Arc<Engine>, mut call: Call) -> Reply
             // The client has disconnected.
             () = result.closed() => return,
         };
-        // Ends the stream of progress, so that the last messages can follow it, and the request with the archive.
+        // Ends the stream of progress, so that the last messages can follow it, and the request with the
+        // archive.
         drop((job, upload_in_use));
         // Fails only if the client has disconnected.
         let _ = result.send(last_messages(built, is_quiet));
@@ -151,8 +153,8 @@ fn encode_progress(progress: &StatusResponse) -> Value {
     json!({ "id": "moby.buildkit.trace", "aux": STANDARD.encode(progress.encode_to_vec()) })
 }
 
-/// Returns the messages at the end of the response: the id of the image, or the error. There are none if the build stores
-/// no image.
+/// Returns the messages at the end of the response: the id of the image, or the error. There are none if the
+/// build stores no image.
 fn last_messages(built: Result<Attributes, ApiError>, is_quiet: bool) -> Vec<Value> {
     let result = match built {
         Ok(result) => result,

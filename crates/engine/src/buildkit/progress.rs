@@ -1,4 +1,5 @@
-//! Progress of a build: steps with their output, which clients show while they run. BuildKit calls a step a vertex.
+//! Progress of a build: steps with their output, which clients show while they run. BuildKit calls a step a
+//! vertex.
 
 use std::collections::BTreeMap;
 
@@ -113,7 +114,8 @@ impl Step<'_> {
     }
 
     fn complete(&mut self, error: &str) {
-        (self.vertex.completed, self.vertex.error) = (Some(now()), error.to_owned());
+        self.vertex.completed = Some(now());
+        self.vertex.error = error.to_owned();
         let vertexes = vec![self.vertex.clone()];
         self.progress.add(StatusResponse { vertexes, ..StatusResponse::default() });
     }

@@ -1,6 +1,6 @@
-//! Results of builds that other builds of the same client use as build contexts, such as `target:` in bake files and
-//! `service:` in Compose files. A client gets each result as a definition in BuildKit's own language (LLB), and passes
-//! it to the next build. Wharf's definitions contain only the id of the build.
+//! Results of builds that other builds of the same client use as build contexts, such as `target:` in bake
+//! files and `service:` in Compose files. A client gets each result as a definition in BuildKit's own
+//! language (LLB), and passes it to the next build. Wharf's definitions contain only the id of the build.
 
 use prost::Message;
 use sha2::{Digest, Sha256};

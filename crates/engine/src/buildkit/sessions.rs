@@ -1,4 +1,5 @@
-//! Sessions of BuildKit's clients: connections on which clients serve what their builds need, such as files and secrets.
+//! Sessions of BuildKit's clients: connections on which clients serve what their builds need, such as files
+//! and secrets.
 
 use std::task::{Context, Poll};
 
@@ -19,7 +20,8 @@ use crate::error::ApiError;
 /// Header of a new session with its id, which the client also names in its builds.
 pub(super) const ID_HEADER: &str = "x-docker-expose-session-uuid";
 
-/// Clients by the id of their session. A build may ask for its client before the client has opened the session.
+/// Clients by the id of their session. A build may ask for its client before the client has opened the
+/// session.
 pub(super) type Sessions = Rendezvous<ClientSession>;
 
 /// Connection to the gRPC services of a client.

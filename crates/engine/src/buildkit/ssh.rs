@@ -1,5 +1,5 @@
-//! Connects commands of a build, which run on a node, to SSH agents of the client. Keys never leave the client. In this
-//! module, "agent" always means an SSH agent, and not Wharf's program on the node.
+//! Connects commands of a build, which run on a node, to SSH agents of the client. Keys never leave the
+//! client. In this module, "agent" always means an SSH agent, and not Wharf's program on the node.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use super::{
 };
 use crate::session::FrameSender;
 
-/// Largest number of messages that wait in a connection. It is not reached, because in the protocol of SSH agents each
-/// request waits for its reply.
+/// Largest number of messages that wait in a connection. It is not reached, because in the protocol of SSH
+/// agents each request waits for its reply.
 const MAX_WAITING: usize = 64;
 /// Largest amount of data in a message to the node, in bytes.
 const CHUNK_SIZE: usize = 16 << 10;
@@ -48,14 +48,16 @@ impl SshAgents {
             while self.forwarding.try_join_next().is_some() {}
             let (sender, requests) = mpsc::channel(MAX_WAITING);
             self.open.insert(connection, sender);
-            let (client, node) = (self.client.clone(), self.node.clone());
+            let client = self.client.clone();
+            let node = self.node.clone();
             self.forwarding.spawn(async move {
                 forward(client, &node, connection, &agent, requests).await;
                 // Fails if the build has ended, and then the node needs no message.
                 send(&node, AgentData { connection, closed: true, ..AgentData::default() }).await;
             });
         }
-        // Passes the data on. Returns true if the SSH agent has closed the connection, or too many messages wait.
+        // Passes the data on. Returns true if the SSH agent has closed the connection, or too many messages
+        // wait.
         let is_broken = |sender: &mpsc::Sender<BytesMessage>| {
             !data.is_empty() && sender.try_send(BytesMessage { data: data.clone() }).is_err()
         };
@@ -96,8 +98,8 @@ async fn forward(
     }
 }
 
-/// Sends a message to the node, which expects it as input of the build. Returns whether the node still accepts
-/// messages.
+/// Sends a message to the node, which expects it as input of the build. Returns whether the node still
+/// accepts messages.
 async fn send(node: &FrameSender, message: AgentData) -> bool {
     node.send(Frame::Input(message.encode_to_vec().into()).into()).await.is_ok()
 }

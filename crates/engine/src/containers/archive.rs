@@ -58,7 +58,8 @@ async fn copy_out(engine: &Engine, container: &Container, path: &str) -> Reply {
     Ok(response)
 }
 
-/// Returns the last part of a path as Go's `filepath.Base` does: slashes at the end do not count, and `/` has the name `/`.
+/// Returns the last part of a path as Go's `filepath.Base` does: slashes at the end do not count, and `/` has
+/// the name `/`.
 fn last_part(path: &str) -> &str {
     match path.trim_end_matches('/') {
         "" => "/",
@@ -66,9 +67,9 @@ fn last_part(path: &str) -> &str {
     }
 }
 
-/// Returns the name for a copied directory that has no name in its path, or an empty name for other paths. Clients of
-/// Docker expect it: to copy `/`, `/etc/.` or `/etc/./` to a new directory, they replace the `/` or `.` at the start of all
-/// names.
+/// Returns the name for a copied directory that has no name in its path, or an empty name for other paths.
+/// Clients of Docker expect it: to copy `/`, `/etc/.` or `/etc/./` to a new directory, they replace the `/`
+/// or `.` at the start of all names.
 fn choose_archive_name(path: &str) -> &'static str {
     if last_part(path) == "." {
         return ".";
@@ -90,7 +91,8 @@ pub(crate) fn stream_output(session: Session) -> Response {
                 Ok(Frame::Output(bytes)) => return Some((Ok(bytes), Some(session))),
                 Ok(Frame::Ended(_)) => return None,
                 Ok(_) => {}
-                // The status is already sent, so the client learns from an incomplete body that an error has happened.
+                // The status is already sent, so the client learns from an incomplete body that an error has
+                // happened.
                 Err(error) => return Some((Err(error), None)),
             }
         }

@@ -1,4 +1,5 @@
-//! `POST /containers/{id}/attach`: connects a client to the input and output of a container, also before its start.
+//! `POST /containers/{id}/attach`: connects a client to the input and output of a container, also before its
+//! start.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +26,8 @@ use crate::{
 
 /// Docker's keys to detach from a terminal.
 const DEFAULT_DETACH_KEYS: &str = "ctrl-p,ctrl-q";
-/// Time for a client to read the headers before the log follows. docker-py loses output that it reads together with them.
+/// Time for a client to read the headers before the log follows. docker-py loses output that it reads
+/// together with them.
 const LOG_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
@@ -46,12 +48,14 @@ pub(super) async fn attach(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
         logs: call.flag("logs"),
         detach_keys: terminal.tty.then_some(detach_keys),
     };
-    // The client starts the container as soon as it gets the headers. To miss no output, it is attached before.
+    // The client starts the container as soon as it gets the headers. To miss no output, it is attached
+    // before.
     let session = if call.flag("stream") {
         let options = Attach { input: request.input, owner: request.owns_input };
         match start_session(engine, &container, options).await {
             Ok(session) => Some(session),
-            // The node could not create the container. The client gets the reason when it starts the container.
+            // The node could not create the container. The client gets the reason when it starts the
+            // container.
             Err(error) if container.is_standalone() && error.status == StatusCode::CONFLICT => {
                 tracing::debug!(container = container.name(), %error, "cannot attach to a container");
                 None
@@ -83,7 +87,8 @@ struct AttachRequest {
     detach_keys: Option<DetachKeys>,
 }
 
-/// Parses the keys to detach from a terminal. Docker's are the default. Most clients detect them by themselves.
+/// Parses the keys to detach from a terminal. Docker's are the default. Most clients detect them by
+/// themselves.
 pub(crate) fn parse_detach_keys(text: &str) -> Result<DetachKeys, ApiError> {
     let keys = if text.is_empty() { DEFAULT_DETACH_KEYS } else { text };
     DetachKeys::parse(keys)

@@ -1,4 +1,5 @@
-//! Checkpoints of standalone containers: `docker checkpoint create`, `ls` and `rm`, and the option of `docker start`.
+//! Checkpoints of standalone containers: `docker checkpoint create`, `ls` and `rm`, and the option of
+//! `docker start`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! `POST /commit`: creates an image from a container. Also lists the changed files of a container, and exports all
-//! files.
+//! `POST /commit`: creates an image from a container. Also lists the changed files of a container, and
+//! exports all files.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Containers as clients of Docker see them. Each container is a task of the cluster. Containers that clients create
-//! exist until they are removed; the tasks of services appear as in a swarm.
+//! Containers as clients of Docker see them. Each container is a task of the cluster. Containers that clients
+//! create exist until they are removed; the tasks of services appear as in a swarm.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,8 @@ pub(crate) struct Container {
     pub(crate) service: Arc<v1::Service>,
     /// True at the socket of the container's node, which shows names without the node.
     pub(crate) is_local: bool,
-    /// Results of [`Container::id`] and [`Container::summary`], which are needed several times for each container of a list.
+    /// Results of [`Container::id`] and [`Container::summary`], which are needed several times for each
+    /// container of a list.
     pub(crate) id: OnceLock<String>,
     pub(crate) summary: OnceLock<Summary>,
 }
@@ -114,13 +115,14 @@ impl Container {
         if self.is_local { shown_name(name, &self.task.node) } else { name }
     }
 
-    /// Returns the name in the cluster of a container of `docker run` or `wharf run`. Returns `None` for tasks of services.
+    /// Returns the name in the cluster of a container of `docker run` or `wharf run`. Returns `None` for
+    /// tasks of services.
     pub(crate) fn run_name(&self) -> Option<&str> {
         self.task.service.strip_prefix(RUN_STACK)?.strip_prefix('/')
     }
 
-    /// Returns whether the container was created with Docker's API: it exists until it is removed, and can be started
-    /// again. Containers of `wharf run` and tasks of services end with their program.
+    /// Returns whether the container was created with Docker's API: it exists until it is removed, and can be
+    /// started again. Containers of `wharf run` and tasks of services end with their program.
     pub(crate) fn is_standalone(&self) -> bool {
         self.spec().lifecycle.is_some()
     }
@@ -152,8 +154,9 @@ impl Container {
         listed.or_else(|| self.template()?.container.as_ref()).unwrap_or(&EMPTY_SPEC)
     }
 
-    /// Returns the settings that a client of Docker requested, combined with the settings of the image. Returns `None`
-    /// if no client of Docker created the container, or if it comes from a list: lists contain only the [`Summary`].
+    /// Returns the settings that a client of Docker requested, combined with the settings of the image.
+    /// Returns `None` if no client of Docker created the container, or if it comes from a list: lists contain
+    /// only the [`Summary`].
     pub(crate) fn definition(&self) -> Option<Definition> {
         Definition::decode(&self.spec().lifecycle.as_ref()?.request)
     }
@@ -236,14 +239,14 @@ impl Container {
         self.task.addresses.iter().filter(|address| self.shows_network(&address.network))
     }
 
-    /// Returns whether clients see a network of the container. As in a swarm, only tasks of services show the ingress
-    /// network, which publishes ports on every node.
+    /// Returns whether clients see a network of the container. As in a swarm, only tasks of services show the
+    /// ingress network, which publishes ports on every node.
     pub(crate) fn shows_network(&self, name: &str) -> bool {
         name != INGRESS_NETWORK || !self.is_standalone()
     }
 
-    /// Returns the result of the health check: `starting`, `healthy` or `unhealthy`. Returns an empty string without a check,
-    /// and for tasks of services.
+    /// Returns the result of the health check: `starting`, `healthy` or `unhealthy`. Returns an empty string
+    /// without a check, and for tasks of services.
     pub(crate) fn health(&self) -> &str {
         self.task.container.as_ref().map_or("", |container| &container.health)
     }

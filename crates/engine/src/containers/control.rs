@@ -1,10 +1,10 @@
 //! Starts, stops, pauses and renames containers.
 //!
-//! Standalone containers were created with Docker's API, and can be started again. All other containers belong to
-//! services or to `wharf run`, and end with their program.
+//! Standalone containers were created with Docker's API, and can be started again. All other containers
+//! belong to services or to `wharf run`, and end with their program.
 //!
-//! This module publishes only events that do not follow from a container's state. The module `events` derives the others,
-//! such as `start` and `die`.
+//! This module publishes only events that do not follow from a container's state. The module `events` derives
+//! the others, such as `start` and `die`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,11 +35,11 @@ const RUNNING: &str = "running";
 const EXITED: &str = "exited";
 /// Exit codes of programs that cannot be executed, or do not exist.
 const INVALID_PROGRAM: [i32; 2] = [126, 127];
-/// Size in bytes up to which the body of a request to start a container is ignored, as in Docker. It is too short for
-/// settings.
+/// Size in bytes up to which the body of a request to start a container is ignored, as in Docker. It is too
+/// short for settings.
 const MAX_IGNORED_BODY: usize = 7;
-/// Number of attempts to remove a container that did not start, and the time between them, while no controller
-/// responds.
+/// Number of attempts to remove a container that did not start, and the time between them, while no
+/// controller responds.
 const REMOVAL_ATTEMPTS: u32 = 60;
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait until the cluster shows that a container was paused or resumed.
@@ -95,7 +95,8 @@ fn check_networks(container: &Container) -> Result<(), ApiError> {
     }
 }
 
-/// Removes a container whose program did not start. Nobody else does, and `docker run --rm` waits for the removal.
+/// Removes a container whose program did not start. Nobody else does, and `docker run --rm` waits for the
+/// removal.
 async fn remove_unstarted(engine: Arc<Engine>, container: Container) {
     for _ in 0..REMOVAL_ATTEMPTS {
         match remove_container(&engine, &container, AnonymousVolumes::Remove).await {
@@ -159,7 +160,8 @@ fn find_stop_signal(container: &Container, options: &StopContainer) -> i32 {
     Some(options.signal).filter(|signal| *signal != 0).or_else(own).unwrap_or(signal::TERM)
 }
 
-/// Stops the program of a container that is not standalone. If it belongs to a service, the cluster replaces it.
+/// Stops the program of a container that is not standalone. If it belongs to a service, the cluster replaces
+/// it.
 async fn stop_task(engine: &Engine, container: &Container, options: &StopContainer) -> Result<(), ApiError> {
     let signal = if options.signal == 0 { signal::TERM } else { options.signal };
     let grace_period = container.spec().stop_grace_period;

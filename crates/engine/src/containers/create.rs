@@ -30,14 +30,15 @@ use crate::{
 pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     let name = call.param("name").map(check_name).transpose()?.unwrap_or_default().to_owned();
     let body = call.read_json().await?.ok_or_else(|| ApiError::invalid("the request has no body"))?;
-    let (mut config, request): (Config, CreateRequest) = (json::parse(&body)?, json::parse(&body)?);
+    let mut config: Config = json::parse(&body)?;
+    let request: CreateRequest = json::parse(&body)?;
     reject_if(config.image.is_empty(), "no image specified: set Image")?;
     let image = images::find(engine, &config.image).await?;
     check_platform(&config.image, &image, call.param("platform"))?;
     let mut defaults = read_image_config(&image);
     if engine.scope == Scope::Cluster {
-        // These labels decide who may enter the container and whose requests it gets, which must not be the choice of the
-        // image's author.
+        // These labels decide who may enter the container and whose requests it gets, which must not be the
+        // choice of the image's author.
         defaults.labels.retain(|label, _| !STACK_LABELS.contains(&label.as_str()) && !is_route_label(label));
     }
     add_image_settings(&mut config, defaults);
@@ -118,8 +119,8 @@ fn check_platform(name: &str, image: &ImageDetails, wanted: Option<&str>) -> Res
     }
 }
 
-/// Returns a client's platform in the form that images have: `linux/x86_64` is `linux/amd64`, and `linux/arm64/v8` is
-/// `linux/arm64`.
+/// Returns a client's platform in the form that images have: `linux/x86_64` is `linux/amd64`, and
+/// `linux/arm64/v8` is `linux/arm64`.
 fn normalize_platform(text: &str) -> String {
     let text = text.to_ascii_lowercase();
     let mut parts = text.split('/');
@@ -143,7 +144,8 @@ fn normalize_platform(text: &str) -> String {
 /// Parses a platform such as `linux/arm64/v8`. The variant does not matter for the choice of a node.
 fn parse_platform(text: &str) -> Option<Platform> {
     let mut parts = text.split('/');
-    let (os, architecture) = (parts.next()?.to_owned(), parts.next()?.to_owned());
+    let os = parts.next()?.to_owned();
+    let architecture = parts.next()?.to_owned();
     Some(Platform { os, architecture })
 }
 
@@ -158,8 +160,8 @@ fn read_image_config(image: &ImageDetails) -> Config {
     json::parse::<Document>(&image.config).unwrap_or_default().config
 }
 
-/// Looks up the networks and containers to which a request refers. In modes such as `container:NAME`, the name is
-/// replaced by the id of the container, because names can change.
+/// Looks up the networks and containers to which a request refers. In modes such as `container:NAME`, the
+/// name is replaced by the id of the container, because names can change.
 async fn find_references<'a>(
     engine: &'a Arc<Engine>,
     definition: &mut Definition,
@@ -236,8 +238,8 @@ async fn create_container(
     Ok((Container { task, service: Arc::new(service), ..Container::default() }, converted.warnings))
 }
 
-/// If a name is already in use, replaces the error by Docker's text, which contains the id of the container with this
-/// name. Clients search for this text.
+/// If a name is already in use, replaces the error by Docker's text, which contains the id of the container
+/// with this name. Clients search for this text.
 pub(super) async fn explain_conflict(engine: &Engine, name: &str, error: ApiError) -> ApiError {
     if error.status != StatusCode::CONFLICT || name.is_empty() {
         return error;

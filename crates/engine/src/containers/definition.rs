@@ -1,5 +1,5 @@
-//! Complete settings of a container: the request, and what the image adds to it. The settings are stored with the
-//! container, so that `docker inspect` returns them even if the image is gone.
+//! Complete settings of a container: the request, and what the image adds to it. The settings are stored with
+//! the container, so that `docker inspect` returns them even if the image is gone.
 
 use std::collections::BTreeMap;
 
@@ -38,8 +38,8 @@ pub(crate) struct Summary {
 const MAX_COMMAND_LENGTH: usize = 512;
 
 impl Definition {
-    /// Encodes the definition for storage. Values that are the default are omitted, because the definition is part of
-    /// the cluster's replicated state.
+    /// Encodes the definition for storage. Values that are the default are omitted, because the definition is
+    /// part of the cluster's replicated state.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, ApiError> {
         let mut parts = Map::new();
         parts.insert("config".to_owned(), without_defaults(&self.config)?);
@@ -53,8 +53,8 @@ impl Definition {
         Ok(Value::Object(parts).to_string().into_bytes())
     }
 
-    /// Decodes a stored definition. Returns `None` for an empty text, which containers of `wharf run` and lists of the
-    /// cluster's services have.
+    /// Decodes a stored definition. Returns `None` for an empty text, which containers of `wharf run` and
+    /// lists of the cluster's services have.
     pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
@@ -96,9 +96,8 @@ impl Definition {
 
 /// Joins the words of a command for a list. As in Docker, arguments with spaces have quotes.
 pub(super) fn join_words<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
-    let quote = |(index, word): (usize, &str)| match index > 0 && word.contains(' ') {
-        true => format!("'{word}'"),
-        false => word.to_owned(),
+    let quote = |(index, word): (usize, &str)| {
+        if index > 0 && word.contains(' ') { format!("'{word}'") } else { word.to_owned() }
     };
     words.into_iter().enumerate().map(quote).collect::<Vec<_>>().join(" ")
 }
@@ -109,7 +108,8 @@ fn without_defaults<T: Default + Serialize + DeserializeOwned>(settings: &T) -> 
         serde_json::to_value(settings)
             .map_err(|error| ApiError::internal(format!("cannot encode the settings: {error}")))
     };
-    let (mut value, default) = (encode(settings)?, encode(&T::default())?);
+    let mut value = encode(settings)?;
+    let default = encode(&T::default())?;
     if let (Value::Object(fields), Value::Object(defaults)) = (&mut value, &default) {
         fields.retain(|name, value| defaults.get(name) != Some(&*value));
     }
@@ -141,8 +141,8 @@ pub(crate) fn add_image_settings(config: &mut Config, image: Config) {
     for (key, value) in image.labels {
         config.labels.entry(key).or_insert(value);
     }
-    // A different program does not get the arguments of the image's program. As in Docker, an empty list removes the image's
-    // entrypoint, but keeps its command.
+    // A different program does not get the arguments of the image's program. As in Docker, an empty list
+    // removes the image's entrypoint, but keeps its command.
     if config.entrypoint.as_ref().is_none_or(Vec::is_empty) {
         if config.cmd.as_ref().is_none_or(Vec::is_empty) {
             config.cmd = image.cmd;

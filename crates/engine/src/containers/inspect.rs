@@ -1,5 +1,5 @@
-//! `GET /containers/{id}/json` (`docker inspect`): everything about a container. Fields without a counterpart in Wharf
-//! are empty, or have the value that Docker usually returns.
+//! `GET /containers/{id}/json` (`docker inspect`): everything about a container. Fields without a counterpart
+//! in Wharf are empty, or have the value that Docker usually returns.
 
 use std::sync::Arc;
 
@@ -75,8 +75,8 @@ pub(super) async fn read_live(engine: &Engine, container: &Container) -> Option<
         .ok()
 }
 
-/// Returns the current settings of a container. `docker update` changes them only on the node; the cluster keeps the
-/// settings from the creation.
+/// Returns the current settings of a container. `docker update` changes them only on the node; the cluster
+/// keeps the settings from the creation.
 pub(super) fn current_definition(container: &Container, live: Option<&Live>) -> Definition {
     let changed = live.and_then(|live| live.changed.as_ref()?.lifecycle.as_ref());
     let changed = changed.and_then(|lifecycle| Definition::decode(&lifecycle.request));
@@ -165,8 +165,8 @@ fn describe(
     }
 }
 
-/// Returns the links of a container in the default network, as `/DB:/WEB/ALIAS`. Tools such as Watchtower parse this form.
-/// In other networks, a link is only an additional name.
+/// Returns the links of a container in the default network, as `/DB:/WEB/ALIAS`. Tools such as Watchtower
+/// parse this form. In other networks, a link is only an additional name.
 fn describe_links(container: &Container, definition: &Definition) -> Option<Vec<String>> {
     let links =
         definition.host_config.links.as_ref().filter(|_| requested_networks(definition).is_empty())?;

@@ -1,5 +1,6 @@
-//! Links and other settings in networks that users change after the creation of a container: `docker network connect`,
-//! and `docker rm --link`. The node stores them, because the cluster only keeps the settings from the creation.
+//! Links and other settings in networks that users change after the creation of a container:
+//! `docker network connect`, and `docker rm --link`. The node stores them, because the cluster only keeps the
+//! settings from the creation.
 
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ use crate::{
     reply::{self, Reply},
 };
 
-/// Stores the settings of a container in a network that it has joined or, without `endpoint`, left. These are its links,
-/// driver options and MAC address there. The cluster itself stores its aliases and IP addresses.
+/// Stores the settings of a container in a network that it has joined or, without `endpoint`, left. These are
+/// its links, driver options and MAC address there. The cluster itself stores its aliases and IP addresses.
 pub(crate) async fn change_endpoint(
     engine: &Engine,
     container: &Container,
@@ -85,14 +86,15 @@ fn remove_link(definition: &mut Definition, hosts: &mut Vec<HostEntry>, alias: &
     true
 }
 
-/// Returns the additional host names of a container, including links. A link has the address `task:ID` or `name:NAME`, which
-/// the node resolves.
+/// Returns the additional host names of a container, including links. A link has the address `task:ID` or
+/// `name:NAME`, which the node resolves.
 fn current_hosts(container: &Container, live: Option<&Live>) -> Vec<HostEntry> {
     let changed = live.and_then(|live| live.changed.as_ref()?.extra_hosts.as_ref());
     changed.map_or_else(|| container.spec().extra_hosts.clone(), |hosts| hosts.entries.clone())
 }
 
-/// Stores changed settings on the container's node, which applies them to a running program as far as possible.
+/// Stores changed settings on the container's node, which applies them to a running program as far as
+/// possible.
 async fn store(
     engine: &Engine,
     container: &Container,

@@ -60,8 +60,9 @@ pub(super) async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     reply
 }
 
-/// Reads the gateway and the addresses of the node's own network, from which programs in containers derive the address
-/// of the node. They are empty if no container needs them, and for the whole cluster, because each node has its own.
+/// Reads the gateway and the addresses of the node's own network, from which programs in containers derive
+/// the address of the node. They are empty if no container needs them, and for the whole cluster, because
+/// each node has its own.
 async fn read_node(engine: &Arc<Engine>, containers: &[&Container]) -> NodeDetails {
     let is_needed = engine.scope != Scope::Cluster
         && containers.iter().any(|container| container.is_running() && network_names(container).is_empty());
@@ -69,8 +70,8 @@ async fn read_node(engine: &Arc<Engine>, containers: &[&Container]) -> NodeDetai
     node.unwrap_or_default()
 }
 
-/// Container in a list, in the form that clients expect. Fields that are `None` are omitted. Lists can be long, so this is
-/// no general JSON value, which would take longer to create and encode.
+/// Container in a list, in the form that clients expect. Fields that are `None` are omitted. Lists can be
+/// long, so this is no general JSON value, which would take longer to create and encode.
 #[derive(Serialize, Default)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Entry<'a> {

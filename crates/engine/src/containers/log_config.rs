@@ -27,7 +27,8 @@ pub struct LogSource {
 }
 
 impl LogSource {
-    /// Describes the container of a task. The task needs its id, slot and service, and the ids of its service and node.
+    /// Describes the container of a task. The task needs its id, slot and service, and the ids of its service
+    /// and node.
     #[must_use]
     pub fn new(mut task: v1::Task, spec: v1::ContainerSpec) -> Self {
         let own_labels = spec.labels.clone();
@@ -40,7 +41,8 @@ impl LogSource {
             own_labels.get(label).map(String::as_str).or(default).map(str::to_owned)
         };
         let mut labels = container.labels();
-        // The cluster's endpoint adds the node to names and projects. Logs have the names that the user wrote.
+        // The cluster's endpoint adds the node to names and projects. Logs have the names that the user
+        // wrote.
         labels.extend(find(PROJECT_LABEL, None).map(|project| (PROJECT_LABEL.to_owned(), project)));
         LogSource {
             id: container.id(),

@@ -24,8 +24,8 @@ pub(super) async fn logs(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
     Ok(respond(call, multiplexed, log))
 }
 
-/// Rejects containers whose log is not stored on the node. The node would report this only after the response's headers
-/// were sent, too late for an error status.
+/// Rejects containers whose log is not stored on the node. The node would report this only after the
+/// response's headers were sent, too late for an error status.
 fn check_driver(container: &Container) -> Result<(), ApiError> {
     if container.spec().logging.as_ref().is_none_or(is_stored_on_node) {
         return Ok(());

@@ -1,5 +1,6 @@
-//! Reads containers from the cluster, for requests to an endpoint of Docker's API. The endpoint shows the containers of one
-//! node or of all nodes. A container of `docker run` is the only task of a service in the stack [`RUN_STACK`].
+//! Reads containers from the cluster, for requests to an endpoint of Docker's API. The endpoint shows the
+//! containers of one node or of all nodes. A container of `docker run` is the only task of a service in the
+//! stack [`RUN_STACK`].
 
 use std::sync::Arc;
 
@@ -15,11 +16,12 @@ use wharf_proto::v1::{self, GetRequest, Kind};
 use super::container::{Container, Status};
 use crate::{engine::Engine, error::ApiError, ids};
 
-/// Returns all containers of the endpoint, the newest first, as Docker sorts them. They contain only what lists show.
+/// Returns all containers of the endpoint, the newest first, as Docker sorts them. They contain only what
+/// lists show.
 pub(crate) async fn list(engine: &Engine) -> Result<Vec<Container>, ApiError> {
     let tasks = engine.get(all_tasks(engine)).await?;
-    // A task of a service that waits for a node has no container yet. As in Docker, a container that is being removed no
-    // longer appears.
+    // A task of a service that waits for a node has no container yet. As in Docker, a container that is being
+    // removed no longer appears.
     let exists = |container: &Container| {
         let has_node = !container.task.node_id.is_empty() || container.is_standalone();
         has_node && container.status() != Status::Removing
@@ -71,8 +73,9 @@ async fn find_by_prefix(engine: &Engine, text: &str) -> Result<Option<TaskId>, A
 /// Returns the container of a task, with all settings, also while it is being removed.
 pub(crate) async fn find_task(engine: &Engine, task: TaskId) -> Result<Option<Container>, ApiError> {
     let tasks = get::<v1::Task>(engine, GetRequest { names: vec![task.to_string()], ..all_of(Kind::Task) });
-    // The cluster creates the service of a container right before its task, so the service usually has the previous
-    // number. With this guess, both are read at the same time. If the guess was wrong, the service is read afterwards.
+    // The cluster creates the service of a container right before its task, so the service usually has the
+    // previous number. With this guess, both are read at the same time. If the guess was wrong, the service
+    // is read afterwards.
     let likely_service = ServiceId(task.0.saturating_sub(1)).to_string();
     let services = get(engine, GetRequest { names: vec![likely_service], ..all_of(Kind::Service) });
     let (tasks, services) = tokio::try_join!(tasks, services)?;
@@ -90,7 +93,8 @@ async fn find_named(engine: &Engine, name: &str) -> Result<Option<Container>, Ap
     let services = get(engine, GetRequest { names: vec![name.to_owned()], ..all_of(Kind::Service) });
     let tasks = get::<v1::Task>(engine, GetRequest { service: name.to_owned(), ..all_of(Kind::Task) });
     let (services, tasks) = tokio::try_join!(services, tasks)?;
-    // Only one service with this name is not being removed. The request selects its tasks, and such a service has a single one.
+    // Only one service with this name is not being removed. The request selects its tasks, and such a service
+    // has a single one.
     let Some(task) = tasks.into_iter().next() else { return Ok(None) };
     Ok(join_service(engine, &task, services).filter(|container| container.status() != Status::Removing))
 }
@@ -119,9 +123,9 @@ fn all_of(kind: Kind) -> GetRequest {
     GetRequest { kind: kind.into(), all: true, ..GetRequest::default() }
 }
 
-/// Joins a task with its service. Returns `None` if the endpoint does not show the node of the task, or the service is
-/// missing. Services are compared by id, because several may have the same name: the name of a container is free as
-/// soon as its removal starts.
+/// Joins a task with its service. Returns `None` if the endpoint does not show the node of the task, or the
+/// service is missing. Services are compared by id, because several may have the same name: the name of a
+/// container is free as soon as its removal starts.
 fn join_service(engine: &Engine, task: &v1::Task, services: Vec<v1::Service>) -> Option<Container> {
     if !engine.node().is_empty() && task.node_id != engine.node() {
         return None;

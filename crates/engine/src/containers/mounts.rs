@@ -8,7 +8,8 @@ use wharf_proto::v1::mount::Kind;
 use super::container::Container;
 use crate::{ids, volumes::Mountpoints};
 
-/// Returns the ids of the nodes on which containers have volumes, for [`crate::engine::Engine::load_mountpoints`].
+/// Returns the ids of the nodes on which containers have volumes, for
+/// [`crate::engine::Engine::load_mountpoints`].
 pub(crate) fn list_nodes_with_volumes(containers: &[Container]) -> BTreeSet<String> {
     let has_volume = |container: &&Container| {
         container.spec().mounts.iter().any(|mount| matches!(mount.kind, Some(Kind::Volume(_))))
@@ -16,7 +17,8 @@ pub(crate) fn list_nodes_with_volumes(containers: &[Container]) -> BTreeSet<Stri
     containers.iter().filter(has_volume).map(|container| container.task.node_id.clone()).collect()
 }
 
-/// Returns the mounts of a container. `paths` has the directories of its volumes as its node has reported them, or is empty.
+/// Returns the mounts of a container. `paths` has the directories of its volumes as its node has reported
+/// them, or is empty.
 pub(super) fn describe_mounts(
     container: &Container,
     mountpoints: &Mountpoints,

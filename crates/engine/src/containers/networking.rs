@@ -55,8 +55,8 @@ pub(super) struct Details<'a> {
 }
 
 impl<'a> Details<'a> {
-    /// Returns the settings in a network as the client sent them, by the name or the id of the network. A client of the
-    /// node's socket does not write the node in the name.
+    /// Returns the settings in a network as the client sent them, by the name or the id of the network. A
+    /// client of the node's socket does not write the node in the name.
     fn endpoint(self, name: &str, id: &str) -> Option<&'a Endpoint> {
         let is_id = |key: &str| key.len() >= ids::SHORT_LENGTH && id.starts_with(key);
         let requested = &self.definition.networks;
@@ -75,8 +75,8 @@ impl<'a> Details<'a> {
     }
 }
 
-/// Settings and addresses of a container in one of its networks, in the form that clients expect. Lists have one for each
-/// container, so this is no general JSON value, which would take longer to create and encode.
+/// Settings and addresses of a container in one of its networks, in the form that clients expect. Lists have
+/// one for each container, so this is no general JSON value, which would take longer to create and encode.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct JoinedNetwork {
@@ -211,8 +211,9 @@ fn find_node_subnet(network: &v1::Network, node: &str) -> Option<Subnet> {
     network.parts.iter().find(|part| part.node_id == node)?.subnet.parse().ok()
 }
 
-/// Returns the published ports of a running container. Its node reports the ports that only this node publishes. Ports
-/// with the mode `ingress` are published on every node, with numbers that the cluster has chosen at the creation.
+/// Returns the published ports of a running container. Its node reports the ports that only this node
+/// publishes. Ports with the mode `ingress` are published on every node, with numbers that the cluster has
+/// chosen at the creation.
 fn published_ports(container: &Container) -> Vec<v1::PublishedPort> {
     let on_every_node = container.spec().ports.iter().filter_map(|port| {
         // As in a swarm, such ports of a service are shown for the service, and not for its containers.
@@ -246,8 +247,8 @@ pub(super) fn list_ports(container: &Container) -> Vec<Value> {
     ports
 }
 
-/// Returns the ports for inspect: `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "32768"}]}`. An exposed port that is
-/// not published is `null`.
+/// Returns the ports for inspect: `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "32768"}]}`. An exposed port
+/// that is not published is `null`.
 pub(super) fn inspect_ports(container: &Container, definition: &Definition) -> Map<String, Value> {
     let mut ports = Map::new();
     if !container.is_running() {
@@ -337,7 +338,8 @@ mod tests {
         let mut service = v1::Service::clone(&container.service);
         let template = service.spec.as_mut().and_then(|spec| spec.template.as_mut());
         let spec = template.and_then(|template| template.container.as_mut()).unwrap();
-        // Only the first port is shown: the node reports the port with the mode `host` when it has published it.
+        // Only the first port is shown: the node reports the port with the mode `host` when it has published
+        // it.
         spec.ports = vec![port("ingress"), port("host")];
         container.service = Arc::new(service);
         let expected = json!({ "80/tcp": [{ "HostIp": "0.0.0.0", "HostPort": "30000" }] });

@@ -1,6 +1,6 @@
-//! Checks of settings that need the node of the container: files that have to exist there, and its number of CPUs.
-//! Clients get the reason before the container is created, as from Docker. In a cluster, the node is chosen later, and
-//! reports the reason.
+//! Checks of settings that need the node of the container: files that have to exist there, and its number of
+//! CPUs. Clients get the reason before the container is created, as from Docker. In a cluster, the node is
+//! chosen later, and reports the reason.
 
 use std::path::{Path, PathBuf};
 
@@ -84,7 +84,8 @@ fn discard_ignored(node: &NodeDetails, host: &mut HostConfig) -> Vec<&'static st
     warnings
 }
 
-/// Rejects mounts and devices that do not exist on the node. The engine runs in the node's agent, so it can look there.
+/// Rejects mounts and devices that do not exist on the node. The engine runs in the node's agent, so it can
+/// look there.
 pub(super) async fn check_files(engine: &Engine, spec: &v1::ContainerSpec) -> Result<(), ApiError> {
     if engine.scope == Scope::Cluster {
         return Ok(());
@@ -98,8 +99,8 @@ pub(super) async fn check_files(engine: &Engine, spec: &v1::ContainerSpec) -> Re
     Ok(())
 }
 
-/// Returns the files that a container needs on its node, each with the error if it is missing. From the end of some
-/// texts, clients derive their exit code.
+/// Returns the files that a container needs on its node, each with the error if it is missing. From the end
+/// of some texts, clients derive their exit code.
 fn list_required_files(spec: &v1::ContainerSpec, socket: &str) -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
     let mut require = |path: &str, message: String| files.push((Path::new(path).to_owned(), message));
@@ -173,7 +174,8 @@ mod tests {
         let tuned =
             HostConfig { memory_swappiness: Some(0), oom_kill_disable: Some(true), ..HostConfig::default() };
         assert!(discard_ignored(&NodeDetails::default(), &mut tuned.clone()).is_empty());
-        let (node, mut host) = (NodeDetails { ignores_memory_tuning: true, ..NodeDetails::default() }, tuned);
+        let node = NodeDetails { ignores_memory_tuning: true, ..NodeDetails::default() };
+        let mut host = tuned;
         assert_eq!(discard_ignored(&node, &mut host).len(), 2);
         assert_eq!((host.memory_swappiness, host.oom_kill_disable), (None, None));
         // `docker run` sends these values without any option.

@@ -105,7 +105,8 @@ pub(super) async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     };
     let unused: Vec<Container> = lookup::list(engine).await?.into_iter().filter(is_unused).collect();
     let sizes = super::sizes::read_sizes(engine).await.unwrap_or_default();
-    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
+    let mut deleted = Vec::new();
+    let mut reclaimed = 0;
     let removals = unused.iter().map(|container| remove_container(engine, container, AnonymousVolumes::Keep));
     for (container, removed) in unused.iter().zip(futures::future::join_all(removals).await) {
         // Another client may have removed or started the container meanwhile.

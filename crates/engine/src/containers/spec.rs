@@ -1,5 +1,5 @@
-//! Converts the settings of a container to Wharf's spec. The functions are pure: the caller has looked up the image,
-//! networks and other containers.
+//! Converts the settings of a container to Wharf's spec. The functions are pure: the caller has looked up the
+//! image, networks and other containers.
 
 mod health;
 mod isolation;
@@ -48,7 +48,8 @@ const MAX_STOP_TIMEOUT: u64 = 365 * 24 * 3600 * 1000;
 pub(super) struct References<'a> {
     /// Containers that the endpoint manages: the containers of one node or of the cluster.
     pub(super) scope: &'a Scope,
-    /// Path on nodes of a socket that serves this endpoint. Containers get it when they mount Docker's socket.
+    /// Path on nodes of a socket that serves this endpoint. Containers get it when they mount Docker's
+    /// socket.
     pub(super) socket: &'a str,
     /// Full names of networks, by the names or ids in the request.
     pub(super) networks: BTreeMap<String, String>,
@@ -113,7 +114,8 @@ pub(super) fn convert_request(
         stop_grace_period: convert_stop_timeout(config),
         terminal: Some(convert_terminal(config, host)),
         healthcheck: config.healthcheck.as_ref().map(convert_health_check).transpose()?,
-        // This makes the container a standalone one. Inspect shows `request`, and lists of containers show `summary`.
+        // This makes the container a standalone one. Inspect shows `request`, and lists of containers show
+        // `summary`.
         lifecycle: Some(v1::Lifecycle {
             request: definition.encode()?.into(),
             summary: summary.into(),
@@ -125,7 +127,8 @@ pub(super) fn convert_request(
     converted.warnings.extend(super::log_config::list_warnings(&host.log_config));
     isolation::set_isolation(&mut container, host, references, &mut converted.beside)?;
     let mounts = mounts::convert_mounts(definition, references, &mut converted.beside)?;
-    (container.mounts, converted.volumes) = (mounts.mounts, mounts.volumes);
+    container.mounts = mounts.mounts;
+    converted.volumes = mounts.volumes;
     networks::set_networks(&mut container, definition, references, &mut converted.beside)?;
     let ports = ports::convert_ports(config, host, references.scope)?;
     if networks::can_publish_ports(&container) {

@@ -34,7 +34,8 @@ pub(super) async fn stats(engine: &Arc<Engine>, call: &Call, name: &str) -> Repl
             stream::unfold(follower, |mut follower| async move { Some((follower.next().await?, follower)) });
         return Ok(reply::json_stream(described.boxed()));
     }
-    let (mut usage, mut previous) = (None, None);
+    let mut usage = None;
+    let mut previous = None;
     if let Some(mut samples) = samples {
         usage = samples.next().await?;
         // Clients compute the use of CPUs from two samples.
@@ -47,7 +48,8 @@ pub(super) async fn stats(engine: &Arc<Engine>, call: &Call, name: &str) -> Repl
     reply::json(StatusCode::OK, &describe(&container, usage.as_ref(), previous.as_ref()))
 }
 
-/// Samples of a container across the starts of its program. As in Docker, they are empty while it does not run.
+/// Samples of a container across the starts of its program. As in Docker, they are empty while it does not
+/// run.
 struct StatsStream {
     engine: Arc<Engine>,
     container: Container,

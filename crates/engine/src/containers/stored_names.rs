@@ -1,6 +1,6 @@
-//! Settings of a container that a node's user has created, as the cluster's endpoint shows them. The request contains the
-//! names at the node's socket, which mean other objects at this endpoint. Tools create containers again from these
-//! settings.
+//! Settings of a container that a node's user has created, as the cluster's endpoint shows them. The request
+//! contains the names at the node's socket, which mean other objects at this endpoint. Tools create
+//! containers again from these settings.
 
 use wharf_cluster::local_name::{creating_node, stored_name};
 use wharf_proto::v1::mount::Kind;

@@ -111,9 +111,10 @@ pub(super) async fn top(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply 
             _ => {}
         }
     }
-    let memory = match columns.iter().any(|(column, _)| column.names.contains(&"pmem")) {
-        true => lookup::node_memory(engine, &container).await?,
-        false => 0,
+    let memory = if columns.iter().any(|(column, _)| column.names.contains(&"pmem")) {
+        lookup::node_memory(engine, &container).await?
+    } else {
+        0
     };
     let context = Context { now: times::now() / 1_000_000, memory };
     engine.events.publish_container("top", &container, &[]);
@@ -185,7 +186,8 @@ fn memory_share(process: &Process, context: &Context) -> f64 {
 
 /// Formats seconds as `01:02:03`, with the number of days if there are any.
 fn format_seconds(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400, seconds % 86_400);
+    let days = seconds / 86_400;
+    let rest = seconds % 86_400;
     let time = format!("{:02}:{:02}:{:02}", rest / 3600, rest / 60 % 60, rest % 60);
     if days == 0 { time } else { format!("{days}-{time}") }
 }

@@ -19,7 +19,8 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
     node_checks::check_cpus(engine, &changes).await?;
     let container = lookup::find(engine, name).await?;
     container.require_standalone("update")?;
-    // Only the node knows the settings that earlier updates have changed. Without a connection to it, `act` fails below.
+    // Only the node knows the settings that earlier updates have changed. Without a connection to it, `act`
+    // fails below.
     let live = inspect::read_live(engine, &container).await;
     let mut definition = inspect::current_definition(&container, live.as_ref());
     apply_changes(&mut definition.host_config, changes)?;

@@ -59,8 +59,8 @@ impl Condition {
     }
 }
 
-/// `POST /containers/{id}/wait`. The headers are sent as soon as the wait has started, because clients start the
-/// container only then.
+/// `POST /containers/{id}/wait`. The headers are sent as soon as the wait has started, because clients start
+/// the container only then.
 pub(super) async fn wait(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     let condition = Condition::parse(call.param("condition"))?;
     let container = lookup::find(engine, name).await?;
@@ -90,8 +90,8 @@ pub(super) async fn wait(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
     Ok(reply::json_stream(stream::once(result)))
 }
 
-/// Starts to wait for the next exit on the container's node. No later exit is missed when this function has returned.
-/// With `only_if_running`, the wait ends at once if the program does not run.
+/// Starts to wait for the next exit on the container's node. No later exit is missed when this function has
+/// returned. With `only_if_running`, the wait ends at once if the program does not run.
 async fn start_waiting(
     engine: &Engine,
     container: &Container,
@@ -114,7 +114,8 @@ async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Sessio
         Ok(ended) => return Ok(ended.code),
         Err(error) => error,
     };
-    // The agent has restarted, or another controller leads now. The program may have exited during the interruption.
+    // The agent has restarted, or another controller leads now. The program may have exited during the
+    // interruption.
     let deadline = Instant::now() + RETRY_TIMEOUT;
     while Instant::now() < deadline {
         tracing::debug!(container = container.name(), error = %interrupted, "waiting again for an exit");
@@ -140,8 +141,8 @@ async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Sessio
 /// Returns the last exit code after the removal of a container.
 ///
 /// The container can be started several times before its removal, so this waits for one exit after the other
-/// (`exit_wait` is the first wait), and for the removal at the same time. The last code from the node has precedence
-/// over the one that the cluster has recorded.
+/// (`exit_wait` is the first wait), and for the removal at the same time. The last code from the node has
+/// precedence over the one that the cluster has recorded.
 async fn wait_until_removed(
     engine: &Engine,
     container: &Container,
@@ -217,8 +218,8 @@ pub(super) async fn wait_for_state(
     Ok(())
 }
 
-/// Waits until the node of a running container has connected it to a network, or disconnected it. Clients inspect the
-/// network right after.
+/// Waits until the node of a running container has connected it to a network, or disconnected it. Clients
+/// inspect the network right after.
 pub(crate) async fn wait_for_connection(
     engine: &Engine,
     container: &Container,
@@ -237,8 +238,8 @@ pub(crate) async fn wait_for_connection(
     let _ = timeout(CONNECTION_TIMEOUT, shown).await;
 }
 
-/// Waits until the cluster has no record of a container, so that its networks and volumes are free. Returns the last
-/// exit code that the cluster has recorded.
+/// Waits until the cluster has no record of a container, so that its networks and volumes are free. Returns
+/// the last exit code that the cluster has recorded.
 pub(super) async fn wait_for_removal(
     engine: &Engine,
     container: &Container,
@@ -311,8 +312,8 @@ mod tests {
     use super::*;
     use crate::{channel::local_channel, containers::container::tests::container, engine::Scope};
 
-    /// Answers calls about a container that exits with code 7, and is removed shortly afterwards. Its node does not
-    /// answer later calls.
+    /// Answers calls about a container that exits with code 7, and is removed shortly afterwards. Its node
+    /// does not answer later calls.
     async fn answer(request: http::Request<Body>, interactions: &AtomicUsize) -> http::Response<Body> {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
         match method.as_str() {

@@ -21,7 +21,8 @@ pub(super) struct ObservedState {
     oom_killed: bool,
     /// Number of exits after which the restart policy has started the program again, or will do so.
     restarts: u32,
-    /// Full names of the networks that the program is in. While it does not run, these are the networks of its next start.
+    /// Full names of the networks that the program is in. While it does not run, these are the networks of
+    /// its next start.
     networks: BTreeSet<String>,
 }
 
@@ -43,7 +44,8 @@ impl Change {
 impl ObservedState {
     /// `predefined` is the network of the container while it is in none of the cluster.
     pub(super) fn new(container: &Container, predefined: Option<&str>) -> Self {
-        let (task, running) = (&container.task, container.status().has_process());
+        let task = &container.task;
+        let running = container.status().has_process();
         // Clients inspect a container when it has joined a network, so it must have its address by then.
         let mut networks: BTreeSet<String> =
             container.addresses().map(|address| address.network.clone()).collect();
@@ -92,8 +94,8 @@ impl ObservedState {
         if self.running && (has_exited || !before.running) {
             changes.extend(self.list_start());
         } else if self.running {
-            let (joined, left) =
-                (self.networks.difference(&before.networks), before.networks.difference(&self.networks));
+            let joined = self.networks.difference(&before.networks);
+            let left = before.networks.difference(&self.networks);
             changes.extend(joined.map(|name| Change::Network("connect", name.clone())));
             changes.extend(left.map(|name| Change::Network("disconnect", name.clone())));
         }
@@ -129,8 +131,8 @@ impl ObservedState {
         let mut changes = Vec::new();
         if self.running {
             changes.extend(self.list_connections("disconnect"));
-            // The container was killed, and its last exit was not reported any more. 137 is the exit code after
-            // SIGKILL.
+            // The container was killed, and its last exit was not reported any more. 137 is the exit code
+            // after SIGKILL.
             changes.push(Change::Own("die".to_owned(), vec![("exitCode", "137".to_owned())]));
         }
         changes.push(Change::plain("destroy"));
@@ -206,8 +208,8 @@ mod tests {
             networks: names.iter().map(|name| (*name).to_owned()).collect(),
             ..state
         };
-        let (created, running) =
-            (within(&["a"], observed(false, 0, 0)), within(&["a"], observed(true, 1, 0)));
+        let created = within(&["a"], observed(false, 0, 0));
+        let running = within(&["a"], observed(true, 1, 0));
         assert_eq!(actions(running.events_since(Some(&created))), ["connect a", "start"]);
         let moved = within(&["b"], running.clone());
         assert_eq!(actions(moved.events_since(Some(&running))), ["connect b", "disconnect a"]);

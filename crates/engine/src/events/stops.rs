@@ -1,5 +1,6 @@
-//! Events of containers that clients stop or restart. The endpoint knows the request, and learns of the exit from the cluster, a
-//! moment after the node has answered. Clients expect both in one order: `kill`, `die`, `stop`, and for a restart `start`, `restart`.
+//! Events of containers that clients stop or restart. The endpoint knows the request, and learns of the exit
+//! from the cluster, a moment after the node has answered. Clients expect both in one order: `kill`, `die`,
+//! `stop`, and for a restart `start`, `restart`.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -22,7 +23,8 @@ pub(crate) struct PendingStop<'a> {
 }
 
 impl Events {
-    /// Publishes that a container is about to get a signal. Afterwards, `die` may have been published already.
+    /// Publishes that a container is about to get a signal. Afterwards, `die` may have been published
+    /// already.
     pub(crate) fn publish_signal(&self, container: &Container, signal: i32) {
         if container.status().has_process() {
             self.publish_container("kill", container, &[("signal", signal.to_string())]);
@@ -67,7 +69,8 @@ impl PendingStop<'_> {
         let _ = tokio::time::timeout(REPORT_TIMEOUT, waiting).await;
     }
 
-    /// Publishes `stop` if no exit was reported: no controller answers, or the program was waiting for its restart.
+    /// Publishes `stop` if no exit was reported: no controller answers, or the program was waiting for its
+    /// restart.
     fn publish_missing_stop(&self) {
         if self.events.log.stopping.lock().remove(&self.container.id()) {
             self.events.publish_container("stop", self.container, &[]);

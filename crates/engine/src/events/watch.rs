@@ -30,7 +30,8 @@ const MAX_NETWORKS: usize = 1024;
 /// Kinds of the objects whose changes are events.
 pub(super) const KINDS: [v1::Kind; 3] = [v1::Kind::Task, v1::Kind::Network, v1::Kind::Volume];
 
-/// Starts to watch the objects of a node, or of the whole cluster if `node` is empty. Ends when the log is dropped.
+/// Starts to watch the objects of a node, or of the whole cluster if `node` is empty. Ends when the log is
+/// dropped.
 pub(super) fn spawn(log: &Arc<Log>, client: &Client, node: &str) {
     let scope = if node.is_empty() { Scope::Cluster } else { Scope::Node(node.to_owned()) };
     for kind in KINDS {
@@ -43,7 +44,8 @@ pub(super) fn spawn(log: &Arc<Log>, client: &Client, node: &str) {
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                // This wait ends only with the log. A later attempt would be a call in the name of a user who may be removed.
+                // This wait ends only with the log. A later attempt would be a call in the name of a user who
+                // may be removed.
                 _ = listed.wait_for(|_| false) => {}
                 () = watching => {}
             }
@@ -125,7 +127,8 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Applies a message. Each stream starts with all existing objects, so that changes during an interruption are found.
+    /// Applies a message. Each stream starts with all existing objects, so that changes during an
+    /// interruption are found.
     async fn apply(&mut self, WatchResponse { change, object, .. }: WatchResponse) {
         let object = object.and_then(|object| object.object);
         match (WatchChange::try_from(change).unwrap_or_default(), object) {
@@ -224,7 +227,8 @@ impl Watcher {
         };
         let observed = ObservedState::new(&container, predefined_network);
         let changes = observed.events_since(before.as_ref().map(|before| &before.observed));
-        let (id, task_name) = (container.id(), container.task.name);
+        let id = container.id();
+        let task_name = container.task.name;
         let known =
             WatchedObject { kind: Kind::Container, id, attributes, observed, task_name, predefined_network };
         self.publish(&known, changes).await;

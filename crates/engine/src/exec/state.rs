@@ -1,5 +1,5 @@
-//! Commands of `docker exec`, with their requests and results. They are kept where they were created: in the controller
-//! or agent whose Docker API the client uses.
+//! Commands of `docker exec`, with their requests and results. They are kept where they were created: in the
+//! controller or agent whose Docker API the client uses.
 
 use std::{
     collections::HashMap,

@@ -57,8 +57,8 @@ async fn receive_loaded(
     Ok(())
 }
 
-/// Responds with an archive of images. The response starts after the first part of the archive has arrived, so that an
-/// error before that, such as a missing image, gets its own status.
+/// Responds with an archive of images. The response starts after the first part of the archive has arrived,
+/// so that an error before that, such as a missing image, gets its own status.
 pub(super) async fn save(engine: &Arc<Engine>, names: &[String]) -> Reply {
     // Clients may also send the names in one parameter.
     let images: Vec<String> = names

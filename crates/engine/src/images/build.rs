@@ -1,4 +1,5 @@
-//! `POST /build`: Docker's classic builder. The module `buildkit` handles requests for BuildKit (`version=2`).
+//! `POST /build`: Docker's classic builder. The module `buildkit` handles requests for BuildKit
+//! (`version=2`).
 
 mod steps;
 
@@ -28,7 +29,8 @@ const UNSUPPORTED_LIMITS: [&str; 8] =
 pub(super) async fn build(engine: &Arc<Engine>, mut call: Call) -> Reply {
     check_supported(&call)?;
     let request = parse(&call)?;
-    let (names, is_quiet) = (request.names.clone(), call.flag("q"));
+    let names = request.names.clone();
+    let is_quiet = call.flag("q");
     let session = start_action(engine, What::Build(request)).await?;
     session.send_body(call.take_body()).await?;
     let mut steps = Steps::default();

@@ -62,7 +62,8 @@ fn decode_header<T: DeserializeOwned>(call: &Call, name: &str) -> Option<T> {
     json::parse(&decoded?).ok()
 }
 
-/// Returns the name of a registry as in image names. Clients send `https://index.docker.io/v1/` for Docker Hub.
+/// Returns the name of a registry as in image names. Clients send `https://index.docker.io/v1/` for Docker
+/// Hub.
 fn registry_host(address: &str) -> String {
     let address = address.split_once("://").map_or(address, |(_, rest)| rest);
     let host = address.split('/').next().unwrap_or_default();

@@ -121,8 +121,8 @@ pub(crate) fn summarize(image: &ImageDetails, users: &[ImageUser<'_>], version: 
     described
 }
 
-/// Converts a pattern of the filter `reference`, in which `*` and `?` do not match slashes, and `[a-z]` and `[^a-z]` match
-/// one character.
+/// Converts a pattern of the filter `reference`, in which `*` and `?` do not match slashes, and `[a-z]` and
+/// `[^a-z]` match one character.
 fn parse_pattern(text: &str) -> Result<Regex, ApiError> {
     let mut regex = String::from("^");
     // True between `[` and `]`.

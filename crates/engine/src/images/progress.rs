@@ -21,8 +21,8 @@ pub(super) struct Layers {
 }
 
 impl Layers {
-    /// Returns the messages for the progress of a layer in a pull. Clients expect every phase, so phases that the node
-    /// has skipped are added.
+    /// Returns the messages for the progress of a layer in a pull. Clients expect every phase, so phases that
+    /// the node has skipped are added.
     pub(super) fn pull(&mut self, progress: &LayerProgress) -> Vec<Value> {
         let previous = self.phases.insert(progress.layer.clone(), progress.phase.clone()).unwrap_or_default();
         let mut statuses = Vec::new();
@@ -79,9 +79,9 @@ pub(super) fn respond_with_error(error: &ApiError) -> reply::Reply {
     Ok(reply::json_stream(futures::stream::iter([error_message(error)])))
 }
 
-/// Responds with a message sequence for the replies of an action. `convert` returns the messages for a reply, and the
-/// last ones for `None`. An error before the first reply sets the HTTP status, and a later one is sent as a message. If
-/// the client disconnects, the action is cancelled.
+/// Responds with a message sequence for the replies of an action. `convert` returns the messages for a reply,
+/// and the last ones for `None`. An error before the first reply sets the HTTP status, and a later one is
+/// sent as a message. If the client disconnects, the action is cancelled.
 pub(super) async fn respond(
     session: Session,
     mut convert: impl FnMut(Option<ImageReply>) -> Vec<Value> + Send + 'static,

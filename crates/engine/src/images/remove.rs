@@ -48,9 +48,10 @@ fn is_name(image: &ImageDetails, text: &str) -> bool {
 
 /// Checks whether a request may remove an image or one of its names. As in Docker:
 ///
-/// * A name can be removed, unless it is the last one of an image that a container uses. `force` also allows that.
-/// * By its id, an image can be removed if it has at most one name, and no container uses it. `force` ignores further
-///   names and stopped containers, but not running ones.
+/// * A name can be removed, unless it is the last one of an image that a container uses. `force` also allows
+///   that.
+/// * By its id, an image can be removed if it has at most one name, and no container uses it. `force` ignores
+///   further names and stopped containers, but not running ones.
 fn check_removal(
     image: &ImageDetails,
     text: &str,
@@ -116,7 +117,8 @@ pub(super) async fn prune(engine: &Arc<Engine>, call: &Call) -> Reply {
     let until =
         filters.values("until").next().map(|text| times::parse_time(text, times::now())).transpose()?;
     let until = until.map(|until| i64::try_from(until / 1_000_000_000).unwrap_or(i64::MAX));
-    let (images, containers) = (list(engine).await?, containers::list(engine).await?);
+    let images = list(engine).await?;
+    let containers = containers::list(engine).await?;
     let users = list_image_users(&containers);
     let unused = images.into_iter().filter(|image| {
         (!only_unnamed || image.names.is_empty())
@@ -150,7 +152,8 @@ mod tests {
 
     #[test]
     fn images_in_use_are_protected_as_in_docker() {
-        let (running, stopped) = (container("running"), container("complete"));
+        let running = container("running");
+        let stopped = container("complete");
         let result = |names: &[&str], text: &str, users: &[&Container], force: bool| {
             check_removal(&image(names), text, users, force).map_err(|error| error.message)
         };

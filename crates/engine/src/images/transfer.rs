@@ -39,7 +39,8 @@ async fn pull(engine: &Arc<Engine>, call: &Call, name: String) -> Reply {
     let mut first = Some(first_message(&name));
     let engine = engine.clone();
     progress::respond(session, move |reply| {
-        // The first message comes with the node's first reply, because it tells clients that the image exists.
+        // The first message comes with the node's first reply, because it tells clients that the image
+        // exists.
         let mut messages: Vec<Value> = first.take().into_iter().collect();
         match reply {
             Some(ImageReply::Progress(layer)) => messages.extend(layers.pull(&layer)),
@@ -100,7 +101,9 @@ async fn push_images(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     let session = start_action(engine, What::Push(PushImage { name: name.clone(), login })).await?;
     let mut layers = progress::Layers::default();
     let (repository, tag) = split_tag(name);
-    let (repository, tag, name) = (repository.to_owned(), tag.to_owned(), name.clone());
+    let repository = repository.to_owned();
+    let tag = tag.to_owned();
+    let name = name.clone();
     let mut first =
         Some(json!({ "status": format!("The push refers to repository [{}]", full_name(&repository)) }));
     let engine = engine.clone();

@@ -106,8 +106,9 @@ pub(super) fn labels(network: &v1::Network, scope: &Scope) -> BTreeMap<String, S
     labels
 }
 
-/// Returns the running containers in a network, by id. `name` is the network's name in the cluster, and `network` its
-/// description. `node_addresses` has the addresses in the network `bridge`, by the id of the task.
+/// Returns the running containers in a network, by id. `name` is the network's name in the cluster, and
+/// `network` its description. `node_addresses` has the addresses in the network `bridge`, by the id of the
+/// task.
 pub(super) fn members(
     name: &str,
     network: &Value,

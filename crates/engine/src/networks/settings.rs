@@ -1,5 +1,5 @@
-//! Settings of new networks. What the cluster does not store is kept in a label, because clients expect it back
-//! unchanged.
+//! Settings of new networks. What the cluster does not store is kept in a label, because clients expect it
+//! back unchanged.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::{engine::Scope, error::ApiError};
 
 /// Label with the settings as JSON. Clients do not see it.
 pub(super) const LABEL: &str = "wharf.docker.network";
-/// Options whose values would weaken the isolation of containers if they were ignored, with the only value that is
-/// supported.
+/// Options whose values would weaken the isolation of containers if they were ignored, with the only value
+/// that is supported.
 const REQUIRED_VALUES: [(&str, &str); 2] = [
     ("com.docker.network.bridge.enable_icc", "true"),
     ("com.docker.network.bridge.enable_ip_masquerade", "true"),
@@ -94,9 +94,9 @@ fn driver_name(driver: &str) -> &str {
 }
 
 impl CreateRequest {
-    /// Returns the network's settings in the cluster, and warnings for the user. A node creates networks for its own
-    /// containers. The cluster's endpoint may place the containers of a network on several nodes, so its networks
-    /// always connect all nodes.
+    /// Returns the network's settings in the cluster, and warnings for the user. A node creates networks for
+    /// its own containers. The cluster's endpoint may place the containers of a network on several nodes, so
+    /// its networks always connect all nodes.
     pub(super) fn into_spec(self, scope: &Scope) -> Result<(v1::NetworkSpec, Vec<String>), ApiError> {
         self.check()?;
         let driver = match (self.driver.as_str(), scope) {
@@ -118,7 +118,8 @@ impl CreateRequest {
         };
         let mut warnings = Vec::new();
         let (subnet, has_ipv6) = self.subnet(&mut warnings)?;
-        let (mut encrypted, mut mtu) = (false, None);
+        let mut encrypted = false;
+        let mut mtu = None;
         for (name, value) in &self.options {
             match name.as_str() {
                 "encrypted" if driver == "overlay" => encrypted = !matches!(value.as_str(), "false" | "0"),
@@ -182,7 +183,8 @@ impl CreateRequest {
 
     /// Returns the IPv4 subnet, and whether the network has an IPv6 subnet, too.
     fn subnet(&self, warnings: &mut Vec<String>) -> Result<(String, bool), ApiError> {
-        let (mut subnet, mut has_ipv6) = (String::new(), false);
+        let mut subnet = String::new();
+        let mut has_ipv6 = false;
         for pool in &self.ipam.config {
             if pool.subnet.contains(':') {
                 has_ipv6 = true;

@@ -1,5 +1,5 @@
-//! Takes over the connection of a client for the input and output of a program, as in `docker attach`. Without a request
-//! to upgrade the connection, the bodies of the request and of the response are used.
+//! Takes over the connection of a client for the input and output of a program, as in `docker attach`.
+//! Without a request to upgrade the connection, the bodies of the request and of the response are used.
 
 use std::io;
 
@@ -32,8 +32,8 @@ pub(crate) enum Connection {
     Bodies(ClientInput, ClientOutput),
 }
 
-/// Returns the type of a stream. A `multiplexed` stream marks which data is output and which is error output. Clients of
-/// older versions know only one type.
+/// Returns the type of a stream. A `multiplexed` stream marks which data is output and which is error output.
+/// Clients of older versions know only one type.
 pub(crate) fn media_type(multiplexed: bool, version: ApiVersion) -> &'static str {
     if multiplexed && version >= ApiVersion(42) { MULTIPLEXED } else { RAW }
 }

@@ -48,7 +48,8 @@ impl LogOptions {
     /// # Errors
     /// If it selects no stream, or a time is invalid.
     pub(crate) fn of(call: &Call) -> Result<Self, ApiError> {
-        let (stdout, stderr) = (call.flag("stdout"), call.flag("stderr"));
+        let stdout = call.flag("stdout");
+        let stderr = call.flag("stderr");
         reject_if(!stdout && !stderr, "Bad parameters: you must choose at least one stream")?;
         let time = |name| call.param(name).map_or(Ok(0), |text| times::parse_time(text, times::now()));
         Ok(LogOptions {
@@ -65,8 +66,8 @@ impl LogOptions {
     }
 }
 
-/// Reads the log of a task or service. If `multiplexed` is set, each line gets a header with its stream and length.
-/// `details` returns the attributes of a line, such as `a=b,c=d`.
+/// Reads the log of a task or service. If `multiplexed` is set, each line gets a header with its stream and
+/// length. `details` returns the attributes of a line, such as `a=b,c=d`.
 pub(crate) async fn read_logs(
     engine: &Engine,
     target: &str,
@@ -87,7 +88,8 @@ pub(crate) async fn read_logs(
     let entries = engine.api().logs(request).await?.into_inner();
     let writer = LineWriter { options, multiplexed, details };
     let chunks = entries.ready_chunks(BATCH_SIZE).flat_map(move |batch| {
-        let (mut output, mut failure) = (BytesMut::new(), None);
+        let mut output = BytesMut::new();
+        let mut failure = None;
         for entry in batch {
             match entry {
                 Ok(entry) => writer.write(&entry, &mut output),
@@ -121,8 +123,8 @@ struct LineWriter<F> {
 }
 
 impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
-    /// Writes a line, or a part of a very long one. As in Docker, each part has the prefixes, which clients require in
-    /// every chunk.
+    /// Writes a line, or a part of a very long one. As in Docker, each part has the prefixes, which clients
+    /// require in every chunk.
     fn write(&self, entry: &LogEntry, output: &mut BytesMut) {
         let options = &self.options;
         let (source, is_selected) = match entry.stream.as_str() {

@@ -47,7 +47,8 @@ impl<W: AsyncWrite + Unpin> Output<W> {
 
     /// Selects the streams that the client gets.
     pub(crate) fn select(mut self, stdout: bool, stderr: bool) -> Self {
-        (self.stdout, self.stderr) = (stdout, stderr);
+        self.stdout = stdout;
+        self.stderr = stderr;
         self
     }
 

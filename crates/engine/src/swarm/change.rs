@@ -55,8 +55,8 @@ pub(super) fn new_spec() -> v1::ServiceSpec {
     spec
 }
 
-/// Returns a spec in the form in which the cluster stores it. Its field `posted` contains what the client wrote, because
-/// clients expect to read it again.
+/// Returns a spec in the form in which the cluster stores it. Its field `posted` contains what the client
+/// wrote, because clients expect to read it again.
 ///
 /// # Errors
 /// If a setting is invalid.
@@ -164,8 +164,8 @@ fn change_template(
     let container = template.container.get_or_insert_default();
     if before.resources != after.resources {
         let resources = after.resources.clone().unwrap_or_default();
-        let (limits, reservations) =
-            (resources.limits.unwrap_or_default(), resources.reservations.unwrap_or_default());
+        let limits = resources.limits.unwrap_or_default();
+        let reservations = resources.reservations.unwrap_or_default();
         template.resources = Some(v1::Resources {
             limits: Some(convert_amounts("Limits", &limits)?),
             // Docker's -1 and Wharf's 0 mean no limit.
@@ -230,7 +230,8 @@ fn convert_update_config(
         delay: to_millis(&format!("{field}.Delay"), config.delay)?,
         failure_action: config.failure_action.clone(),
         monitor,
-        // `docker service create` also sends the default time if the user has chosen another setting of updates.
+        // `docker service create` also sends the default time if the user has chosen another setting of
+        // updates.
         monitor_chosen: known.is_some_and(|known| known.monitor_chosen && known.monitor == monitor),
         max_failure_ppm: (config.max_failure_ratio * 1_000_000.0).round() as u32,
         order: config.order.clone(),
@@ -303,8 +304,8 @@ fn convert_placement(placement: &Placement, warnings: &mut Vec<String>) -> Resul
         let constraint: Constraint =
             text.parse().map_err(|error| ApiError::invalid(format!("Placement: {error}")))?;
         if is_for_managers(&constraint) {
-            // Such a constraint is for services that need this API. In Docker, only managers have it; in Wharf, every
-            // node does.
+            // Such a constraint is for services that need this API. In Docker, only managers have it; in
+            // Wharf, every node does.
             warnings.push(format!(
                 "constraint {text} is ignored: tasks run on all nodes, also on those without a controller"
             ));

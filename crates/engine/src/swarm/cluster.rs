@@ -1,4 +1,5 @@
-//! Routes below `/swarm`, and the errors of a node's own Docker socket, which answers like a worker of a swarm.
+//! Routes below `/swarm`, and the errors of a node's own Docker socket, which answers like a worker of a
+//! swarm.
 
 use std::sync::Arc;
 
@@ -66,7 +67,8 @@ fn already_joined() -> ApiError {
 /// Returns the join tokens of workers and managers.
 async fn read_tokens(engine: &Engine) -> Result<[String; 2], ApiError> {
     let show = |(role, _): (&str, &str)| {
-        let (mut api, request) = (engine.api(), ShowTokenRequest { role: role.to_owned() });
+        let mut api = engine.api();
+        let request = ShowTokenRequest { role: role.to_owned() };
         async move { api.show_token(request).await.map(|response| response.into_inner().token) }
     };
     let [worker, manager] = TOKENS.map(show);
@@ -82,7 +84,8 @@ async fn inspect(engine: &Arc<Engine>) -> Reply {
     let controllers: Vec<Controller> = engine.get(list_request(Kind::Controller)).await?;
     let joined = controllers.iter().map(|controller| controller.joined);
     let created = times::rfc3339(joined.min().unwrap_or(0));
-    let (version, id) = (settings_version(&tokens), id_of_cluster(&rights));
+    let version = settings_version(&tokens);
+    let id = id_of_cluster(&rights);
     let [worker, manager] = tokens;
     // Wharf has none of these settings. Clients need the fields.
     let spec = json!({

@@ -29,12 +29,14 @@ const DEFAULT_LOG: (u64, u32) = (10 << 20, 3);
 /// Name of the driver for Wharf's own logs.
 const LOG_DRIVER: &str = "json-file";
 
-/// Converts the spec of the service with this full name. If a client of Docker wrote it, returns what the client wrote.
+/// Converts the spec of the service with this full name. If a client of Docker wrote it, returns what the
+/// client wrote.
 pub(super) fn restore_spec(full_name: &str, spec: &v1::ServiceSpec, references: &References) -> ServiceSpec {
     posted::restore(convert_spec(full_name, spec, references), &spec.posted)
 }
 
-/// Returns the same spec as [`restore_spec`], but includes the settings that the client did not write, with their values.
+/// Returns the same spec as [`restore_spec`], but includes the settings that the client did not write, with
+/// their values.
 pub(super) fn restore_spec_with_defaults(
     full_name: &str,
     spec: &v1::ServiceSpec,
@@ -155,8 +157,8 @@ fn convert_resources(resources: &v1::Resources, container: &v1::ContainerSpec) -
     (converted != Resources::default()).then_some(converted)
 }
 
-/// Converts a request for devices: for one with a name such as `nvidia.com/gpu=0`, or for a number of devices of a kind.
-/// Docker has no request for all devices of a kind, or for a share.
+/// Converts a request for devices: for one with a name such as `nvidia.com/gpu=0`, or for a number of devices
+/// of a kind. Docker has no request for all devices of a kind, or for a share.
 pub(super) fn convert_device_request(request: &v1::DeviceRequest) -> Option<GenericResource> {
     if request.share > 0 {
         return None;

@@ -1,4 +1,5 @@
-//! Routes below `/secrets` and `/configs`. Both have the same form, but the content of a secret is never returned.
+//! Routes below `/secrets` and `/configs`. Both have the same form, but the content of a secret is never
+//! returned.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -165,7 +166,8 @@ async fn create(engine: &Arc<Engine>, mut call: Call, kind: Kind) -> Reply {
     reply::json(StatusCode::CREATED, &json!({ "ID": id }))
 }
 
-/// Changes the labels. As in Docker, the content cannot change: the controller rejects other content than the stored one.
+/// Changes the labels. As in Docker, the content cannot change: the controller rejects other content than the
+/// stored one.
 async fn update(engine: &Arc<Engine>, mut call: Call, kind: Kind, name: &str) -> Reply {
     let file = find(engine, kind, name).await?;
     check_version(&call, version(&file))?;
@@ -193,8 +195,8 @@ async fn update(engine: &Arc<Engine>, mut call: Call, kind: Kind, name: &str) ->
 
 async fn remove(engine: &Arc<Engine>, kind: Kind, name: &str) -> Reply {
     let file = find(engine, kind, name).await?;
-    // Clients remove a secret directly after the services that use it. In Docker, removed services are gone at once. Here,
-    // they exist until their tasks have ended.
+    // Clients remove a secret directly after the services that use it. In Docker, removed services are gone
+    // at once. Here, they exist until their tasks have ended.
     wait_for_removed_services(engine, &file.used_by.into_iter().collect()).await?;
     let request = RemoveFileRequest { request_id: ids::request_id(), kind: file.kind, name: file.name };
     engine.api().remove_file(request).await?;

@@ -52,8 +52,9 @@ pub(super) async fn find(engine: &Engine, call: &Call, name: &str) -> Result<Fou
     }
 }
 
-/// Refuses to give a service the image of Docker Hub in place of one that this endpoint has had under the same name, for example
-/// before its registry was lost. `written` has the previous and the new name in the client's words.
+/// Refuses to give a service the image of Docker Hub in place of one that this endpoint has had under the
+/// same name, for example before its registry was lost. `written` has the previous and the new name in the
+/// client's words.
 pub(super) async fn reject_move(
     engine: &Engine,
     current: &str,

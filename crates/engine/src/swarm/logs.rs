@@ -33,8 +33,9 @@ fn has_terminal(template: &v1::TaskTemplate) -> bool {
     terminal.is_some_and(|terminal| terminal.tty)
 }
 
-/// Sends the log of a service or task. If it is `multiplexed`, each part begins with a header that tells standard output
-/// from standard error. A terminal has only one stream. Clients find the task of a line by its details.
+/// Sends the log of a service or task. If it is `multiplexed`, each part begins with a header that tells
+/// standard output from standard error. A terminal has only one stream. Clients find the task of a line by
+/// its details.
 async fn send(
     engine: &Arc<Engine>,
     call: &Call,

@@ -1,5 +1,5 @@
-//! Names of services. Wharf's services belong to stacks (`shop/web`). Docker's have plain names, and a stack is only a
-//! label.
+//! Names of services. Wharf's services belong to stacks (`shop/web`). Docker's have plain names, and a stack
+//! is only a label.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ pub(super) fn full_name(name: &str, labels: &BTreeMap<String, String>) -> String
     }
 }
 
-/// Returns whether a service stands for a single container, such as one of `docker run`. Docker has no service for it.
+/// Returns whether a service stands for a single container, such as one of `docker run`. Docker has no
+/// service for it.
 pub(super) fn is_run(full_name: &str) -> bool {
     full_name.strip_prefix(RUN_STACK).is_some_and(|rest| rest.starts_with('/'))
 }

@@ -1,5 +1,5 @@
-//! Routes below `/nodes`. A machine with an agent and a controller is one node, and a machine with a controller alone
-//! is a manager that runs no tasks.
+//! Routes below `/nodes`. A machine with an agent and a controller is one node, and a machine with a
+//! controller alone is a manager that runs no tasks.
 
 mod describe;
 

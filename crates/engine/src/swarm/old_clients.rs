@@ -1,5 +1,6 @@
-//! Keeps the settings that a client is too old to know. Clients change a service by sending back the spec that they have parsed, so
-//! `docker service scale` would otherwise remove these settings, and replace all tasks.
+//! Keeps the settings that a client is too old to know. Clients change a service by sending back the spec
+//! that they have parsed, so `docker service scale` would otherwise remove these settings, and replace all
+//! tasks.
 
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
-//! Settings of services as clients wrote them. Wharf stores its own spec, which has for example sorted variables and
-//! times in milliseconds. Clients expect to read what they wrote, so the differences are stored, too. A difference
-//! applies only while the spec has the same value as when the client wrote it. Changes by `wharf` and rollbacks are
-//! therefore visible.
+//! Settings of services as clients wrote them. Wharf stores its own spec, which has for example sorted
+//! variables and times in milliseconds. Clients expect to read what they wrote, so the differences are
+//! stored, too. A difference applies only while the spec has the same value as when the client wrote it.
+//! Changes by `wharf` and rollbacks are therefore visible.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -12,8 +12,8 @@ use crate::images::short_name;
 
 /// Largest size of the stored differences in bytes. Without them, clients read the settings in Wharf's form.
 const MAX_SIZE: usize = 100 << 10;
-/// Stored text if there are no differences. It is not empty, because an empty text means that no client of Docker has
-/// written the spec.
+/// Stored text if there are no differences. It is not empty, because an empty text means that no client of
+/// Docker has written the spec.
 const NONE: &str = "[]";
 /// Names of the fields that lead to the image.
 const IMAGE_PATH: [&str; 3] = ["TaskTemplate", "ContainerSpec", "Image"];
@@ -42,14 +42,16 @@ pub(super) fn restore(shown: ServiceSpec, encoded: &str) -> ServiceSpec {
     apply_all(shown, serde_json::from_str(encoded).unwrap_or_default())
 }
 
-/// Returns the spec as the client wrote it, together with the values of settings that the client did not write.
+/// Returns the spec as the client wrote it, together with the values of settings that the client did not
+/// write.
 pub(super) fn restore_written(shown: ServiceSpec, encoded: &str) -> ServiceSpec {
     let mut differences: Vec<Difference> = serde_json::from_str(encoded).unwrap_or_default();
     differences.retain(|difference| !difference.posted.is_null());
     apply_all(shown, differences)
 }
 
-/// Returns the name of a service's image as the client wrote it, or the short form of `image`, which the spec contains.
+/// Returns the name of a service's image as the client wrote it, or the short form of `image`, which the spec
+/// contains.
 #[must_use]
 pub fn read_image_name(image: &str, encoded: &str) -> String {
     let shown = short_name(image);
@@ -97,7 +99,9 @@ fn find_differences(
             }
         }
         _ => {
-            let (path, shown, posted) = (path.clone(), shown.clone(), posted.clone());
+            let path = path.clone();
+            let shown = shown.clone();
+            let posted = posted.clone();
             differences.push(Difference { path, shown, posted });
         }
     }

@@ -37,8 +37,8 @@ pub(super) enum FoundNetwork {
 }
 
 impl FileNames {
-    /// Returns the names of all secrets and configs that services use or used in earlier versions, because Docker's API
-    /// also describes the previous spec of a service.
+    /// Returns the names of all secrets and configs that services use or used in earlier versions, because
+    /// Docker's API also describes the previous spec of a service.
     pub(super) fn of<'a>(services: impl IntoIterator<Item = &'a v1::Service>) -> Self {
         let mut names = FileNames::default();
         for service in services {
@@ -101,7 +101,8 @@ impl References {
         found.map(file_id).unwrap_or_default()
     }
 
-    /// Returns the virtual IPs of a service: the id of each network, and the address with the network's prefix.
+    /// Returns the virtual IPs of a service: the id of each network, and the address with the network's
+    /// prefix.
     pub(super) fn virtual_ips(&self, service: &v1::Service) -> Vec<(String, String)> {
         let address = |network: &v1::Network| {
             let member = network.services.iter().find(|member| member.service_id == service.id)?;

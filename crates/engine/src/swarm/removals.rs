@@ -1,5 +1,5 @@
-//! Waits for services that are being removed. In Docker, a removed service is gone at once, so clients remove its
-//! networks, secrets and configs next. Wharf rejects their removal as long as a service uses them.
+//! Waits for services that are being removed. In Docker, a removed service is gone at once, so clients remove
+//! its networks, secrets and configs next. Wharf rejects their removal as long as a service uses them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,8 +14,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks whether the services are deleted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until the services that use a network, secret or config are deleted, if all of them are being removed. `users`
-/// are their full names. Also returns after [`STOP_TIMEOUT`]: the removal that follows then fails with the reason.
+/// Waits until the services that use a network, secret or config are deleted, if all of them are being
+/// removed. `users` are their full names. Also returns after [`STOP_TIMEOUT`]: the removal that follows then
+/// fails with the reason.
 pub(crate) async fn wait_for_removed_services(
     engine: &Engine,
     users: &BTreeSet<String>,

@@ -1,5 +1,5 @@
-//! Services in the format of the Docker Engine API. Clients read a service, change a field and send everything back. The
-//! same fields as in Docker are omitted if they are empty.
+//! Services in the format of the Docker Engine API. Clients read a service, change a field and send
+//! everything back. The same fields as in Docker are omitted if they are empty.
 
 mod container;
 

@@ -44,8 +44,8 @@ pub(super) async fn route(engine: &Arc<Engine>, call: Call, segments: &[&str]) -
     }
 }
 
-/// Reads the services with these names or Wharf's ids, or all services if `names` is empty. Containers that are not
-/// part of a service are omitted.
+/// Reads the services with these names or Wharf's ids, or all services if `names` is empty. Containers that
+/// are not part of a service are omitted.
 pub(super) async fn read(engine: &Engine, names: Vec<String>) -> Result<Vec<v1::Service>, ApiError> {
     let services: Vec<v1::Service> = engine.get(GetRequest { names, ..list_request(Kind::Service) }).await?;
     Ok(services.into_iter().filter(|service| !is_run(&service.name)).collect())
@@ -57,7 +57,8 @@ pub(super) async fn read(engine: &Engine, names: Vec<String>) -> Result<Vec<v1::
 /// 404 if there is none, 400 if several match.
 pub(super) async fn find(engine: &Engine, text: &str) -> Result<v1::Service, ApiError> {
     let missing = || ApiError::not_found(format!("service {text} not found"));
-    // Clients poll services by their full ids. For such an id, only that service is read, and otherwise all services.
+    // Clients poll services by their full ids. For such an id, only that service is read, and otherwise all
+    // services.
     let names: Vec<String> = ids::parse_swarm_id(text).map(wharf_id).into_iter().collect();
     let services = match read(engine, names).await {
         Err(error) if error.status == StatusCode::NOT_FOUND => return Err(missing()),
@@ -81,7 +82,8 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let selected: Vec<&v1::Service> = services
         .iter()
         .filter(|service| {
-            // Clients did not create the jobs in ofelia's labels, and `docker stack deploy --prune` would remove them.
+            // Clients did not create the jobs in ofelia's labels, and `docker stack deploy --prune` would
+            // remove them.
             !service.removing
                 && service.spec.as_ref().is_none_or(|spec| spec.declared_by.is_none())
                 && super::matches_prefix(&filters, "id", &[&service_id(service)])

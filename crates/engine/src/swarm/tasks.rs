@@ -78,7 +78,8 @@ pub(super) async fn find(engine: &Engine, text: &str) -> Result<ServiceTask, Api
         Err(error) if error.status == StatusCode::NOT_FOUND => return Err(missing()),
         tasks => tasks?,
     };
-    // All tasks of a slot have the same name, which means the one that runs, else the newest. The newest comes first here.
+    // All tasks of a slot have the same name, which means the one that runs, else the newest. The newest
+    // comes first here.
     tasks.sort_by_key(|task| !task.is_starting_or_running());
     let found = ids::find(
         &tasks,
@@ -100,7 +101,8 @@ async fn read(engine: &Engine, request: GetRequest) -> Result<Vec<v1::Task>, Api
 async fn read_selected(engine: &Engine, filters: &Filters) -> Result<Vec<ServiceTask>, ApiError> {
     let all = || GetRequest { kind: Kind::Task.into(), all: true, ..GetRequest::default() };
     let (services, tasks) = if filters.contains("service") {
-        let (mut services, mut tasks) = (Vec::new(), Vec::new());
+        let mut services = Vec::new();
+        let mut tasks = Vec::new();
         for name in filters.values("service") {
             // Clients poll the tasks of a service, so the tasks of other services are not read.
             let service = services::find(engine, name).await?;
@@ -113,8 +115,8 @@ async fn read_selected(engine: &Engine, filters: &Filters) -> Result<Vec<Service
         }
         (services, tasks)
     } else {
-        // The tasks are read first. Their services are then still found, unless they were removed together with the
-        // tasks.
+        // The tasks are read first. Their services are then still found, unless they were removed together
+        // with the tasks.
         let tasks = read(engine, all()).await?;
         (services::read(engine, Vec::new()).await?, tasks)
     };

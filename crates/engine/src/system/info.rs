@@ -24,8 +24,8 @@ use crate::{
 /// Address that clients use to log in to Docker Hub.
 const INDEX_SERVER: &str = "https://index.docker.io/v1/";
 
-/// Data for the response. Parts that cannot be read stay empty, because many clients request this information at their
-/// start.
+/// Data for the response. Parts that cannot be read stay empty, because many clients request this information
+/// at their start.
 #[derive(Default)]
 struct Facts {
     nodes: Vec<v1::Node>,
@@ -71,7 +71,8 @@ fn describe(scope: &Scope, facts: &Facts) -> Value {
     let count = |status: &str| {
         facts.containers.iter().filter(|container| container.status().name() == status).count()
     };
-    let (running, paused) = (count("running") + count("restarting"), count("paused"));
+    let running = count("running") + count("restarting");
+    let paused = count("paused");
     let runtimes: Vec<&String> = descriptions().next().into_iter().flat_map(|node| &node.runtimes).collect();
     // Nodes list their default runtime first.
     let default_runtime = runtimes.first().map_or("crun", |name| name.as_str());

@@ -1,4 +1,5 @@
-//! Paths of volumes on their nodes. They depend on the data directory of each agent, which only the agent knows.
+//! Paths of volumes on their nodes. They depend on the data directory of each agent, which only the agent
+//! knows.
 
 use std::{
     collections::{BTreeSet, HashMap},

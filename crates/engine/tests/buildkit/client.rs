@@ -52,7 +52,8 @@ pub(super) struct Client {
     received: Arc<Mutex<Vec<u8>>>,
 }
 
-/// Sends a request to the engine that turns its connection into an HTTP/2 connection, and returns this connection.
+/// Sends a request to the engine that turns its connection into an HTTP/2 connection, and returns this
+/// connection.
 async fn upgrade(engine: &Arc<Engine>, path: &str, headers: &str) -> DuplexStream {
     let (mut near, far) = tokio::io::duplex(64 << 10);
     tokio::spawn(serve_connection(engine.clone(), far));
@@ -118,7 +119,8 @@ impl Client {
         self.serve(upgrade(engine, "/session", &header).await);
     }
 
-    /// Opens a session inside a gRPC call: the messages of the call carry the bytes of the session's connection.
+    /// Opens a session inside a gRPC call: the messages of the call carry the bytes of the session's
+    /// connection.
     pub(super) async fn open_session_in_call(&self, connection: Channel, id: &'static str) {
         let (near, far) = tokio::io::duplex(64 << 10);
         self.serve(near);
@@ -150,8 +152,8 @@ impl Client {
             .add_service(AuthServer::new(self.clone()))
             .add_service(SecretsServer::new(self.clone()))
             .add_service(SshServer::new(self.clone()));
-        // `tonic` takes a stream of new connections. After the only one, the server waits for others, as with a real
-        // socket.
+        // `tonic` takes a stream of new connections. After the only one, the server waits for others, as with
+        // a real socket.
         let connections = stream::iter([Ok::<_, io::Error>(connection)]).chain(stream::pending());
         tokio::spawn(server.serve_with_incoming(connections));
     }
@@ -161,7 +163,8 @@ impl Client {
         let values = |key: &str| -> Vec<String> {
             options.get_all(key).iter().map(|value| value.to_str().unwrap().to_owned()).collect()
         };
-        let (name, only) = (values("dir-name").remove(0), values("followpaths"));
+        let name = values("dir-name").remove(0);
+        let only = values("followpaths");
         // Requests for single files, such as `.dockerignore`, have no patterns.
         if name == "context" && only.is_empty() {
             *self.excluded.lock() = values("exclude-patterns");
@@ -202,7 +205,8 @@ impl FileSync for Client {
                     return;
                 }
                 assert_eq!(request.kind(), Kind::Request);
-                // Protocol: the id is the position in the list. Packets with the content follow, then an empty packet.
+                // Protocol: the id is the position in the list. Packets with the content follow, then an
+                // empty packet.
                 let (_, content) = &files[request.id as usize];
                 for part in content.as_bytes().chunks(32 << 10) {
                     send(&sender, Packet { data: part.to_vec().into(), ..packet(Kind::Data, request.id) })
@@ -238,7 +242,8 @@ impl Auth for Client {
         request: Request<CredentialsRequest>,
     ) -> Result<Response<CredentialsResponse>, Status> {
         assert_eq!(request.into_inner().host, "r.io");
-        let (username, secret) = ("ann".to_owned(), "secret".to_owned());
+        let username = "ann".to_owned();
+        let secret = "secret".to_owned();
         Ok(Response::new(CredentialsResponse { username, secret }))
     }
 }

@@ -1,5 +1,5 @@
-//! Tests BuildKit's API with a fake client and a fake node. Like `buildx`, the client opens two connections: one on which it
-//! calls the engine, and a session on which the engine calls the client.
+//! Tests BuildKit's API with a fake client and a fake node. Like `buildx`, the client opens two connections:
+//! one on which it calls the engine, and a session on which the engine calls the client.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -186,11 +186,11 @@ async fn an_image_is_the_build_context_of_another_build() {
         exporters,
         ..SolveRequest::default()
     };
-    let (base, app) =
-        (request("base", Vec::new()), request("app", vec![exporter("moby", &[("name", "app")])]));
+    let base = request("base", Vec::new());
+    let app = request("app", vec![exporter("moby", &[("name", "app")])]);
     let (built_base, built_app, ()) = tokio::join!(other_control.solve(base), control.solve(app), async {
-        // Like `buildx`, the client selects the result of `base` only after it has passed this result to the build
-        // `app`.
+        // Like `buildx`, the client selects the result of `base` only after it has passed this result to the
+        // build `app`.
         let base = call_frontend(&connection, "base", &[], BTreeMap::new()).await;
         let Some(Images::One(reference)) = &base.images else { panic!("one image was built") };
         let inputs = BTreeMap::from([("0-base".to_owned(), reference.definition.clone().unwrap())]);

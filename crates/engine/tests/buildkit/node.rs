@@ -1,5 +1,5 @@
-//! Fake node that records builds and pushes. Each build has one step, and asks the client for credentials, secrets and
-//! data of an SSH agent.
+//! Fake node that records builds and pushes. Each build has one step, and asks the client for credentials,
+//! secrets and data of an SSH agent.
 
 use std::{convert::Infallible, sync::Arc};
 

@@ -22,7 +22,8 @@ pub(super) enum Algorithm {
     Es256,
 }
 
-/// Parsed token. Its claims prove nothing until [`super::KeySet::verifies`] and [`IdToken::check_claims`] have accepted it.
+/// Parsed token. Its claims prove nothing until [`super::KeySet::verifies`] and [`IdToken::check_claims`]
+/// have accepted it.
 pub struct IdToken {
     pub(super) algorithm: Algorithm,
     pub(super) key_id: Option<String>,

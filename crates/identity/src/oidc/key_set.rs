@@ -24,7 +24,8 @@ enum PublicKey {
 }
 
 impl KeySet {
-    /// Reads a JSON Web Key Set. It leaves out keys of other types and for other purposes, as RFC 7517 demands.
+    /// Reads a JSON Web Key Set. It leaves out keys of other types and for other purposes, as RFC 7517
+    /// demands.
     pub fn from_json(document: &Value) -> Self {
         let keys = document["keys"].as_array().into_iter().flatten();
         let keys = keys.filter_map(|key| Some((key["kid"].as_str().map(str::to_owned), parse_key(key)?)));
@@ -38,7 +39,8 @@ impl KeySet {
 
     /// Returns whether one of the keys has signed the token.
     pub fn verifies(&self, token: &IdToken) -> bool {
-        let (message, signature) = (token.signed.as_bytes(), token.signature.as_slice());
+        let message = token.signed.as_bytes();
+        let signature = token.signature.as_slice();
         let mut named = self.0.iter().filter(|(id, _)| token.key_id.is_none() || *id == token.key_id);
         named.any(|(_, key)| match (key, token.algorithm) {
             (PublicKey::Rsa { modulus, exponent }, Algorithm::Rs256) => {
@@ -79,7 +81,8 @@ mod tests {
     use super::*;
 
     fn generate_key() -> EcdsaKeyPair {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap()
     }
@@ -96,11 +99,13 @@ mod tests {
         let key = generate_key();
         let (x, y) = key.public_key().as_ref()[1..].split_at(32);
         let create_set = |purpose: &str| {
-            let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+            let x = URL_SAFE_NO_PAD.encode(x);
+            let y = URL_SAFE_NO_PAD.encode(y);
             let key = json!({"kty": "EC", "crv": "P-256", "kid": "a", "use": purpose, "x": x, "y": y});
             KeySet::from_json(&json!({"keys": [7, {"kty": "oct", "k": "AA"}, key]}))
         };
-        let (keys, header) = (create_set("sig"), json!({"alg": "ES256", "kid": "a"}));
+        let keys = create_set("sig");
+        let header = json!({"alg": "ES256", "kid": "a"});
         assert!(keys.verifies(&sign(&key, &header)));
         assert!(keys.verifies(&sign(&key, &json!({"alg": "ES256"}))));
         assert!(!keys.verifies(&sign(&key, &json!({"alg": "ES256", "kid": "b"}))));

@@ -20,7 +20,8 @@ fn der(pem: &str) -> Vec<u8> {
 
 #[test]
 fn a_certificate_is_valid_from_a_day_before_it_is_issued() {
-    let (authority, now) = (authority("c1"), SystemTime::now());
+    let authority = authority("c1");
+    let now = SystemTime::now();
     let identity = Identity::new("c1", Role::Agent, "n1").unwrap();
     let request = KeyAndRequest::generate().unwrap().csr_pem;
     let issued =
@@ -59,7 +60,8 @@ fn a_certificate_contains_the_given_identity_and_nothing_from_the_request() {
     let der = der(&pem);
     let (_, x509) = X509Certificate::from_der(&der).unwrap();
     assert!(!x509.is_ca());
-    // A certificate with a lifetime of an hour is already valid an hour before its issue, because clocks can differ.
+    // A certificate with a lifetime of an hour is already valid an hour before its issue, because clocks can
+    // differ.
     let skew = now - HOUR;
     let skew = skew.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     assert_eq!(x509.validity().not_before.timestamp(), i64::try_from(skew).unwrap());
@@ -93,9 +95,11 @@ fn an_authority_can_be_loaded_from_its_certificate_and_key() {
 
 #[test]
 fn an_agent_gets_a_certificate_only_for_clients() {
-    let (authority, key, now) = (authority("c1"), KeyAndRequest::generate().unwrap(), SystemTime::now());
-    let (identity, names) =
-        (Identity::new("c1", Role::Agent, "n1").unwrap(), vec!["10.0.0.5".parse().unwrap()]);
+    let authority = authority("c1");
+    let key = KeyAndRequest::generate().unwrap();
+    let now = SystemTime::now();
+    let identity = Identity::new("c1", Role::Agent, "n1").unwrap();
+    let names = vec!["10.0.0.5".parse().unwrap()];
     let earlier = wharf_identity::Leaf { identity, names, not_before: now, not_after: now };
     let der = der(&authority.reissue(&key.csr_pem, &earlier, now, HOUR).unwrap());
     let (_, x509) = X509Certificate::from_der(&der).unwrap();
@@ -136,8 +140,10 @@ fn invalid_requests_are_rejected_with_a_reason() {
 
 #[test]
 fn credentials_that_do_not_match_are_rejected() {
-    let (ours, theirs) = (authority("c1"), authority("c1"));
-    let (key, other_key) = (KeyAndRequest::generate().unwrap(), KeyAndRequest::generate().unwrap());
+    let ours = authority("c1");
+    let theirs = authority("c1");
+    let key = KeyAndRequest::generate().unwrap();
+    let other_key = KeyAndRequest::generate().unwrap();
     let identity = Identity::new("c1", Role::Agent, "n1").unwrap();
     let cert = ours.issue(&key.csr_pem, &identity, &[], SystemTime::now(), HOUR).unwrap();
 

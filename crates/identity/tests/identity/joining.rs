@@ -84,7 +84,8 @@ async fn rejections_contain_the_reason_and_the_next_step() {
 
 #[tokio::test]
 async fn a_controller_of_another_cluster_is_not_trusted() {
-    let (ours, theirs) = (Controller::start().await, Controller::start().await);
+    let ours = Controller::start().await;
+    let theirs = Controller::start().await;
     let error = join_as_agent(&[&theirs.address], &ours.token).await.unwrap_err();
     assert!(matches!(error, JoinError::Dial(DialError::OtherCluster { .. })), "{error:?}");
     let expected = format!("the controller at {} does not belong to this token's cluster", theirs.address);
@@ -119,7 +120,8 @@ async fn an_expired_controller_certificate_has_its_own_error() {
 #[tokio::test]
 async fn unreachable_controllers_are_retryable() {
     let controller = Controller::start().await;
-    let (one, two) = (unreachable_address(), unreachable_address());
+    let one = unreachable_address();
+    let two = unreachable_address();
     let error = join_as_agent(&[&one], &controller.token).await.unwrap_err();
     assert!(error.is_retryable());
     assert!(error.to_string().starts_with(&format!("cannot reach {one}: ")), "{error}");

@@ -17,7 +17,8 @@ async fn connect(listener: &mut Listener, address: SocketAddr, from: u8) -> (Tcp
 #[tokio::test]
 async fn the_address_with_most_anonymous_connections_loses_its_oldest() {
     let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, mut listener) = (tcp.local_addr().unwrap(), Listener::new(tcp, 4));
+    let address = tcp.local_addr().unwrap();
+    let mut listener = Listener::new(tcp, 4);
     let mut connections = Vec::new();
     for from in [2, 1, 2, 2, 2, 2, 3] {
         connections.push(connect(&mut listener, address, from).await);

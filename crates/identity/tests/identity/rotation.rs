@@ -1,4 +1,5 @@
-//! Members at different steps of a rotation of the authority trust each other, and nobody trusts the old authority afterwards.
+//! Members at different steps of a rotation of the authority trust each other, and nobody trusts the old
+//! authority afterwards.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -48,8 +49,9 @@ async fn neighbouring_steps_connect_and_notice_their_difference() {
 fn a_certificate_of_the_new_authority_vouches_only_for_its_twin() {
     use rustls_pki_types::{CertificateDer, UnixTime, pem::PemObject};
     let [old, _, new] = create_steps();
-    let (now, own, other) =
-        (SystemTime::now(), KeyAndRequest::generate().unwrap(), KeyAndRequest::generate().unwrap());
+    let now = SystemTime::now();
+    let own = KeyAndRequest::generate().unwrap();
+    let other = KeyAndRequest::generate().unwrap();
     let sign = |authority: &Authority, key: &KeyAndRequest, role| {
         let pem =
             authority.issue(&key.csr_pem, &Identity::new("c1", role, "x").unwrap(), &[], now, HOUR).unwrap();
@@ -68,7 +70,8 @@ fn a_certificate_of_the_new_authority_vouches_only_for_its_twin() {
 
 #[test]
 fn a_directory_survives_a_crash_at_each_step_and_remembers_the_old_authority() {
-    let (steps, temporary) = (create_steps(), tempfile::tempdir().unwrap());
+    let steps = create_steps();
+    let temporary = tempfile::tempdir().unwrap();
     let directory = IdentityDirectory::new(temporary.path());
     let credentials: Vec<Credentials> =
         steps.iter().map(|authority| issue(authority, Role::Agent, "n1", HOUR)).collect();
@@ -88,7 +91,8 @@ fn a_directory_survives_a_crash_at_each_step_and_remembers_the_old_authority() {
 #[tokio::test]
 async fn a_member_that_was_off_recognises_the_token_of_a_running_rotation() {
     let [old, both, new] = create_steps();
-    let (stored, files) = (issue(&old, Role::Agent, "n1", HOUR), tempfile::tempdir().unwrap());
+    let stored = issue(&old, Role::Agent, "n1", HOUR);
+    let files = tempfile::tempdir().unwrap();
     let directory = IdentityDirectory::new(files.path());
     let other = Authority::create("c2", SystemTime::now()).unwrap();
     for (running, named, is_foreign) in [(&both, &*new, false), (&new, &*new, true), (&both, &other, true)] {

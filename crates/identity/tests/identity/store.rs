@@ -37,8 +37,8 @@ fn a_saved_identity_is_private_and_can_be_loaded() {
 #[test]
 fn a_crash_at_any_step_of_a_renewal_leaves_a_usable_identity() {
     let authority = Authority::create("c1", SystemTime::now()).unwrap();
-    let (old, new) =
-        (issue(&authority, Role::Agent, "old", HOUR), issue(&authority, Role::Agent, "new", HOUR));
+    let old = issue(&authority, Role::Agent, "old", HOUR);
+    let new = issue(&authority, Role::Agent, "new", HOUR);
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let directory = IdentityDirectory::new(path);

@@ -174,7 +174,8 @@ async fn clients_that_send_nothing_do_not_delay_others() {
 async fn a_dialer_finds_the_running_controller_and_tries_it_first_next_time() {
     let controller = Controller::start().await;
     let cell = CredentialsCell::new(controller.issue(Role::Agent, "n1"));
-    let (one, two) = (unreachable_address(), unreachable_address());
+    let one = unreachable_address();
+    let two = unreachable_address();
     let dialer = Dialer::new(vec![one.clone(), controller.address.clone(), two.clone()], cell.clone());
     let connected = dialer.connect().await.unwrap();
     assert_eq!(connected.address, controller.address);

@@ -1,5 +1,6 @@
-//! Loads images from an archive. All files are first stored as blobs; then the images are assembled from them. Docker
-//! lists the images in `manifest.json`, and OCI tools in `index.json`. An archive can have both lists.
+//! Loads images from an archive. All files are first stored as blobs; then the images are assembled from
+//! them. Docker lists the images in `manifest.json`, and OCI tools in `index.json`. An archive can have both
+//! lists.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{Read, Write};
@@ -213,7 +214,8 @@ impl<'a> ArchiveFiles<'a> {
     /// Returns whether all blobs of a manifest, or of all manifests in an index, are present. A manifest may
     /// describe something other than an image, such as an attestation.
     fn is_complete(&self, entry: &Descriptor) -> bool {
-        let (mut remaining, mut seen) = (vec![entry.digest], HashSet::new());
+        let mut remaining = vec![entry.digest];
+        let mut seen = HashSet::new();
         while let Some(digest) = remaining.pop() {
             if !seen.insert(digest) {
                 continue;
@@ -235,8 +237,9 @@ impl<'a> ArchiveFiles<'a> {
         true
     }
 
-    /// Returns the descriptor of a layer's blob. Docker's archives contain uncompressed layers. They are compressed
-    /// here, which reduces them to about a third. Layers in registries can only have the formats gzip and zstd.
+    /// Returns the descriptor of a layer's blob. Docker's archives contain uncompressed layers. They are
+    /// compressed here, which reduces them to about a third. Layers in registries can only have the formats
+    /// gzip and zstd.
     fn describe_layer(&self, name: &str) -> Result<Descriptor, BundleError> {
         let (digest, size) = self.find(name)?;
         let mut file = self.content.open_blob(&digest)?;
@@ -267,7 +270,8 @@ fn choose_hasher(path: &str) -> Hasher {
     }
 }
 
-/// Resolves a path in the archive relative to `directory`. Returns `None` if it is empty or outside the archive.
+/// Resolves a path in the archive relative to `directory`. Returns `None` if it is empty or outside the
+/// archive.
 fn normalize_path(directory: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = Vec::new();
     let start = if path.starts_with('/') { "" } else { directory };

@@ -22,15 +22,17 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-/// Writes images of `content` as an OCI layout that Docker can also load. The same images give identical archives.
-/// Blocks until the archive is written.
+/// Writes images of `content` as an OCI layout that Docker can also load. The same images give identical
+/// archives. Blocks until the archive is written.
 pub fn save(
     content: &ContentStore,
     images: &[(ImageName, Descriptor)],
     out: impl Write,
 ) -> Result<(), BundleError> {
     let mut archive = tar::Builder::new(out);
-    let (mut index, mut docker_images, mut blobs) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut index = Vec::new();
+    let mut docker_images = Vec::new();
+    let mut blobs = BTreeSet::new();
     for (name, top) in images {
         let mut index_entry = top.clone();
         index_entry.annotations.insert(CONTAINERD_NAME.to_owned(), name.to_string());

@@ -1,5 +1,5 @@
-//! Finds the registry credentials that `docker login` has stored, either in Docker's `config.json` or in the credential
-//! helpers that it names.
+//! Finds the registry credentials that `docker login` has stored, either in Docker's `config.json` or in the
+//! credential helpers that it names.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -50,8 +50,8 @@ struct HelperOutput {
     secret: String,
 }
 
-/// Returns the credentials for a registry, if the file at `path` exists and contains some. Blocks until a credential
-/// helper exits. Callers continue after an error, since the file belongs to another program.
+/// Returns the credentials for a registry, if the file at `path` exists and contains some. Blocks until a
+/// credential helper exits. Callers continue after an error, since the file belongs to another program.
 pub fn read_credentials(path: &Path, registry: &str) -> Result<Option<Credentials>> {
     let file_error =
         |cause: String| anyhow!("cannot read Docker's configuration {}: {cause}", path.display());
@@ -132,8 +132,8 @@ fn run_helper(helper: &str, key: &str) -> Result<Option<Credentials>> {
     parse_helper_output(&output).map_err(|cause| anyhow!("{described}, failed for {key}: {cause}"))
 }
 
-/// Returns the credentials in a helper's output. Returns none if the helper has no credentials, and an error message if
-/// the helper has failed.
+/// Returns the credentials in a helper's output. Returns none if the helper has no credentials, and an error
+/// message if the helper has failed.
 fn parse_helper_output(output: &Output) -> Result<Option<Credentials>> {
     if output.status.success() {
         let found: HelperOutput = serde_json::from_slice(&output.stdout).context("its output is invalid")?;
@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn finds_credentials_in_all_forms() {
-        // `YW5uOnNlOmNyZXQ=` is `ann:se:cret`. The user name `<token>` marks the password as an identity token.
+        // `YW5uOnNlOmNyZXQ=` is `ann:se:cret`. The user name `<token>` marks the password as an identity
+        // token.
         let config = r#"{"auths": {"https://index.docker.io/v1/": {"auth": "YW5uOnNlOmNyZXQ="},
             "r.io:5000": {"username": "bob", "password": "x"}, "https://old.io/v1/": {"auth": "YW5uOnNlOmNyZXQ="},
             "azure.io": {"auth": "MDA6", "identitytoken": "refresh"}, "empty.io": {}, "null.io": null},

@@ -10,14 +10,15 @@ use crate::storage::pins::Pins;
 use crate::storage::store::ImageRecord;
 
 impl Images {
-    /// Downloads the compressed layers of an image that are missing, because a pull does not download a layer that is
-    /// unpacked already. `pins` protects all blobs of the image from garbage collection.
+    /// Downloads the compressed layers of an image that are missing, because a pull does not download a layer
+    /// that is unpacked already. `pins` protects all blobs of the image from garbage collection.
     ///
     /// # Errors
     /// If a layer is missing and no registry has it.
     pub async fn download_missing_blobs(&self, image: &ImageRecord, pins: &Pins) -> Result<(), LayerError> {
         pins.add(image.blobs());
-        // The oldest name is the one under which the image was pulled. Later ones may not exist in their registries.
+        // The oldest name is the one under which the image was pulled. Later ones may not exist in their
+        // registries.
         let mut known_images = self.list();
         known_images.sort_by_key(|known| known.stored_at);
         for layer in &image.layers {

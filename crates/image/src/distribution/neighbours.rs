@@ -36,8 +36,8 @@ pub trait Neighbours: Send + Sync {
     /// Returns what the image's tag is known to refer to. Called only if the registry does not answer.
     fn find_pinned_digest(&self) -> BoxFuture<'_, Option<Digest>>;
 
-    /// Returns the next neighbour to try, with the bytes that it sends. The stream must fail if it is too slow, and the result
-    /// must be `None` after some failures.
+    /// Returns the next neighbour to try, with the bytes that it sends. The stream must fail if it is too
+    /// slow, and the result must be `None` after some failures.
     fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>>;
 
     /// Tells the neighbour from which a blob has last come that its bytes were wrong.
@@ -66,7 +66,8 @@ pub struct Neighbour {
 pub(crate) struct NeighbourFailures(BTreeMap<String, String>);
 
 impl NeighbourFailures {
-    /// Adds a failure. The first one of a neighbour tells most: it no longer has a blob that it has found damaged.
+    /// Adds a failure. The first one of a neighbour tells most: it no longer has a blob that it has found
+    /// damaged.
     pub(crate) fn add(&mut self, neighbour: &Neighbour, error: String) {
         self.0.entry(neighbour.name.clone()).or_insert(error);
     }
@@ -172,8 +173,9 @@ impl Images {
         self.inner.records.subscribe()
     }
 
-    /// Reads a blob for a neighbour, from `offset` on. It must belong to an offered image, or to a pull with [`Neighbours`], that
-    /// has the repository of `name` and the digest `target`. So the digest of an image or a blob alone opens nothing.
+    /// Reads a blob for a neighbour, from `offset` on. It must belong to an offered image, or to a pull with
+    /// [`Neighbours`], that has the repository of `name` and the digest `target`. So the digest of an image
+    /// or a blob alone opens nothing.
     pub fn read_offered(
         &self,
         name: &ImageName,
@@ -196,8 +198,8 @@ impl Images {
         Some(futures::stream::try_unfold(blob, read_next).boxed())
     }
 
-    /// Verifies an offered blob about which a neighbour has complained, and deletes it if it is damaged. Returns whether it was.
-    /// Containers use the unpacked layers, so they are not affected.
+    /// Verifies an offered blob about which a neighbour has complained, and deletes it if it is damaged.
+    /// Returns whether it was. Containers use the unpacked layers, so they are not affected.
     pub async fn remove_if_damaged(
         &self,
         name: &ImageName,

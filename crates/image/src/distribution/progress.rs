@@ -16,7 +16,8 @@ pub enum ProgressEvent {
         manifest: Digest,
         /// Number of layers.
         layers: usize,
-        /// Total size of the layers, compressed, in bytes. If the configuration is transferred like a layer, it counts too.
+        /// Total size of the layers, compressed, in bytes. If the configuration is transferred like a layer,
+        /// it counts too.
         bytes: u64,
     },
     /// The state of a layer has changed.

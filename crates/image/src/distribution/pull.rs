@@ -1,4 +1,5 @@
-//! Pulls an image: resolves its name, selects the platform, downloads missing content, and unpacks it layer by layer.
+//! Pulls an image: resolves its name, selects the platform, downloads missing content, and unpacks it layer
+//! by layer.
 
 mod active;
 mod documents;
@@ -129,7 +130,8 @@ type PullResult<T = PulledImage> = Result<T, PullError>;
 impl Images {
     /// Makes sure that an image is complete locally. Agents also unpack it, to run it; clients only store it.
     ///
-    /// Parallel calls for the same image share one pull, and each layer is downloaded only once for all images.
+    /// Parallel calls for the same image share one pull, and each layer is downloaded only once for all
+    /// images.
     pub async fn pull(&self, name: &ImageName, platform: &Platform, options: &PullOptions) -> PullResult {
         if let Some(image) = self.inner.find_usable(name, platform, options.policy) {
             return Ok(image);
@@ -142,8 +144,8 @@ impl Images {
 }
 
 impl Inner {
-    /// Returns a local image if the policy allows using it without a request to the registry. An image with a digest
-    /// never changes.
+    /// Returns a local image if the policy allows using it without a request to the registry. An image with a
+    /// digest never changes.
     fn find_usable(&self, name: &ImageName, platform: &Platform, policy: PullPolicy) -> Option<PulledImage> {
         if policy == PullPolicy::Always && name.digest().is_none() {
             return None;
@@ -175,13 +177,14 @@ struct Pull {
     sharing: Option<Arc<SharingPull>>,
     /// Digest that the name refers to, once it is known.
     target: Mutex<Option<Digest>>,
-    /// Set once the registry has turned out to be unreachable, or to lack a pinned image. Everything has to come from neighbours then.
+    /// Set once the registry has turned out to be unreachable, or to lack a pinned image. Everything has to
+    /// come from neighbours then.
     registry_error: Option<RegistryError>,
 }
 
 impl Pull {
-    /// Pulls from the first mirror that has the image, or from the registry itself. With `check_tag`, a local image is
-    /// used if the tag still refers to it.
+    /// Pulls from the first mirror that has the image, or from the registry itself. With `check_tag`, a local
+    /// image is used if the tag still refers to it.
     async fn run(mut self, check_tag: bool) -> PullResult {
         let images = self.images.clone();
         let _permit = images.inner.pull_permits.acquire().await.map_err(|_| PullError::Stopped)?;
@@ -205,7 +208,8 @@ impl Pull {
                 Err(PullError::Registry(error @ RegistryError::Unreachable { .. })) if !is_refused => {
                     return self.pull_without_registry(error, check_tag).boxed().await;
                 }
-                // A registry that has lost its data must not be worse than none. A digest means the same image everywhere.
+                // A registry that has lost its data must not be worse than none. A digest means the same
+                // image everywhere.
                 Err(PullError::Registry(error @ RegistryError::NotFound { .. }))
                     if !is_refused && self.name.digest().is_some() =>
                 {
@@ -243,8 +247,8 @@ impl Pull {
                 return Ok(image);
             }
         } else if check_tag && self.inner().records.get(&self.name).is_some() {
-            // Resolving a tag is cheaper than downloading the manifest, and does not count towards the rate limits of
-            // some registries.
+            // Resolving a tag is cheaper than downloading the manifest, and does not count towards the rate
+            // limits of some registries.
             if let Some(digest) =
                 self.images.registry().resolve(&self.source, self.credentials.as_ref()).await?
             {
@@ -289,8 +293,8 @@ impl Pull {
         self.fetch_content(target, descriptor, *manifest, pinned).await
     }
 
-    /// Downloads the configuration and the layers, and stores the image record. `target` is the digest that the name
-    /// refers to: an index or the manifest itself.
+    /// Downloads the configuration and the layers, and stores the image record. `target` is the digest that
+    /// the name refers to: an index or the manifest itself.
     async fn fetch_content(
         &self,
         target: Digest,
@@ -370,8 +374,8 @@ impl Pull {
         }
     }
 
-    /// If a complete image with this manifest exists under any name, stores it under the requested name too. `target`
-    /// is the digest that the requested name refers to: an index or the manifest itself.
+    /// If a complete image with this manifest exists under any name, stores it under the requested name too.
+    /// `target` is the digest that the requested name refers to: an index or the manifest itself.
     async fn store_existing(
         &self,
         manifest: &Digest,
@@ -401,7 +405,8 @@ impl Pull {
     }
 
     async fn store_manifest(&self, fetched: &FetchedManifest) -> Result<(), PullError> {
-        let (digest, bytes) = (fetched.descriptor.digest, fetched.bytes.clone());
+        let digest = fetched.descriptor.digest;
+        let bytes = fetched.bytes.clone();
         self.run_blocking(move |inner| Ok(inner.content.insert_as(&digest, &bytes)?)).await
     }
 

@@ -36,7 +36,8 @@ pub enum PushError {
     /// The registry returned an error or is unreachable.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// A blob of the image does not exist locally. A pull does not download the blob of a layer that is unpacked already.
+    /// A blob of the image does not exist locally. A pull does not download the blob of a layer that is
+    /// unpacked already.
     #[error("{0}; pull the image again before pushing it")]
     MissingBlob(ContentError),
     /// The local manifest is invalid.
@@ -45,8 +46,8 @@ pub enum PushError {
 }
 
 impl Images {
-    /// Pushes an image to the registry in its name: first the missing blobs, then the manifest. Returns the manifest's
-    /// digest.
+    /// Pushes an image to the registry in its name: first the missing blobs, then the manifest. Returns the
+    /// manifest's digest.
     pub async fn push(&self, name: &ImageName, options: &PushOptions) -> Result<Digest, PushError> {
         self.push_as(name, name, options).await
     }

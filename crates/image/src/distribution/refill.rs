@@ -11,8 +11,8 @@ use crate::registry::RegistryError;
 use crate::storage::store::ImageRecord;
 
 impl Images {
-    /// Pushes the offered image `name` to the repository of `target`. If `target` has a tag that does not exist there, the image
-    /// gets it. An existing tag may be newer.
+    /// Pushes the offered image `name` to the repository of `target`. If `target` has a tag that does not
+    /// exist there, the image gets it. An existing tag may be newer.
     ///
     /// An image for several platforms is complete only when machines have pushed each of them.
     pub async fn refill(&self, name: &ImageName, target: &ImageName) -> Result<(), PushError> {
@@ -24,7 +24,8 @@ impl Images {
             None => self.inner.records.get(name).filter(|image| is_usable(image)),
         };
         let image = image.ok_or_else(|| ImagesError::NotFound(name.familiar()))?;
-        let (client, digest) = (self.push_client(), image.target);
+        let client = self.push_client();
+        let digest = image.target;
         let credentials = client.stored_credentials(target.registry()).await;
         let options = PushOptions { credentials: credentials.clone(), ..PushOptions::default() };
         self.push_as(&image.name, &target.with_digest(image.manifest.digest).without_tag(), &options).await?;

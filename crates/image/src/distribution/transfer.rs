@@ -1,5 +1,5 @@
-//! Copies complete images, with all platforms, attestations and signatures, between registries, and between registries
-//! and a content store. All bytes are preserved, so digests and signatures remain valid.
+//! Copies complete images, with all platforms, attestations and signatures, between registries, and between
+//! registries and a content store. All bytes are preserved, so digests and signatures remain valid.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -72,7 +72,8 @@ pub struct RawManifest {
     pub bytes: Bytes,
 }
 
-/// References in a manifest or index. Attestations and signatures are also copied, regardless of their media types.
+/// References in a manifest or index. Attestations and signatures are also copied, regardless of their media
+/// types.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct References {
@@ -117,15 +118,16 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// Creates a transfer. Uses `client` for all registries, and `content` for temporary copies of blobs and manifests.
+    /// Creates a transfer. Uses `client` for all registries, and `content` for temporary copies of blobs and
+    /// manifests.
     pub fn new(client: RegistryClient, content: ContentStore, progress: Option<Arc<dyn Progress>>) -> Self {
         let listeners = Listeners::default();
         progress.into_iter().for_each(|p| listeners.add(p));
         Transfer { client, content, listeners }
     }
 
-    /// Copies an image with everything that belongs to it. Content that already exists at the destination is not sent
-    /// again.
+    /// Copies an image with everything that belongs to it. Content that already exists at the destination is
+    /// not sent again.
     pub async fn copy(
         &self,
         from: RegistryImage<'_>,
@@ -140,7 +142,8 @@ impl Transfer {
         Ok(top.digest)
     }
 
-    /// Downloads an image with everything that belongs to it, or only the image for one platform, to the content store.
+    /// Downloads an image with everything that belongs to it, or only the image for one platform, to the
+    /// content store.
     pub async fn fetch(
         &self,
         from: RegistryImage<'_>,
@@ -177,8 +180,8 @@ impl Transfer {
         });
     }
 
-    /// Downloads the manifest or index that a name refers to (or the entry for one platform), and all manifests it
-    /// refers to, see [`Transfer::collect_manifests`].
+    /// Downloads the manifest or index that a name refers to (or the entry for one platform), and all
+    /// manifests it refers to, see [`Transfer::collect_manifests`].
     async fn fetch_manifests(
         &self,
         from: RegistryImage<'_>,
@@ -201,16 +204,18 @@ impl Transfer {
         Ok((descriptor, self.collect_manifests(top, from.name, Some(from)).await?))
     }
 
-    /// Returns `top` and all manifests that it refers to, directly or through other indexes. They are read from the
-    /// registry image `from`, or without one from the content store. `name` is only used in errors. Each manifest comes
-    /// after the manifests that it refers to, which is the order that registries require for uploads.
+    /// Returns `top` and all manifests that it refers to, directly or through other indexes. They are read
+    /// from the registry image `from`, or without one from the content store. `name` is only used in errors.
+    /// Each manifest comes after the manifests that it refers to, which is the order that registries require
+    /// for uploads.
     async fn collect_manifests(
         &self,
         top: RawManifest,
         name: &ImageName,
         from: Option<RegistryImage<'_>>,
     ) -> Result<Vec<RawManifest>, TransferError> {
-        let (mut collected, mut seen) = (Vec::new(), HashSet::new());
+        let mut collected = Vec::new();
+        let mut seen = HashSet::new();
         let mut steps = vec![Step::Visit(top)];
         while let Some(step) = steps.pop() {
             let manifest = match step {
@@ -244,7 +249,8 @@ impl Transfer {
     }
 
     async fn read_manifest(&self, descriptor: &Descriptor) -> Result<RawManifest, TransferError> {
-        let (content, descriptor) = (self.content.clone(), descriptor.clone());
+        let content = self.content.clone();
+        let descriptor = descriptor.clone();
         run_blocking(move || {
             let bytes = content.read(&descriptor.digest, MAX_DOCUMENT_SIZE)?.into();
             Ok(RawManifest { descriptor, bytes })
@@ -260,9 +266,10 @@ impl Transfer {
         to: RegistryImage<'_>,
     ) -> Result<(), TransferError> {
         for manifest in manifests {
-            let name = match manifest.descriptor.digest == top.digest {
-                true => to.name.clone(),
-                false => to.name.with_digest(manifest.descriptor.digest).without_tag(),
+            let name = if manifest.descriptor.digest == top.digest {
+                to.name.clone()
+            } else {
+                to.name.with_digest(manifest.descriptor.digest).without_tag()
             };
             self.client.push_manifest(&name, &manifest.descriptor, manifest.bytes, to.credentials).await?;
         }
@@ -275,7 +282,8 @@ impl Transfer {
         to: RegistryImage<'_>,
         blob: &Descriptor,
     ) -> Result<(), TransferError> {
-        let (digest, size) = (blob.digest, blob.size);
+        let digest = blob.digest;
+        let size = blob.size;
         let exists = self.client.blob_exists(to.name, &digest, to.credentials).await?
             || (from.name.registry() == to.name.registry()
                 && self.client.mount_blob(to.name, &digest, from.name.repository(), to.credentials).await?);
@@ -291,7 +299,8 @@ impl Transfer {
     }
 
     async fn fetch_blob(&self, from: RegistryImage<'_>, blob: &Descriptor) -> Result<(), TransferError> {
-        let (digest, size) = (blob.digest, blob.size);
+        let digest = blob.digest;
+        let size = blob.size;
         let content = self.content.clone();
         if run_blocking(move || content.size(&digest)).await? == Some(size) {
             self.listeners.layer(digest, LayerPhase::AlreadyPresent, size, size);

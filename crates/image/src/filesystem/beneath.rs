@@ -7,7 +7,8 @@ use rustix::io::Errno;
 
 use crate::filesystem::entries::{file_type, stat_entry};
 
-/// Opens the directory at `path` below `root`. As with `openat2`, a link is the error `LOOP`. `..` is the error `XDEV`.
+/// Opens the directory at `path` below `root`. As with `openat2`, a link is the error `LOOP`. `..` is the
+/// error `XDEV`.
 pub(crate) fn open_directory_beneath(root: &OwnedFd, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut directory = openat(root, ".", flags, Mode::empty())?;

@@ -1,5 +1,5 @@
-//! Removes directories that containers and archives have written. They can be nested far deeper than the standard
-//! library's removal supports, which uses stack space and file descriptors for each level.
+//! Removes directories that containers and archives have written. They can be nested far deeper than the
+//! standard library's removal supports, which uses stack space and file descriptors for each level.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -15,11 +15,12 @@ use tempfile::TempDir;
 /// Maximum depth that is emptied in place. Deeper directories are moved to the top first.
 const MAX_DEPTH: usize = 64;
 
-/// Removes a directory and everything in it, regardless of its depth. Links are not followed, and mounts are not entered.
+/// Removes a directory and everything in it, regardless of its depth. Links are not followed, and mounts are
+/// not entered.
 ///
 /// # Errors
-/// If the directory does not exist, is not a directory, or something in it cannot be removed. Other entries may be
-/// removed then.
+/// If the directory does not exist, is not a directory, or something in it cannot be removed. Other entries
+/// may be removed then.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let top = open(CWD, path)?;
     let mut moved = 0;
@@ -39,7 +40,8 @@ fn open(at: impl AsFd, name: impl Arg) -> Result<OwnedFd, Errno> {
     openat(at, name, flags, Mode::empty())
 }
 
-/// Opens a subdirectory unless it is a mount point. The files of a mount belong to something else, such as a volume.
+/// Opens a subdirectory unless it is a mount point. The files of a mount belong to something else, such as a
+/// volume.
 #[cfg(target_os = "linux")]
 fn open_in_same_mount(at: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -66,7 +68,8 @@ fn empty_directory(
     let mut entries = Dir::new(directory)?;
     while let Some(entry) = entries.read() {
         let entry = entry?;
-        let (name, directory) = (entry.file_name(), entries.fd()?);
+        let name = entry.file_name();
+        let directory = entries.fd()?;
         if matches!(name.to_bytes(), b"." | b"..") {
             continue;
         }
@@ -135,8 +138,8 @@ impl TempDirectory {
 
 impl Drop for TempDirectory {
     fn drop(&mut self) {
-        // The directory may have been moved to its final path. If the directory cannot be removed now, the next start
-        // of the program removes it.
+        // The directory may have been moved to its final path. If the directory cannot be removed now, the
+        // next start of the program removes it.
         let _ = remove_tree(self.path());
     }
 }
@@ -146,8 +149,8 @@ mod tests {
     use super::*;
     use rustix::fs::{mkdirat, symlinkat};
 
-    /// Creates nested directories. Each of them contains a link, and a directory with a name that `remove_tree` also
-    /// uses.
+    /// Creates nested directories. Each of them contains a link, and a directory with a name that
+    /// `remove_tree` also uses.
     fn create_nested_directories(path: &Path, depth: usize) {
         std::fs::create_dir(path).unwrap();
         let mut directory = open(CWD, path).unwrap();
@@ -178,8 +181,8 @@ mod tests {
     #[test]
     fn a_temporary_directory_is_removed_unless_it_was_moved() {
         let dir = tempfile::tempdir().unwrap();
-        let (gone, moved) =
-            (TempDirectory::new_in(dir.path()).unwrap(), TempDirectory::new_in(dir.path()).unwrap());
+        let gone = TempDirectory::new_in(dir.path()).unwrap();
+        let moved = TempDirectory::new_in(dir.path()).unwrap();
         create_nested_directories(&gone.path().join("d"), 200);
         std::fs::rename(moved.path(), dir.path().join("kept")).unwrap();
         drop((gone, moved));

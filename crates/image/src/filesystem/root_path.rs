@@ -21,12 +21,13 @@ pub(crate) fn open_resolved(
     flags: OFlags,
     resolve: ResolveFlags,
 ) -> Result<OwnedFd, Errno> {
-    let (root, flags) = (root.as_fd(), flags | OFlags::CLOEXEC);
+    let root = root.as_fd();
+    let flags = flags | OFlags::CLOEXEC;
     path.into_with_c_str(|path| {
         let path = if path.is_empty() { c"." } else { path };
         loop {
-            // `openat2` returns EAGAIN for paths with `..` if any file on the machine was moved or mounted at the same
-            // time.
+            // `openat2` returns EAGAIN for paths with `..` if any file on the machine was moved or mounted at
+            // the same time.
             match openat2(root, path, flags, Mode::empty(), resolve) {
                 Err(Errno::AGAIN) => {}
                 opened => return opened,
@@ -43,7 +44,8 @@ mod tests {
     #[test]
     fn opens_a_path_while_other_files_are_moved() {
         let directory = tempfile::tempdir().unwrap();
-        let (root, moving) = (directory.path().join("root"), directory.path().join("moving"));
+        let root = directory.path().join("root");
+        let moving = directory.path().join("moving");
         std::fs::create_dir_all(root.join("a")).unwrap();
         std::fs::create_dir_all(root.join("etc")).unwrap();
         std::os::unix::fs::symlink("../../../../../../../../../../../../../../etc", root.join("a/up"))

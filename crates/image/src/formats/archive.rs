@@ -1,8 +1,9 @@
-//! Reads tar archives as a stream, with size limits: the formats ustar, GNU and PAX, long names, binary xattrs and
-//! sparse files.
+//! Reads tar archives as a stream, with size limits: the formats ustar, GNU and PAX, long names, binary
+//! xattrs and sparse files.
 //!
-//! The `tar` crate decodes the header fields. Its entry iterator is not used, because it reads name extensions of any
-//! size into memory and splits PAX records at newlines, which file capabilities may contain.
+//! The `tar` crate decodes the header fields. Its entry iterator is not used, because it reads name
+//! extensions of any size into memory and splits PAX records at newlines, which file capabilities may
+//! contain.
 
 mod pax;
 pub(crate) mod sparse;
@@ -19,8 +20,8 @@ use crate::formats::archive::pax::Pax;
 const BLOCK_SIZE: u64 = 512;
 /// Maximum size of one extension header (long name, PAX records), in bytes.
 const MAX_EXTENSION_SIZE: u64 = 1024 * 1024;
-/// Positions of the numbers in a header, except for the checksum: mode, owner, group, size, time, and the device's
-/// major and minor number.
+/// Positions of the numbers in a header, except for the checksum: mode, owner, group, size, time, and the
+/// device's major and minor number.
 const NUMBERS: [Range<usize>; 7] = [100..108, 108..116, 116..124, 124..136, 136..148, 329..337, 337..345];
 /// Maximum length of a name in bytes, the same as Linux's `PATH_MAX`.
 const MAX_NAME_LENGTH: usize = 4096;
@@ -117,7 +118,8 @@ impl<R: Read> ArchiveReader<R> {
             // Some writers, such as the client of `docker build -f -`, omit the padding after the last entry.
             let mut padding = (&mut self.inner).take(self.padding);
             io::copy(&mut padding, &mut io::sink()).map_err(ArchiveError::Read)?;
-            (self.unread_bytes, self.padding) = (0, 0);
+            self.unread_bytes = 0;
+            self.padding = 0;
             let mut header = tar::Header::new_old();
             if !self.read_block(header.as_mut_bytes())? || header.as_bytes().iter().all(|b| *b == 0) {
                 self.is_finished = true;
@@ -135,7 +137,8 @@ impl<R: Read> ArchiveReader<R> {
                     pax = Pax::parse(&self.read_extension(size)?)
                         .map_err(|what| self.malformed(what.to_string()))?;
                 }
-                // A global header sets defaults for all entries. These headers never contain fields that are used here.
+                // A global header sets defaults for all entries. These headers never contain fields that are
+                // used here.
                 b'g' => drop(self.read_extension(size)?),
                 b'L' => long_name = Some(truncate_at_nul(self.read_extension(size)?)),
                 b'K' => long_link = Some(truncate_at_nul(self.read_extension(size)?)),
@@ -145,8 +148,8 @@ impl<R: Read> ArchiveReader<R> {
         Ok(None)
     }
 
-    /// Creates an entry from its header and from the extension headers before it: PAX records, and GNU's long names.
-    /// `size` is the size in the header.
+    /// Creates an entry from its header and from the extension headers before it: PAX records, and GNU's long
+    /// names. `size` is the size in the header.
     fn parse_entry(
         &mut self,
         header: &tar::Header,
@@ -155,7 +158,8 @@ impl<R: Read> ArchiveReader<R> {
         long_name: Option<Vec<u8>>,
         long_link: Option<Vec<u8>>,
     ) -> Result<Entry, ArchiveError> {
-        // GNU tar stores the real name of a sparse file in `GNU.sparse.name`, and a placeholder in the other fields.
+        // GNU tar stores the real name of a sparse file in `GNU.sparse.name`, and a placeholder in the other
+        // fields.
         let path = pax
             .sparse
             .name
@@ -170,8 +174,8 @@ impl<R: Read> ArchiveReader<R> {
         if path.len() > MAX_NAME_LENGTH || link.len() > MAX_NAME_LENGTH {
             return Err(self.malformed("a name is longer than 4096 bytes"));
         }
-        // Old archives mark a directory only by a slash at the end of its name. Type `7` is a contiguous file, and `S`
-        // a sparse file.
+        // Old archives mark a directory only by a slash at the end of its name. Type `7` is a contiguous
+        // file, and `S` a sparse file.
         let kind = match header.entry_type().as_byte() {
             0 | b'0' | b'7' if path.ends_with(b"/") => EntryKind::Directory,
             0 | b'0' | b'7' | b'S' => EntryKind::File,
@@ -220,8 +224,8 @@ impl<R: Read> ArchiveReader<R> {
         Ok(Entry { path, link, kind, mode, uid, gid, mtime, mtime_nanos, device, xattrs, size, segments })
     }
 
-    /// Passes the current entry's data to `sink` in pieces, each with its offset in the file. The inner result contains
-    /// the error of `sink`, if it failed.
+    /// Passes the current entry's data to `sink` in pieces, each with its offset in the file. The inner
+    /// result contains the error of `sink`, if it failed.
     pub(crate) fn copy_data<E>(
         &mut self,
         segments: &[Segment],
@@ -248,8 +252,9 @@ impl<R: Read> ArchiveReader<R> {
         Ok(Ok(()))
     }
 
-    /// Reads and skips the bytes after the end of the archive, so that an inner reader that hashes or copies the data
-    /// has seen the complete file. Fails if there are more than `limit` bytes. Returns the inner reader.
+    /// Reads and skips the bytes after the end of the archive, so that an inner reader that hashes or copies
+    /// the data has seen the complete file. Fails if there are more than `limit` bytes. Returns the inner
+    /// reader.
     pub(crate) fn finish(mut self, limit: u64) -> Result<R, ArchiveError> {
         let mut rest = (&mut self.inner).take(limit.saturating_add(1));
         let trailing = io::copy(&mut rest, &mut io::sink()).map_err(ArchiveError::Read)?;
@@ -331,8 +336,8 @@ fn truncate_at_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// Checks a header's checksum. Historic tools summed signed bytes, so both sums are accepted. The checksum field itself
-/// (bytes 148 to 155) counts as eight spaces.
+/// Checks a header's checksum. Historic tools summed signed bytes, so both sums are accepted. The checksum
+/// field itself (bytes 148 to 155) counts as eight spaces.
 pub(crate) fn has_valid_checksum(header: &tar::Header) -> bool {
     let bytes = header.as_bytes();
     let counted = || bytes[..148].iter().chain(&bytes[156..]);

@@ -1,5 +1,5 @@
-//! Compression of image layers. The format is detected from the first bytes, because media types are not always
-//! correct.
+//! Compression of image layers. The format is detected from the first bytes, because media types are not
+//! always correct.
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read, Seek, Write};
@@ -16,8 +16,8 @@ const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 const ZSTD_SKIPPABLE_MAGIC: [u8; 3] = [0x2a, 0x4d, 0x18];
 const XZ_MAGIC: [u8; 6] = [0xfd, b'7', b'z', b'X', b'Z', 0];
 const BZIP2_MAGIC: [u8; 3] = *b"BZh";
-/// Bytes 5 to 10 of bzip2 data: the start of a block, or the end of empty data. The name of a file in an uncompressed
-/// archive could begin with `BZh`, too.
+/// Bytes 5 to 10 of bzip2 data: the start of a block, or the end of empty data. The name of a file in an
+/// uncompressed archive could begin with `BZh`, too.
 const BZIP2_BLOCKS: [[u8; 6]; 2] =
     [[0x31, 0x41, 0x59, 0x26, 0x53, 0x59], [0x17, 0x72, 0x45, 0x38, 0x50, 0x90]];
 /// Number of bytes from which a format is detected.
@@ -37,7 +37,8 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Detects the format of the data at the start of `source`. Also returns the bytes that were read for this.
+    /// Detects the format of the data at the start of `source`. Also returns the bytes that were read for
+    /// this.
     fn detect(source: impl Read) -> io::Result<(Self, Vec<u8>)> {
         let mut start = Vec::with_capacity(START_LENGTH);
         source.take(START_LENGTH as u64).read_to_end(&mut start)?;
@@ -65,7 +66,8 @@ impl Format {
     }
 }
 
-/// Returns a reader of the decompressed bytes of `source`, which may be gzip, zstd, xz, bzip2 or uncompressed.
+/// Returns a reader of the decompressed bytes of `source`, which may be gzip, zstd, xz, bzip2 or
+/// uncompressed.
 pub(crate) fn decompress<'a, R: Read + Send + 'a>(mut source: R) -> io::Result<Box<dyn Read + Send + 'a>> {
     let (format, start) = Format::detect(&mut source)?;
     let source = BufReader::with_capacity(BUFFER_SIZE, Cursor::new(start).chain(source));
@@ -80,8 +82,8 @@ pub(crate) fn decompress<'a, R: Read + Send + 'a>(mut source: R) -> io::Result<B
     })
 }
 
-/// Creates a gzip encoder for layers. Its compression level is fixed, so that the same files always give the same
-/// digest.
+/// Creates a gzip encoder for layers. Its compression level is fixed, so that the same files always give the
+/// same digest.
 pub(crate) fn create_gzip_encoder<W: Write>(writer: W) -> GzEncoder<W> {
     GzEncoder::new(writer, Compression::new(6))
 }

@@ -1,5 +1,5 @@
-//! Configuration of an image, a JSON document: the process to run, the layers of the root filesystem, and the build
-//! history.
+//! Configuration of an image, a JSON document: the process to run, the layers of the root filesystem, and the
+//! build history.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +84,8 @@ fn is_zero(n: &u64) -> bool {
 /// Complete configuration document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigFile {
-    /// Docker extension: ID of the image of the container from which this image was created; only for such images.
+    /// Docker extension: ID of the image of the container from which this image was created; only for such
+    /// images.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
     /// Build time, RFC 3339.
@@ -198,9 +199,9 @@ impl ConfigFile {
     }
 }
 
-/// Returns the chain ID of a new layer, which identifies it together with all layers below it. `below` holds the chain
-/// IDs of these layers, lowest first. As defined by the OCI image spec, the lowest layer has its diff ID, and each
-/// other layer has `sha256(previous + " " + diff_id)`.
+/// Returns the chain ID of a new layer, which identifies it together with all layers below it. `below` holds
+/// the chain IDs of these layers, lowest first. As defined by the OCI image spec, the lowest layer has its
+/// diff ID, and each other layer has `sha256(previous + " " + diff_id)`.
 pub fn next_chain_id(below: &[Digest], diff_id: Digest) -> Digest {
     match below.last() {
         None => diff_id,
@@ -260,7 +261,8 @@ mod tests {
 
     #[test]
     fn chain_ids_follow_the_spec() {
-        let (a, b) = (Digest::of(b"a"), Digest::of(b"b"));
+        let a = Digest::of(b"a");
+        let b = Digest::of(b"b");
         let file =
             ConfigFile::parse(format!(r#"{{"rootfs":{{"diff_ids":["{a}","{b}"]}}}}"#).as_bytes()).unwrap();
         assert_eq!(file.chain_ids(), [a, Digest::of(format!("{a} {b}").as_bytes())]);

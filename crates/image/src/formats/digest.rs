@@ -185,8 +185,8 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// Incremental hasher. It uses `ring`, which has assembly code for all processors, also for those without instructions
-/// for SHA-256.
+/// Incremental hasher. It uses `ring`, which has assembly code for all processors, also for those without
+/// instructions for SHA-256.
 #[derive(Clone)]
 pub struct Hasher {
     algorithm: Algorithm,
@@ -298,8 +298,9 @@ mod tests {
         assert_eq!("abc".parse::<Digest>(), Err(DigestError::NoAlgorithm));
         assert!(matches!("md5:00".parse::<Digest>(), Err(DigestError::UnknownAlgorithm(_))));
         assert_eq!("".parse::<Digest>(), Err(DigestError::NoAlgorithm));
-        let (upper, long, path) =
-            (EMPTY.to_uppercase().replace("SHA", "sha"), format!("{EMPTY}0"), EMPTY.replace("e3b0", "../."));
+        let upper = EMPTY.to_uppercase().replace("SHA", "sha");
+        let long = format!("{EMPTY}0");
+        let path = EMPTY.replace("e3b0", "../.");
         let error = DigestError::BadEncoding { algorithm: Algorithm::Sha256, expected: 64 };
         for bad in ["sha256:", "sha256:zz", "sha256:../../etc/passwd", &upper, &long, &path] {
             assert_eq!(bad.parse::<Digest>(), Err(error.clone()), "{bad}");

@@ -164,8 +164,8 @@ struct DocumentFields {
 }
 
 impl Document {
-    /// Parses a manifest or index. `content_type` is the media type from the registry; the media type in the document
-    /// takes precedence.
+    /// Parses a manifest or index. `content_type` is the media type from the registry; the media type in the
+    /// document takes precedence.
     pub fn parse(bytes: &[u8], content_type: Option<&str>) -> Result<Self, ManifestError> {
         if bytes.len() as u64 > MAX_DOCUMENT_SIZE {
             return Err(ManifestError::TooLarge(bytes.len() as u64));
@@ -241,8 +241,8 @@ fn parse_index(bytes: &[u8]) -> Result<Document, ManifestError> {
     Ok(Document::Index(index))
 }
 
-/// Returns whether this is the media type of a tar layer, with any compression. Docker's foreign layers (of Windows
-/// images) are not supported, because registries do not serve them.
+/// Returns whether this is the media type of a tar layer, with any compression. Docker's foreign layers (of
+/// Windows images) are not supported, because registries do not serve them.
 fn is_layer_type(media_type: &str) -> bool {
     let Some((base, _)) = media_type.split_once('+').or(Some((media_type, ""))) else { return false };
     matches!(
@@ -261,8 +261,8 @@ impl Index {
         self.matching_entries(platform).first().copied()
     }
 
-    /// Returns the entries that may contain an image for `platform`, best first. Attestations and signatures are
-    /// skipped.
+    /// Returns the entries that may contain an image for `platform`, best first. Attestations and signatures
+    /// are skipped.
     fn matching_entries(&self, platform: &Platform) -> Vec<&Descriptor> {
         let score = |entry: &Descriptor| match &entry.platform {
             Some(p) => platform.match_score(p),

@@ -66,8 +66,8 @@ impl Platform {
         self
     }
 
-    /// Returns how well an image for the platform `image` runs on this platform; higher is better. Returns none if it
-    /// does not run.
+    /// Returns how well an image for the platform `image` runs on this platform; higher is better. Returns
+    /// none if it does not run.
     pub fn match_score(&self, image: &Platform) -> Option<u32> {
         let image = image.clone().normalized();
         let position =
@@ -76,11 +76,12 @@ impl Platform {
         u32::try_from(position).ok().map(|position| u32::MAX - position)
     }
 
-    /// Returns the platforms whose images run on this platform, best first. These are the platforms that containerd
-    /// tries: older variants, and the 32-bit architecture of a 64-bit processor.
+    /// Returns the platforms whose images run on this platform, best first. These are the platforms that
+    /// containerd tries: older variants, and the 32-bit architecture of a 64-bit processor.
     fn fallbacks(&self) -> Vec<Platform> {
         let variant = |architecture: &str, variant: String| {
-            let (os, architecture) = (self.os.clone(), architecture.to_owned());
+            let os = self.os.clone();
+            let architecture = architecture.to_owned();
             Platform { os, architecture, variant: Some(variant) }.normalized()
         };
         let version = self.variant.as_deref().and_then(parse_version);
@@ -96,8 +97,8 @@ impl Platform {
             }
             ("arm64", version) => {
                 let (major, minor) = version.unwrap_or((8, 0));
-                // Version 9.0 of the architecture is based on 8.5, version 9.1 on 8.6, and so on. The ranges below
-                // exclude their ends.
+                // Version 9.0 of the architecture is based on 8.5, version 9.1 on 8.6, and so on. The ranges
+                // below exclude their ends.
                 let (v9, v8) = if major == 9 { (minor, minor + 6) } else { (0, minor) };
                 all.extend((0..v9).rev().map(|n| variant("arm64", format!("v9.{n}"))));
                 all.extend((0..v8).rev().map(|n| variant("arm64", format!("v8.{n}"))));

@@ -83,7 +83,8 @@ impl ImageName {
         self.registry() == other.registry() && self.repository() == other.repository()
     }
 
-    /// Returns the tag, if there is one. A name without tag and digest gets the tag `latest` when it is parsed.
+    /// Returns the tag, if there is one. A name without tag and digest gets the tag `latest` when it is
+    /// parsed.
     pub fn tag(&self) -> Option<&str> {
         self.tag.as_deref()
     }
@@ -93,7 +94,8 @@ impl ImageName {
         self.digest.as_ref()
     }
 
-    /// Returns the reference after `/manifests/` in a registry's URL: the digest if there is one, otherwise the tag.
+    /// Returns the reference after `/manifests/` in a registry's URL: the digest if there is one, otherwise
+    /// the tag.
     pub fn manifest_reference(&self) -> String {
         match (&self.digest, &self.tag) {
             (Some(digest), _) => digest.to_string(),
@@ -142,7 +144,8 @@ impl ImageName {
         self.upstream.as_deref()
     }
 
-    /// Returns the short form that Docker displays: without `docker.io/library/`, unless that would name another image.
+    /// Returns the short form that Docker displays: without `docker.io/library/`, unless that would name
+    /// another image.
     pub fn familiar(&self) -> String {
         let full = self.to_string();
         let Some(rest) = full.strip_prefix("docker.io/") else { return full };
@@ -262,7 +265,8 @@ pub fn check_repository(path: &str) -> Result<(), ImageNameError> {
     }
 }
 
-/// Checks one component: runs of letters and digits, separated by one `.`, one or two `_`, or any number of `-`.
+/// Checks one component: runs of letters and digits, separated by one `.`, one or two `_`, or any number of
+/// `-`.
 pub fn is_valid_component(component: &str) -> bool {
     let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = component.as_bytes();

@@ -1,7 +1,8 @@
 //! Names under which a registry stores the images of the cluster's Docker endpoint. The image
-//! `docker.io/library/nginx:1.27` is `docker/docker.io/library/nginx:1.27` there. The repository `docker/images`
-//! contains all images, with their ids as tags. A digest in a name becomes a tag, too (`sha256-…`), because the manifest in
-//! this registry may have another digest than the one in the original registry.
+//! `docker.io/library/nginx:1.27` is `docker/docker.io/library/nginx:1.27` there. The repository
+//! `docker/images` contains all images, with their ids as tags. A digest in a name becomes a tag, too
+//! (`sha256-…`), because the manifest in this registry may have another digest than the one in the original
+//! registry.
 
 use crate::formats::digest::Digest;
 use crate::formats::reference::{ImageName, ImageNameError, check_repository};
@@ -13,8 +14,8 @@ const PREFIX: &str = "docker/";
 /// Start of an encoded host name that is not valid in a repository. The rest is hexadecimal.
 const HEX_PREFIX: &str = "x__";
 
-/// Returns whether a repository belongs to the Docker endpoint. `name` can also be a pattern, such as `docker/*`: then
-/// returns whether it matches only such repositories.
+/// Returns whether a repository belongs to the Docker endpoint. `name` can also be a pattern, such as
+/// `docker/*`: then returns whether it matches only such repositories.
 pub fn is_shared_repository(name: &str) -> bool {
     name.starts_with(PREFIX)
 }

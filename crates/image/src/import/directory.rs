@@ -8,8 +8,8 @@ use walkdir::WalkDir;
 use crate::filesystem::fs_error::{Context, FsError};
 use crate::formats::archive::writer::{Times, TreeWriter};
 
-/// Archives everything in `root`, sorted by name. `owner` holds the user and group ID that own all files; none
-/// preserves the owners.
+/// Archives everything in `root`, sorted by name. `owner` holds the user and group ID that own all files;
+/// none preserves the owners.
 pub(crate) fn archive(
     root: &Path,
     owner: Option<(u32, u32)>,

@@ -1,4 +1,5 @@
-//! Authorizes requests: if a registry responds with a challenge, sends the credentials, or exchanges them for a token.
+//! Authorizes requests: if a registry responds with a challenge, sends the credentials, or exchanges them for
+//! a token.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -43,8 +44,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Returns credentials with an identity token. This is an OAuth2 refresh token, which some registries issue instead
-    /// of a password.
+    /// Returns credentials with an identity token. This is an OAuth2 refresh token, which some registries
+    /// issue instead of a password.
     pub fn from_identity_token(token: String) -> Self {
         Credentials { username: IDENTITY_TOKEN_USER.to_owned(), password: token }
     }
@@ -137,7 +138,8 @@ struct CacheKey {
     credentials: Option<Digest>,
 }
 
-/// Cache of authorizations by registry, repository, access and credentials. Each has the time when it expires.
+/// Cache of authorizations by registry, repository, access and credentials. Each has the time when it
+/// expires.
 #[derive(Default)]
 pub(super) struct Tokens(Mutex<HashMap<CacheKey, (Authorization, Instant)>>);
 
@@ -181,7 +183,8 @@ impl Tokens {
         } else if let (Some(_), Some(credentials)) = (find_challenge("Basic"), credentials)
             && credentials.identity_token().is_none()
         {
-            // These credentials do not expire. They are cached for a while, so that most requests need no challenge.
+            // These credentials do not expire. They are cached for a while, so that most requests need no
+            // challenge.
             (Authorization::Basic(credentials.clone()), Duration::from_secs(300))
         } else {
             return Ok(None);
@@ -199,8 +202,8 @@ impl Tokens {
     }
 }
 
-/// Requests a token from the server that the challenge names. Returns the token and the time for which it can be
-/// cached.
+/// Requests a token from the server that the challenge names. Returns the token and the time for which it can
+/// be cached.
 async fn fetch_token(
     client: &Client,
     name: &ImageName,

@@ -36,7 +36,8 @@ const MIN_VERIFY_RATE: u64 = 10 << 20;
 #[derive(Clone)]
 pub(super) struct RequestBody {
     pub content: Content,
-    /// Number of bytes that the registry hashes before it responds. The response may take longer for more bytes.
+    /// Number of bytes that the registry hashes before it responds. The response may take longer for more
+    /// bytes.
     pub bytes_to_verify: u64,
 }
 
@@ -95,7 +96,8 @@ impl RequestBody {
             Content::File { file, range, on_progress } => {
                 let reader = FileReader { file: file.clone(), offset: range.start };
                 let pieces = ReaderStream::with_capacity(reader.take(range.end - range.start), PIECE_SIZE);
-                let (mut position, on_progress) = (range.start, on_progress.clone());
+                let mut position = range.start;
+                let on_progress = on_progress.clone();
                 Body::wrap_stream(pieces.inspect_ok(move |piece| {
                     progress.add(piece.len());
                     position += piece.len() as u64;
@@ -143,7 +145,8 @@ impl SendProgress {
     }
 }
 
-/// Reads a shared file from an offset. Reads come from the page cache and are short, so they need no separate thread.
+/// Reads a shared file from an offset. Reads come from the page cache and are short, so they need no separate
+/// thread.
 struct FileReader {
     file: Arc<File>,
     offset: u64,

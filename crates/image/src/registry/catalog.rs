@@ -71,8 +71,8 @@ impl RegistryClient {
         }
     }
 
-    /// Deletes the tag of a name, or with a digest, the manifest. If the registry cannot delete tags, deletes the
-    /// manifest that the tag refers to, unless other tags refer to it too.
+    /// Deletes the tag of a name, or with a digest, the manifest. If the registry cannot delete tags, deletes
+    /// the manifest that the tag refers to, unless other tags refer to it too.
     pub async fn delete(
         &self,
         name: &ImageName,
@@ -86,7 +86,8 @@ impl RegistryClient {
         let Ok(digest) = self.resolve_without_mirrors(name, credentials).await else { return Err(error) };
         let tags = self.find_other_tags(name, &digest, credentials).await?;
         if !tags.is_empty() {
-            let (registry, image) = (name.registry().to_owned(), name.with_digest(digest).without_tag());
+            let registry = name.registry().to_owned();
+            let image = name.with_digest(digest).without_tag();
             return Err(RegistryError::SharedManifest { registry, tags, image: image.familiar() });
         }
         self.delete_reference(&name.with_digest(digest), credentials).await
@@ -137,8 +138,8 @@ impl RegistryClient {
         self.http.send(&build_registry_name(registry)?, credentials, &spec).await.map(drop)
     }
 
-    /// Requests all pages of a list that starts at `list_url`. `extract_names` returns the names in a page, which have
-    /// another key in each kind of list.
+    /// Requests all pages of a list that starts at `list_url`. `extract_names` returns the names in a page,
+    /// which have another key in each kind of list.
     async fn fetch_pages<T: DeserializeOwned>(
         &self,
         name: &ImageName,
@@ -213,8 +214,8 @@ fn find_next_page(headers: &HeaderMap) -> Option<String> {
     links.find(|(_, parameters)| is_next(parameters)).map(|(target, _)| target.to_owned())
 }
 
-/// Resolves a link in the response of `url`. The scheme and host stay the same, because registries behind a proxy may
-/// not know them, and because credentials are only sent to the registry.
+/// Resolves a link in the response of `url`. The scheme and host stay the same, because registries behind a
+/// proxy may not know them, and because credentials are only sent to the registry.
 fn resolve_link(url: &str, link: &str) -> Option<String> {
     let mut next = Url::parse(url).ok()?;
     let target = next.join(link).ok()?;

@@ -18,7 +18,8 @@ const MAX_REDIRECTS: usize = 10;
 pub(super) struct Clients {
     /// Client for requests without a body.
     pub default: Client,
-    /// Client for requests with a body. It has no read timeout, which would include the time for sending the body.
+    /// Client for requests with a body. It has no read timeout, which would include the time for sending the
+    /// body.
     pub upload: Client,
 }
 
@@ -34,8 +35,8 @@ pub(super) fn build_clients(
     let tls = tls::build_client_config(&options.extra_roots, certificate, sends_certificate)?;
     let default = create_client_builder(options, tls.clone()).read_timeout(options.read_timeout);
     let upload = create_client_builder(options, tls);
-    // Limits the time without an acknowledgement of sent data. It is long, because registries stop reading for some time
-    // while they store data. Other systems lack this option, and use their own limit.
+    // Limits the time without an acknowledgement of sent data. It is long, because registries stop reading
+    // for some time while they store data. Other systems lack this option, and use their own limit.
     #[cfg(target_os = "linux")]
     let upload = upload.tcp_user_timeout(options.write_timeout);
     Ok(Clients { default: default.build()?, upload: upload.build()? })
@@ -65,8 +66,8 @@ fn create_client_builder(options: &RegistryOptions, tls: rustls::ClientConfig) -
         .redirect(redirect_policy)
 }
 
-/// Returns the proxies that the environment defines, in the order in which they are tried. This machine is always
-/// accessed directly.
+/// Returns the proxies that the environment defines, in the order in which they are tried. This machine is
+/// always accessed directly.
 fn find_environment_proxies() -> Vec<Proxy> {
     let variable = |name: &str| {
         let names = [name.to_ascii_uppercase(), name.to_owned()];

@@ -32,7 +32,8 @@ pub enum RegistryError {
     /// Connections fail or time out, after all retries.
     #[error("registry {registry} is unreachable ({attempts} attempts): {cause}")]
     Unreachable { registry: String, attempts: u32, cause: String },
-    /// The TLS handshake fails: one side does not trust the other's certificate, or the registry does not support TLS.
+    /// The TLS handshake fails: one side does not trust the other's certificate, or the registry does not
+    /// support TLS.
     #[error("cannot establish a TLS connection to registry {registry}: {cause}{}", find_tls_advice(cause))]
     Tls { registry: String, cause: String },
     /// The registry returned an error status.
@@ -63,8 +64,8 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// Returns whether the image does not exist, is not accessible or has an invalid manifest, so that a retry would give
-    /// the same result. This is unknown if the registry is unreachable or overloaded.
+    /// Returns whether the image does not exist, is not accessible or has an invalid manifest, so that a
+    /// retry would give the same result. This is unknown if the registry is unreachable or overloaded.
     #[must_use]
     pub fn denies_image(&self) -> bool {
         match self {
@@ -84,8 +85,8 @@ pub(super) fn format_detail(detail: &str) -> String {
     if detail.is_empty() { String::new() } else { format!(" ({detail})") }
 }
 
-/// TLS problems: text that identifies the error, and advice for the user. Errors of rustls are wrapped in several other
-/// types of errors, so they are recognized by their text.
+/// TLS problems: text that identifies the error, and advice for the user. Errors of rustls are wrapped in
+/// several other types of errors, so they are recognized by their text.
 const TLS_PROBLEMS: [(&str, &str); 5] = [
     (
         "not valid for name",

@@ -1,5 +1,5 @@
-//! Sends requests to routes of Wharf's own registry that are not part of the distribution protocol, such as the
-//! management of accounts.
+//! Sends requests to routes of Wharf's own registry that are not part of the distribution protocol, such as
+//! the management of accounts.
 
 use bytes::Bytes;
 use reqwest::{Method, StatusCode};
@@ -13,9 +13,9 @@ use crate::registry::{RegistryClient, RegistryError};
 const MAX_RESPONSE: u64 = 16 << 20;
 
 impl RegistryClient {
-    /// Sends a request with an optional JSON document to a path of a registry, without retries. Returns the status and
-    /// the body of the response, also if the registry rejects the request. The client identifies itself only with its
-    /// certificate.
+    /// Sends a request with an optional JSON document to a path of a registry, without retries. Returns the
+    /// status and the body of the response, also if the registry rejects the request. The client identifies
+    /// itself only with its certificate.
     pub async fn send_json(
         &self,
         registry: &str,

@@ -84,9 +84,11 @@ impl Http {
         Http { sends_certificate: false, ..self.without_cluster_logins() }
     }
 
-    /// Returns a sender that uses the client certificate, also after its renewal, but not the logins of the cluster.
+    /// Returns a sender that uses the client certificate, also after its renewal, but not the logins of the
+    /// cluster.
     pub(super) fn without_cluster_logins(&self) -> Self {
-        let (settings, certificate) = (self.settings.clone(), self.certificate.clone());
+        let settings = self.settings.clone();
+        let certificate = self.certificate.clone();
         Http {
             settings,
             certificate,
@@ -111,7 +113,8 @@ impl Http {
         format!("{}/v2/{rest}", self.base_url(registry).await)
     }
 
-    /// Returns `https://HOST`, or the same with `http`. The first call also finds out whether the registry needs a tunnel.
+    /// Returns `https://HOST`, or the same with `http`. The first call also finds out whether the registry
+    /// needs a tunnel.
     pub(super) async fn base_url(&self, registry: &str) -> String {
         // Docker Hub's registry has another host name than in image names.
         let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
@@ -153,8 +156,9 @@ impl Http {
     }
 
     async fn clients(&self) -> Result<&Clients, Failure> {
-        let (options, certificate, is_sent) =
-            (self.options.clone(), self.certificate.clone(), self.sends_certificate);
+        let options = self.options.clone();
+        let certificate = self.certificate.clone();
+        let is_sent = self.sends_certificate;
         self.clients
             .get_or_try_init(async || {
                 // Reading the system's certificates takes time.
@@ -196,8 +200,8 @@ impl Http {
         }
     }
 
-    /// Waits before the next attempt. `failed` is the number of failed attempts so far, and `failure` the reason of the
-    /// last one. Returns an error if no further attempt is made.
+    /// Waits before the next attempt. `failed` is the number of failed attempts so far, and `failure` the
+    /// reason of the last one. Returns an error if no further attempt is made.
     pub(super) async fn wait_before_retry(
         &self,
         name: &ImageName,
@@ -268,8 +272,8 @@ impl Http {
         self.check(response, false).await
     }
 
-    /// Sends a request with the given authorization, and returns any response. `image` is absent for other servers than its
-    /// registry.
+    /// Sends a request with the given authorization, and returns any response. `image` is absent for other
+    /// servers than its registry.
     async fn transmit(
         &self,
         spec: &RequestSpec,

@@ -93,7 +93,8 @@ impl RegistryClient {
         Ok(ImageDetails { target, platforms, descriptor, manifest, config })
     }
 
-    /// Returns the image for the platform of `search`: `fetched` itself, or an entry of its index or of an index in it.
+    /// Returns the image for the platform of `search`: `fetched` itself, or an entry of its index or of an
+    /// index in it.
     pub(crate) async fn find_image(
         &self,
         name: &ImageName,

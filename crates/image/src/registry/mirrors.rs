@@ -1,4 +1,5 @@
-//! Questions about images that a registry's mirrors answer before the registry itself, which may not be reachable at all.
+//! Questions about images that a registry's mirrors answer before the registry itself, which may not be
+//! reachable at all.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
 use crate::registry::{Credentials, FetchedManifest, ImageVariant, RegistryClient, RegistryError};
 
-/// Timeout for resolving a tag in a mirror. It is short, because a caller is waiting and the registry itself can also
-/// resolve the tag.
+/// Timeout for resolving a tag in a mirror. It is short, because a caller is waiting and the registry itself
+/// can also resolve the tag.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for answers that a mirror may have to download first.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,7 +38,8 @@ impl RegistryClient {
         self.ask_in_order(name, credentials, RESOLVE_TIMEOUT, resolve).await
     }
 
-    /// Downloads the manifest or index that a name refers to now. Returns it with the place that has its blobs.
+    /// Downloads the manifest or index that a name refers to now. Returns it with the place that has its
+    /// blobs.
     pub async fn find_manifest(
         &self,
         name: &ImageName,
@@ -71,8 +73,8 @@ impl RegistryClient {
         Ok(tags)
     }
 
-    /// Returns the digest that a name refers to now, without a request that counts as a pull. The registry itself is asked
-    /// first, because a cache would download the manifest.
+    /// Returns the digest that a name refers to now, without a request that counts as a pull. The registry
+    /// itself is asked first, because a cache would download the manifest.
     pub async fn probe_digest(&self, name: &ImageName) -> Result<Digest, RegistryError> {
         let probe = |source: PullSource| async move {
             let digest = self.resolve(&source.name, source.credentials.as_ref()).await?;
@@ -84,14 +86,15 @@ impl RegistryClient {
         self.ask_registry_first(name, DOWNLOAD_TIMEOUT, probe).await
     }
 
-    /// Lists the tags of a name's repository. The registry itself is asked first, because a mirror may only have old ones.
+    /// Lists the tags of a name's repository. The registry itself is asked first, because a mirror may only
+    /// have old ones.
     pub async fn probe_tags(&self, name: &ImageName) -> Result<Vec<String>, RegistryError> {
         // A list can have hundreds of pages, and each request has its own timeout.
         self.ask_registry_first(name, Duration::MAX, |source| self.list_tags_at(name, source)).await
     }
 
-    /// Describes the image that a platform would run, or returns `None` if there is none. This counts as a pull. The name should
-    /// have a digest, because mirrors are asked first.
+    /// Describes the image that a platform would run, or returns `None` if there is none. This counts as a
+    /// pull. The name should have a digest, because mirrors are asked first.
     pub async fn probe_variant(
         &self,
         name: &ImageName,
@@ -101,7 +104,8 @@ impl RegistryClient {
         self.describe_variant(&source, top, platform).await
     }
 
-    /// Returns the answer of the registry itself. Mirrors are only asked if it is unreachable, or has not answered in `time_limit`.
+    /// Returns the answer of the registry itself. Mirrors are only asked if it is unreachable, or has not
+    /// answered in `time_limit`.
     async fn ask_registry_first<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         name: &ImageName,
@@ -116,8 +120,8 @@ impl RegistryClient {
             Ok(Err(error @ RegistryError::Unreachable { .. })) => error,
             Ok(answer) => return answer,
             Err(_) => {
-                let (registry, cause) =
-                    (name.registry().to_owned(), "it does not respond in time".to_owned());
+                let registry = name.registry().to_owned();
+                let cause = "it does not respond in time".to_owned();
                 RegistryError::Unreachable { registry, attempts: 1, cause }
             }
         };

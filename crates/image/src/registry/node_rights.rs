@@ -1,7 +1,8 @@
 //! Headers with which a node tells the cluster's registry which permissions apply for a request.
 //!
-//! The registry's cache pulls private images with the cluster's logins. A node gets these images only if it proves that it has the
-//! same login. Controllers give it to a node only for the cluster's tasks and requests, and not for users of its socket.
+//! The registry's cache pulls private images with the cluster's logins. A node gets these images only if it
+//! proves that it has the same login. Controllers give it to a node only for the cluster's tasks and
+//! requests, and not for users of its socket.
 
 use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
@@ -11,12 +12,13 @@ use crate::registry::http::Http;
 
 /// Header with the result of [`Credentials::prove`].
 pub const LOGIN_PROOF_HEADER: &str = "wharf-login-proof";
-/// Header of requests for users of a node's socket. They do not get the images of the cluster's endpoint of Docker's API, which may
-/// have been pulled with a login.
+/// Header of requests for users of a node's socket. They do not get the images of the cluster's endpoint of
+/// Docker's API, which may have been pulled with a login.
 pub const NODE_USER_HEADER: &str = "wharf-node-user";
 
 impl Credentials {
-    /// Returns a text that proves the knowledge of these credentials for one repository, and does not contain them.
+    /// Returns a text that proves the knowledge of these credentials for one repository, and does not contain
+    /// them.
     #[must_use]
     pub fn prove(&self, repository: &str) -> String {
         Digest::of(
@@ -32,7 +34,8 @@ impl Http {
         if self.ignores_logins {
             return is_shared_repository(name.repository()).then(|| (NODE_USER_HEADER, "true".to_owned()));
         }
-        // Without TLS, the cache does not know that the client is a node, and others could try passwords against the proof.
+        // Without TLS, the cache does not know that the client is a node, and others could try passwords
+        // against the proof.
         let upstream = name.upstream().filter(|_| url.starts_with("https:"))?;
         Some((LOGIN_PROOF_HEADER, self.settings.read().logins.get(upstream)?.prove(name.repository())))
     }

@@ -53,8 +53,8 @@ impl RegistryClient {
         }
     }
 
-    /// Returns the names under which an image is requested: in the registry's mirrors or the cache, then in the
-    /// registry itself.
+    /// Returns the names under which an image is requested: in the registry's mirrors or the cache, then in
+    /// the registry itself.
     pub(crate) fn list_sources(&self, name: &ImageName) -> Vec<ImageName> {
         let settings = self.http.settings.read();
         // Invalid host names are skipped.

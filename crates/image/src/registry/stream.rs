@@ -49,8 +49,8 @@ impl RegistryClient {
         if is_part {
             return Ok(BlobStream { size: offset + remaining, bytes: bytes.boxed() });
         }
-        // The registry has sent the whole blob. If `offset` is not 0, it does not support ranges, so the data before the
-        // offset is skipped here.
+        // The registry has sent the whole blob. If `offset` is not 0, it does not support ranges, so the data
+        // before the offset is skipped here.
         let mut skipped = 0;
         let bytes = bytes.map_ok(move |mut data| {
             let length = usize::try_from(offset - skipped).unwrap_or(usize::MAX).min(data.len());

@@ -16,7 +16,8 @@ use wharf_tls::{ServerTrust, add_system_roots, configure_client_trusting, crypto
 /// Client certificate with its private key and its authority, all in PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientIdentity {
-    /// Certificates of the authorities that have signed the client certificate. Servers of these authorities are trusted.
+    /// Certificates of the authorities that have signed the client certificate. Servers of these authorities
+    /// are trusted.
     pub authority: Vec<u8>,
     /// Certificate chain.
     pub chain: Vec<u8>,
@@ -44,8 +45,8 @@ struct IssuedKey {
 }
 
 impl ClientCertificate {
-    /// Sets the certificate of the options if there is none yet. The clients are built for the first request, and
-    /// [`ClientCertificate::replace`] may have set a newer one before.
+    /// Sets the certificate of the options if there is none yet. The clients are built for the first request,
+    /// and [`ClientCertificate::replace`] may have set a newer one before.
     pub(super) fn initialize(&self, identity: &ClientIdentity) -> Result<()> {
         let parsed = parse_identity(identity)?;
         self.0.write().get_or_insert(parsed);
@@ -92,8 +93,8 @@ pub(super) fn build_client_config(
 ) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     extra_roots.iter().try_for_each(|pem| add_certificates(&mut roots, pem))?;
-    // Machines without the ca-certificates package have no root certificates; the cluster's own registry works without
-    // them.
+    // Machines without the ca-certificates package have no root certificates; the cluster's own registry
+    // works without them.
     add_system_roots(&mut roots);
     let builder = configure_client_trusting(ServerVerifier { roots, certificate: certificate.clone() })?;
     let sent = if sends_certificate { certificate } else { Arc::default() };
@@ -141,8 +142,8 @@ impl ServerTrust for ServerVerifier {
     }
 }
 
-/// Chooses the client certificate for a connection. Only servers that request a certificate of its authority get it. The
-/// registry of another cluster would reject it, and accepts clients without a certificate.
+/// Chooses the client certificate for a connection. Only servers that request a certificate of its authority
+/// get it. The registry of another cluster would reject it, and accepts clients without a certificate.
 #[derive(Debug)]
 struct CertificateResolver(Arc<ClientCertificate>);
 

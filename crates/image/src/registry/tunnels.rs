@@ -1,5 +1,5 @@
-//! Tunnels to registries that this machine does not reach itself. Each tunnel is an HTTP proxy for one registry, so TLS and the
-//! client certificate stay between this machine and the registry.
+//! Tunnels to registries that this machine does not reach itself. Each tunnel is an HTTP proxy for one
+//! registry, so TLS and the client certificate stay between this machine and the registry.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use reqwest::{Client, StatusCode, Url};
 use tokio::sync::OnceCell;
 
-/// Time after which a tunnel is tried beside the direct connection. A firewall that drops packets gives no error.
+/// Time after which a tunnel is tried beside the direct connection. A firewall that drops packets gives no
+/// error.
 const TUNNEL_DELAY: Duration = Duration::from_millis(500);
 
 /// Way to a registry that does not serve this machine at the address in its name.
@@ -38,7 +39,8 @@ pub struct Tunnels {
 enum Route {
     Direct,
     Detour(Detour),
-    /// The registry did not respond in time, and there is no tunnel for this reason. Requests are sent directly.
+    /// The registry did not respond in time, and there is no tunnel for this reason. Requests are sent
+    /// directly.
     NoTunnel(String),
 }
 
@@ -72,8 +74,8 @@ impl Tunnels {
     }
 
     async fn find_route(&self, client: &Client, registry: &str, url: Url) -> Route {
-        // A TCP connection would prove nothing: a private address can belong to another machine here, and some VPNs accept every
-        // connection. Any response over TLS comes from the registry.
+        // A TCP connection would prove nothing: a private address can belong to another machine here, and
+        // some VPNs accept every connection. Any response over TLS comes from the registry.
         let mut direct = pin!(async {
             // A standby responds with this status.
             client

@@ -43,8 +43,8 @@ impl RegistryClient {
         }
     }
 
-    /// Mounts a blob from another repository of the same registry. Returns whether that succeeded. Otherwise, the blob
-    /// has to be uploaded.
+    /// Mounts a blob from another repository of the same registry. Returns whether that succeeded. Otherwise,
+    /// the blob has to be uploaded.
     pub async fn mount_blob(
         &self,
         name: &ImageName,
@@ -74,8 +74,8 @@ impl RegistryClient {
         }
     }
 
-    /// Uploads a blob: in chunks of `chunk_size` bytes if given, otherwise in one request. An interrupted upload
-    /// continues with the bytes that the registry has not received.
+    /// Uploads a blob: in chunks of `chunk_size` bytes if given, otherwise in one request. An interrupted
+    /// upload continues with the bytes that the registry has not received.
     pub async fn upload_blob(
         &self,
         name: &ImageName,

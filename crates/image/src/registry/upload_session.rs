@@ -24,7 +24,8 @@ pub(super) struct UploadSession<'a> {
     pub name: &'a ImageName,
     pub source: &'a BlobSource,
     pub credentials: Option<&'a Credentials>,
-    /// Maximum number of bytes per request. If absent, the whole blob is sent in the request that finishes the upload.
+    /// Maximum number of bytes per request. If absent, the whole blob is sent in the request that finishes
+    /// the upload.
     pub chunk_size: Option<u64>,
     pub on_progress: ProgressCallback,
 }
@@ -55,9 +56,12 @@ impl State {
 }
 
 impl UploadSession<'_> {
-    /// Uploads the blob. Only failures without progress between them count towards the maximum number of attempts.
+    /// Uploads the blob. Only failures without progress between them count towards the maximum number of
+    /// attempts.
     pub(super) async fn run(&self) -> Result<(), RegistryError> {
-        let (mut state, mut failed, mut highest_offset) = (State::New, 0, 0);
+        let mut state = State::New;
+        let mut failed = 0;
+        let mut highest_offset = 0;
         loop {
             match self.advance(&state).await {
                 Ok(State::Finished) => return Ok(()),
@@ -65,7 +69,8 @@ impl UploadSession<'_> {
                     if let State::Started { offset, .. } = &next
                         && *offset > highest_offset
                     {
-                        (highest_offset, failed) = (*offset, 0);
+                        highest_offset = *offset;
+                        failed = 0;
                     }
                     state = next;
                 }
@@ -142,8 +147,8 @@ impl UploadSession<'_> {
     async fn find_offset(&self, location: &Url) -> Result<State, Failure> {
         let response = match self.send(location, &push_request(Method::GET, location.to_string())).await {
             Ok(response) => response,
-            // Either the upload was finished and only the response was lost, or the registry cannot continue it, so it
-            // starts again.
+            // Either the upload was finished and only the response was lost, or the registry cannot continue
+            // it, so it starts again.
             Err(Failure::Permanent(PermanentFailure::Status { .. })) => {
                 return Ok(if self.blob_exists().await? { State::Finished } else { State::New });
             }
@@ -202,15 +207,16 @@ impl UploadSession<'_> {
     }
 }
 
-/// Returns the failure, and whether the upload has to start again. Registries that cannot continue an upload reject its
-/// next part.
+/// Returns the failure, and whether the upload has to start again. Registries that cannot continue an upload
+/// reject its next part.
 fn classify_failure(state: &State, failure: Failure) -> (Failure, bool) {
     match (state, failure) {
         (
             State::Started { offset: 1.., .. },
             Failure::Permanent(PermanentFailure::Status { status, detail, .. }),
         ) => {
-            let (status_code, detail) = (status.as_u16(), format_detail(&detail));
+            let status_code = status.as_u16();
+            let detail = format_detail(&detail);
             let cause = format!("it rejected the next part of an upload with status {status_code}{detail}");
             // With this status, the registry expects another offset, which it reports.
             (Failure::Transient(cause), status != StatusCode::RANGE_NOT_SATISFIABLE)
@@ -219,7 +225,8 @@ fn classify_failure(state: &State, failure: Failure) -> (Failure, bool) {
     }
 }
 
-/// Deletes an unfinished upload. Failures are ignored, because registries remove such uploads after some time.
+/// Deletes an unfinished upload. Failures are ignored, because registries remove such uploads after some
+/// time.
 pub(super) async fn cancel_upload(
     client: &RegistryClient,
     name: &ImageName,
@@ -235,8 +242,8 @@ pub(super) async fn cancel_upload(
     }
 }
 
-/// Returns the location for the next request of an upload. It can be on another host than the registry, but only with
-/// HTTPS.
+/// Returns the location for the next request of an upload. It can be on another host than the registry, but
+/// only with HTTPS.
 pub(super) async fn parse_location(
     http: &Http,
     name: &ImageName,
@@ -249,8 +256,8 @@ pub(super) async fn parse_location(
     }
 }
 
-/// Sends an upload request to the location that the registry returned. Credentials are only sent to the registry
-/// itself.
+/// Sends an upload request to the location that the registry returned. Credentials are only sent to the
+/// registry itself.
 async fn send_to_location(
     http: &Http,
     name: &ImageName,

@@ -1,5 +1,5 @@
-//! Copies files out of and into a root directory, as archives. Other processes may change the directory at the same
-//! time, so every step uses file descriptors, and no link can lead out of the root.
+//! Copies files out of and into a root directory, as archives. Other processes may change the directory at
+//! the same time, so every step uses file descriptors, and no link can lead out of the root.
 
 #[cfg(target_os = "linux")]
 mod duplicate;

@@ -58,8 +58,8 @@ fn check_depth(depth: usize) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns whether the owner or the mode of a file differs from that in the layers. `ids` translates the owner on the
-/// host to the container's IDs.
+/// Returns whether the owner or the mode of a file differs from that in the layers. `ids` translates the
+/// owner on the host to the container's IDs.
 fn owner_or_mode_differs(ids: &IdMaps, file: &Metadata, below: &Metadata) -> bool {
     file.mode() != below.mode() || ids.to_container((file.uid(), file.gid())) != (below.uid(), below.gid())
 }
@@ -127,16 +127,17 @@ impl From<FetchError> for LayerError {
 }
 
 impl Images {
-    /// Creates a layer from the changes in a snapshot and converts the snapshot to the unpacked layer. If there are no
-    /// changes, removes the snapshot and returns none. Times later than `latest_time` (in seconds since 1970) are
-    /// replaced by it.
+    /// Creates a layer from the changes in a snapshot and converts the snapshot to the unpacked layer. If
+    /// there are no changes, removes the snapshot and returns none. Times later than `latest_time` (in
+    /// seconds since 1970) are replaced by it.
     pub async fn convert_to_layer(
         &self,
         key: &SnapshotKey,
         latest_time: Option<i64>,
         pins: &Pins,
     ) -> Result<Option<CreatedLayer>, LayerError> {
-        let (key, pins) = (key.clone(), pins.clone());
+        let key = key.clone();
+        let pins = pins.clone();
         self.run_layer_work(move |inner| {
             let created = create_layer(inner, &key, latest_time, &ContainerView::default(), &pins)?;
             let snapshots = inner.require_snapshots()?;
@@ -150,15 +151,16 @@ impl Images {
         .await
     }
 
-    /// Creates a layer from the current changes in a container's snapshot, while the container continues to use it.
-    /// Returns none if there are no changes.
+    /// Creates a layer from the current changes in a container's snapshot, while the container continues to
+    /// use it. Returns none if there are no changes.
     pub async fn create_container_layer(
         &self,
         key: &SnapshotKey,
         view: ContainerView,
         pins: &Pins,
     ) -> Result<Option<CreatedLayer>, LayerError> {
-        let (key, pins) = (key.clone(), pins.clone());
+        let key = key.clone();
+        let pins = pins.clone();
         self.run_layer_work(move |inner| {
             // `None` keeps all times.
             let created = create_layer(inner, &key, None, &view, &pins)?;
@@ -188,8 +190,8 @@ impl Images {
         self.run_layer_work(move |inner| find_snapshot(inner, &key)).await
     }
 
-    /// Writes a mounted root filesystem as a tar archive. Times later than `latest_time` (in seconds since 1970) are
-    /// replaced by it.
+    /// Writes a mounted root filesystem as a tar archive. Times later than `latest_time` (in seconds
+    /// since 1970) are replaced by it.
     pub async fn export_snapshot(
         &self,
         key: &SnapshotKey,
@@ -225,9 +227,9 @@ fn find_snapshot(inner: &Inner, key: &SnapshotKey) -> Result<Snapshot, LayerErro
     found.ok_or_else(|| LayerError::NoSnapshot(key.clone()))
 }
 
-/// Creates a layer from the changes in a snapshot, with file owners and mount points as in `view`. Times later than
-/// `latest_time` are replaced by it, also in the snapshot. `pins` protect the layer from garbage collection. Returns the
-/// layer and its chain ID, or none if there are no changes.
+/// Creates a layer from the changes in a snapshot, with file owners and mount points as in `view`. Times
+/// later than `latest_time` are replaced by it, also in the snapshot. `pins` protect the layer from garbage
+/// collection. Returns the layer and its chain ID, or none if there are no changes.
 fn create_layer(
     inner: &Inner,
     key: &SnapshotKey,

@@ -1,5 +1,5 @@
-//! Mounts root filesystems: overlays of the layers, or copies if the kernel does not support overlays. Tests replace
-//! the kernel through the trait [`Mounter`].
+//! Mounts root filesystems: overlays of the layers, or copies if the kernel does not support overlays. Tests
+//! replace the kernel through the trait [`Mounter`].
 
 #[cfg(target_os = "linux")]
 mod copy;

@@ -1,6 +1,6 @@
-//! Marks that overlayfs uses in layers: whiteouts and extended attributes. By default the attributes are `trusted.*`
-//! attributes, which only the host's root can set. In another user namespace, overlays are mounted with `userxattr`,
-//! and layers are written with `user.*` attributes.
+//! Marks that overlayfs uses in layers: whiteouts and extended attributes. By default the attributes are
+//! `trusted.*` attributes, which only the host's root can set. In another user namespace, overlays are
+//! mounted with `userxattr`, and layers are written with `user.*` attributes.
 
 use std::fs::Metadata;
 use std::io;
@@ -14,8 +14,8 @@ static IN_USER_NAMESPACE: LazyLock<bool> = LazyLock::new(|| {
     !map.is_empty() && !map.split_whitespace().eq(["0", "0", "4294967295"])
 });
 
-/// Returns whether this process is in a user namespace other than the initial one. There, overlays use `user.*`
-/// attributes, and no device nodes except whiteouts can be created.
+/// Returns whether this process is in a user namespace other than the initial one. There, overlays use
+/// `user.*` attributes, and no device nodes except whiteouts can be created.
 pub(crate) fn is_in_user_namespace() -> bool {
     *IN_USER_NAMESPACE
 }

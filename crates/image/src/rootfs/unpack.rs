@@ -99,9 +99,9 @@ pub fn is_archive(source: impl Read + Send) -> std::io::Result<bool> {
         && crate::formats::archive::has_valid_checksum(&header))
 }
 
-/// Unpacks the layer `source`, which can be compressed, into the empty directory `target`. `lowers` holds the directories
-/// of the layers below, topmost first. They provide the attributes of directories without their own entry, and the
-/// targets of hard links that are not in this layer.
+/// Unpacks the layer `source`, which can be compressed, into the empty directory `target`. `lowers` holds the
+/// directories of the layers below, topmost first. They provide the attributes of directories without their
+/// own entry, and the targets of hard links that are not in this layer.
 ///
 /// Blocks until the layer is unpacked. Whiteouts, owners and devices require root.
 #[cfg(target_os = "linux")]
@@ -115,8 +115,8 @@ pub fn unpack_layer(
     unpack_over(source, target, &below, limits)
 }
 
-/// Layers below a layer that is being unpacked. Few entries need them, so they are only requested on demand, and may
-/// still be incomplete until then.
+/// Layers below a layer that is being unpacked. Few entries need them, so they are only requested on demand,
+/// and may still be incomplete until then.
 pub(crate) struct LowerLayers<'a> {
     /// Set if there are layers below.
     pub exist: bool,
@@ -133,11 +133,13 @@ pub(crate) fn unpack_over(
     limits: UnpackLimits,
 ) -> Result<UnpackedLayer, UnpackError> {
     let uncompressed = decompress(source).map_err(ArchiveError::Read)?;
-    // This limit includes headers, with 4096 bytes per entry, so that the size of millions of names is limited too.
+    // This limit includes headers, with 4096 bytes per entry, so that the size of millions of names is
+    // limited too.
     let uncompressed = uncompressed.take(limits.bytes.saturating_add(limits.entries.saturating_mul(4096)));
     let mut archive = ArchiveReader::new(Hashing::new(uncompressed, Hasher::sha256()));
     let mut directory = LayerDirectory::open(target, below)?;
-    let (mut entries, mut bytes) = (0, 0);
+    let mut entries = 0;
+    let mut bytes = 0;
     while let Some(entry) = archive.next_entry()? {
         entries += 1;
         if entries > limits.entries {

@@ -1,5 +1,5 @@
-//! Content store: the blobs of all images (manifests, configurations and compressed layers) in a directory, named by
-//! digest. A blob is visible only when it is complete and verified.
+//! Content store: the blobs of all images (manifests, configurations and compressed layers) in a directory,
+//! named by digest. A blob is visible only when it is complete and verified.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -217,9 +217,9 @@ impl ContentStore {
         BlobWriter::create(self, hasher)
     }
 
-    /// Creates a writer for async code. The blob is written and hashed on a separate thread. The writer resumes an
-    /// earlier partial download, also one of a previous process, and keeps the received data if this download fails
-    /// too.
+    /// Creates a writer for async code. The blob is written and hashed on a separate thread. The writer
+    /// resumes an earlier partial download, also one of a previous process, and keeps the received data if
+    /// this download fails too.
     pub async fn ingest(&self, digest: Digest, size: u64) -> Ingest {
         let store = self.clone();
         let opened = tokio::task::spawn_blocking(move || BlobWriter::resume(&store, &digest, size)).await;
@@ -278,7 +278,8 @@ mod tests {
     #[test]
     fn verifies_unsynced_blobs_of_earlier_boots() {
         let (directory, store) = open_store();
-        let (good, bad) = (store.insert(b"good").unwrap(), store.insert(b"bad").unwrap());
+        let good = store.insert(b"good").unwrap();
+        let bad = store.insert(b"bad").unwrap();
         let synced = store.insert(b"synced").unwrap();
         store.sync().unwrap();
         let unsynced = store.insert(b"unsynced").unwrap();

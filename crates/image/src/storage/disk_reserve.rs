@@ -1,5 +1,5 @@
-//! Keeps space free on the disk for images. The agent's database and containers' logs often share this disk and must
-//! stay writable when an image is too large.
+//! Keeps space free on the disk for images. The agent's database and containers' logs often share this disk
+//! and must stay writable when an image is too large.
 
 use std::fs::File;
 use std::io;
@@ -19,8 +19,8 @@ pub(crate) struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// Checks the free space before `len` bytes are written to `file`. Fails like a full disk if less than the reserve
-    /// is left.
+    /// Checks the free space before `len` bytes are written to `file`. Fails like a full disk if less than
+    /// the reserve is left.
     pub(crate) fn check(&mut self, file: &File, len: usize) -> io::Result<()> {
         let unchecked_bytes = self.unchecked_bytes.map(|bytes| bytes + len as u64);
         if unchecked_bytes.is_some_and(|bytes| bytes < CHECK_INTERVAL) {

@@ -16,8 +16,8 @@ impl Inner {
         let mut removed_layers = Vec::new();
         // The pins are locked until the end of this block.
         {
-            // Running pulls and snapshots pin their content before they check for it, so nothing unpinned can come into
-            // use now.
+            // Running pulls and snapshots pin their content before they check for it, so nothing unpinned can
+            // come into use now.
             let pinned = self.pins.freeze();
             let mut needed: HashSet<Digest> = pinned.keys().copied().collect();
             for record in self.records.list() {
@@ -43,7 +43,8 @@ impl Inner {
         // Files that are being written have locks of their own, so this does not need the pins.
         self.content.remove_incomplete_files().map_err(ContentError::from)?;
         collected.layers = removed_layers.len();
-        // This measures and deletes the layers' files. It takes time, so it happens after the lock is released.
+        // This measures and deletes the layers' files. It takes time, so it happens after the lock is
+        // released.
         for layer in removed_layers {
             collected.bytes += layer.measure();
         }

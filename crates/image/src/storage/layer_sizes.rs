@@ -53,7 +53,8 @@ impl Images {
 
 /// Returns the total size of the regular files in a directory. A file with several names counts once.
 pub fn measure_files(directory: &Path) -> io::Result<u64> {
-    let (mut size, mut linked) = (0, HashSet::new());
+    let mut size = 0;
+    let mut linked = HashSet::new();
     for entry in WalkDir::new(directory) {
         let metadata = match entry.and_then(|entry| entry.metadata()) {
             Ok(metadata) => metadata,

@@ -1,5 +1,5 @@
-//! Local images as users of Docker see them: an image has an id, which is the digest of its configuration, and any
-//! number of names. The store has one record for each name.
+//! Local images as users of Docker see them: an image has an id, which is the digest of its configuration,
+//! and any number of names. The store has one record for each name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,8 +79,8 @@ impl LocalImage {
     }
 }
 
-/// Returns the placeholder name of an image that has no name. It contains the digest of the manifest, so it stays the
-/// same.
+/// Returns the placeholder name of an image that has no name. It contains the digest of the manifest, so it
+/// stays the same.
 #[must_use]
 pub fn build_placeholder_name(manifest: Digest) -> ImageName {
     create_temporary_name().with_digest(manifest).without_tag()
@@ -99,8 +99,8 @@ pub(crate) fn is_unnamed(name: &ImageName) -> bool {
     (name.registry(), name.repository()) == PLACEHOLDER
 }
 
-/// Finds an image in Docker's order: by its complete id, its name, or the first digits of its id. `id` and `has_name`
-/// return the id of an image and whether it has a name.
+/// Finds an image in Docker's order: by its complete id, its name, or the first digits of its id. `id` and
+/// `has_name` return the id of an image and whether it has a name.
 ///
 /// # Errors
 /// If there is none, or more than one id starts with these digits.
@@ -149,10 +149,11 @@ impl Images {
         find_image(&self.local_images(), text, LocalImage::id, LocalImage::has_name).cloned()
     }
 
-    /// Stores a local image under an additional name. An image that had this name before is lost if it has no other
-    /// name.
+    /// Stores a local image under an additional name. An image that had this name before is lost if it has no
+    /// other name.
     pub async fn tag(&self, name: &ImageName, new_name: &ImageName) -> Result<Arc<ImageRecord>, ImagesError> {
-        let (name, new_name) = (name.clone(), new_name.clone());
+        let name = name.clone();
+        let new_name = new_name.clone();
         self.run_blocking(move |inner| {
             let record = inner.records.get(&name).ok_or_else(|| ImagesError::NotFound(name.familiar()))?;
             Ok(inner.records.insert(record.with_name(new_name))?)
@@ -160,7 +161,8 @@ impl Images {
         .await
     }
 
-    /// Gives an image a name, as `docker tag` does. Unlike [`Images::tag`], keeps an image that had this name before.
+    /// Gives an image a name, as `docker tag` does. Unlike [`Images::tag`], keeps an image that had this name
+    /// before.
     pub async fn add_name(
         &self,
         image: &ImageRecord,

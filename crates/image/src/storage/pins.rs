@@ -1,5 +1,5 @@
-//! Protects content from garbage collection while an operation needs it. The operation "pins" the digests of the blobs
-//! and layers that it uses.
+//! Protects content from garbage collection while an operation needs it. The operation "pins" the digests of
+//! the blobs and layers that it uses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::formats::digest::Digest;
 use crate::images::Images;
 
-/// Reference counts of blobs and layers that running operations need. They are protected from garbage collection.
+/// Reference counts of blobs and layers that running operations need. They are protected from garbage
+/// collection.
 #[derive(Clone, Default)]
 pub(crate) struct PinCounts(Arc<Mutex<HashMap<Digest, usize>>>);
 
@@ -80,7 +81,8 @@ mod tests {
     fn pins_are_counted() {
         let pins = PinCounts::default();
         let digest = Digest::of(b"x");
-        let (mut a, mut b) = (pins.new_guard(), pins.new_guard());
+        let mut a = pins.new_guard();
+        let mut b = pins.new_guard();
         a.add([digest]);
         b.add([digest]);
         drop(a);

@@ -30,8 +30,8 @@ pub struct DiskThresholds {
     pub low: u8,
 }
 
-/// Minimum time since an image was stored or used before it is removed to free space. A task may be about to use an
-/// image that was stored more recently.
+/// Minimum time since an image was stored or used before it is removed to free space. A task may be about to
+/// use an image that was stored more recently.
 const MIN_UNUSED_TIME: Duration = Duration::from_secs(60);
 
 /// Local image, and when and how it is used.
@@ -60,8 +60,8 @@ impl Images {
         .await
     }
 
-    /// Removes images that no root filesystem uses and that were not used for `unused_for`, and deletes their content.
-    /// Without `all`, only images without a tag are removed.
+    /// Removes images that no root filesystem uses and that were not used for `unused_for`, and deletes their
+    /// content. Without `all`, only images without a tag are removed.
     pub async fn prune(&self, all: bool, unused_for: Duration) -> Result<PruneResult, ImagesError> {
         self.run_blocking(move |inner| {
             let mut pruned = PruneResult::default();
@@ -76,8 +76,9 @@ impl Images {
         .await
     }
 
-    /// Frees disk space if the usage is above the high threshold: removes unused images until the usage is below the
-    /// low threshold or no unused image is left. Returns none if the usage is not above the high threshold.
+    /// Frees disk space if the usage is above the high threshold: removes unused images until the usage is
+    /// below the low threshold or no unused image is left. Returns none if the usage is not above the high
+    /// threshold.
     pub async fn free_disk_space(
         &self,
         thresholds: DiskThresholds,
@@ -91,7 +92,8 @@ impl Images {
                 if inner.disk_usage()? < f64::from(thresholds.low) {
                     break;
                 }
-                // This returns false if a running operation has a reference to the record, and so is about to use the image.
+                // This returns false if a running operation has a reference to the record, and so is about to
+                // use the image.
                 if inner.records.remove_if_unreferenced(&record)? {
                     pruned.images.push(record.name.familiar());
                     pruned.collected += inner.collect_garbage(&[])?;
@@ -118,7 +120,8 @@ impl Inner {
         Ok(unused.into_iter().map(|(_, record)| record).collect())
     }
 
-    /// Returns the chain IDs of the layers of each root filesystem. An image is in use if its own list is among them.
+    /// Returns the chain IDs of the layers of each root filesystem. An image is in use if its own list is
+    /// among them.
     fn layers_in_use(&self) -> Result<HashSet<Vec<Digest>>, ImagesError> {
         Ok(match &self.snapshots {
             Some(snapshots) => snapshots.list()?.into_iter().map(|s| s.layers).collect(),

@@ -1,8 +1,10 @@
-//! Overlayfs snapshotter: stores unpacked layers by chain ID and mounts containers' root filesystems over them.
+//! Overlayfs snapshotter: stores unpacked layers by chain ID and mounts containers' root filesystems over
+//! them.
 //!
-//! In the root directory, `layers/ID` holds one unpacked layer (short names keep mount options short). `chains/DIGEST`
-//! is a symbolic link to a layer, which marks it as committed. `containers/KEY` holds a container's `upper`, `work`,
-//! `rootfs` and the list of its layers. `staging` holds directories that are being created or deleted.
+//! In the root directory, `layers/ID` holds one unpacked layer (short names keep mount options short).
+//! `chains/DIGEST` is a symbolic link to a layer, which marks it as committed. `containers/KEY` holds a
+//! container's `upper`, `work`, `rootfs` and the list of its layers. `staging` holds directories that are
+//! being created or deleted.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -109,8 +111,8 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Opens the snapshotter in `root` and removes incomplete layers of a crashed process. Containers' snapshots are
-    /// kept.
+    /// Opens the snapshotter in `root` and removes incomplete layers of a crashed process. Containers'
+    /// snapshots are kept.
     pub fn open(root: &Path, mounter: Arc<dyn Mounter>) -> Result<Self, SnapshotError> {
         for directory in ["layers", "chains", "containers", "staging"] {
             let path = root.join(directory);
@@ -144,7 +146,8 @@ impl Snapshots {
                 remove_tree(&path).context("remove", &path)?;
             }
         }
-        let (committed_layers, next_id) = (RwLock::new(committed_layers), AtomicU64::new(next_id));
+        let committed_layers = RwLock::new(committed_layers);
+        let next_id = AtomicU64::new(next_id);
         Ok(Snapshots { root, mounter, committed_layers, next_id, unsynced, _lock: lock })
     }
 
@@ -184,8 +187,8 @@ impl Snapshots {
         Ok(TempDirectory::new_in(&staging).context("create a directory in", &staging)?)
     }
 
-    /// Creates and mounts a root filesystem over the layers `chain_ids`, lowest first. If the key already has a
-    /// snapshot of these layers, returns it, and mounts it again after a reboot.
+    /// Creates and mounts a root filesystem over the layers `chain_ids`, lowest first. If the key already has
+    /// a snapshot of these layers, returns it, and mounts it again after a reboot.
     pub fn prepare(&self, key: &SnapshotKey, chain_ids: &[Digest]) -> Result<Snapshot, SnapshotError> {
         self.prepare_in_user_namespace(key, chain_ids, None)
     }
@@ -258,16 +261,19 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Unmounts a container's root filesystem and deletes it with all written data. Returns whether it existed.
+    /// Unmounts a container's root filesystem and deletes it with all written data. Returns whether it
+    /// existed.
     pub fn remove(&self, key: &SnapshotKey) -> Result<bool, SnapshotError> {
         let directory = self.container_path(key);
         if !directory.exists() {
             return Ok(false);
         }
-        let (target, mapped) = (directory.join("rootfs"), directory.join("mapped"));
+        let target = directory.join("rootfs");
+        let mapped = directory.join("mapped");
         self.mounter.unmount(&target).context("unmount", &target)?;
-        // For a user namespace, layers are mounted in `mapped` while the root filesystem is mounted over them. An
-        // interrupted attempt may have left such mounts. The layers' files must not be deleted with the directory.
+        // For a user namespace, layers are mounted in `mapped` while the root filesystem is mounted over
+        // them. An interrupted attempt may have left such mounts. The layers' files must not be deleted with
+        // the directory.
         for mount_point in self.mounter.list(&mapped).context("list mounts at", &mapped)? {
             self.mounter.unmount(&mount_point).context("unmount", &mount_point)?;
         }
@@ -305,8 +311,8 @@ impl Snapshots {
         let mut snapshots = Vec::new();
         for name in list_directory(&directory)? {
             let Ok(key) = name.parse::<SnapshotKey>() else { continue };
-            // An incomplete snapshot of a crashed process has no list of layers. It is returned too, so that callers which
-            // remove unused snapshots find it.
+            // An incomplete snapshot of a crashed process has no list of layers. It is returned too, so that
+            // callers which remove unused snapshots find it.
             let layers = read_layer_list(&directory.join(&name))?.unwrap_or_default();
             let is_mounted = mounted.contains(&directory.join(&name).join("rootfs"));
             snapshots.push(self.describe_snapshot(&key, layers, is_mounted));
@@ -315,8 +321,8 @@ impl Snapshots {
         Ok(snapshots)
     }
 
-    /// Removes a layer immediately. Its files are deleted when the result is dropped. The caller must make sure that no
-    /// snapshot uses it.
+    /// Removes a layer immediately. Its files are deleted when the result is dropped. The caller must make
+    /// sure that no snapshot uses it.
     pub(crate) fn remove_layer(&self, chain_id: &Digest) -> Result<Option<RemovedLayer>, SnapshotError> {
         let Some(id) = self.committed_layers.write().remove(chain_id) else { return Ok(None) };
         let link = self.root.join("chains").join(link_name(chain_id));
@@ -349,8 +355,8 @@ impl Snapshots {
         }
     }
 
-    /// Moves a directory to the staging area in one step, then deletes it. After a crash, the next process deletes the
-    /// rest.
+    /// Moves a directory to the staging area in one step, then deletes it. After a crash, the next process
+    /// deletes the rest.
     fn delete_directory(&self, directory: &Path) -> Result<(), SnapshotError> {
         let trash = self.create_temporary_directory()?;
         fs::rename(directory, trash.path().join("gone")).context("move", directory)?;
@@ -383,8 +389,9 @@ impl StagedLayer<'_> {
         self.directory.path()
     }
 
-    /// Commits the layer under its chain ID. An existing layer is kept. The layer survives a crash of this process. It
-    /// survives a power failure only after the next sync; until then the next start after a power failure removes it.
+    /// Commits the layer under its chain ID. An existing layer is kept. The layer survives a crash of this
+    /// process. It survives a power failure only after the next sync; until then the next start after a power
+    /// failure removes it.
     pub fn commit(self, chain_id: &Digest) -> Result<(), SnapshotError> {
         let snapshots = self.snapshots;
         if snapshots.has_layer(chain_id) {
@@ -454,7 +461,8 @@ fn create_overlay_directories(overlay: &OverlayMount) -> Result<(), FsError> {
     create_directory(&overlay.target, 0o700)
 }
 
-/// Creates a directory with exactly this mode, regardless of the umask. An existing directory gets the mode too.
+/// Creates a directory with exactly this mode, regardless of the umask. An existing directory gets the mode
+/// too.
 fn create_directory(path: &Path, mode: u32) -> Result<(), FsError> {
     match fs::create_dir(path) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(FsError::new("create", path, e)),

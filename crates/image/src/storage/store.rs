@@ -1,5 +1,5 @@
-//! Stores the records of local images: the name, the digests and the settings of each image. They are kept in memory
-//! and in one small file each.
+//! Stores the records of local images: the name, the digests and the settings of each image. They are kept in
+//! memory and in one small file each.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -172,7 +172,8 @@ impl ImageStore {
         self.write(&mut self.records.write(), record)
     }
 
-    /// Marks an image as offered, unless its name refers to another one by now. Returns the image's current record.
+    /// Marks an image as offered, unless its name refers to another one by now. Returns the image's current
+    /// record.
     pub(crate) fn mark_offered(&self, image: Arc<ImageRecord>) -> Result<Arc<ImageRecord>, StoreError> {
         let mut records = self.records.write();
         match records.get(&image.name).filter(|current| current.manifest == image.manifest).cloned() {
@@ -195,7 +196,8 @@ impl ImageStore {
         let json = serde_json::to_vec(&record)
             .map_err(|e| StoreError::Encode { name: record.name.to_string(), cause: e.to_string() })?;
         let path = self.record_path(&record.name);
-        // The file is not synced to disk. If the record is lost in a power failure, the image is pulled again.
+        // The file is not synced to disk. If the record is lost in a power failure, the image is pulled
+        // again.
         write_atomically(&path, &json, 0o600, Durability::None).context("write", &path)?;
         let record = Arc::new(record);
         records.insert(record.name.clone(), record.clone());
@@ -217,8 +219,8 @@ impl ImageStore {
         let _ = utimensat(CWD, self.record_path(name), &times, AtFlags::empty());
     }
 
-    /// Removes a record if the store still contains it and no other reference to it exists. A holder of a reference is
-    /// about to use the image.
+    /// Removes a record if the store still contains it and no other reference to it exists. A holder of a
+    /// reference is about to use the image.
     pub(crate) fn remove_if_unreferenced(&self, record: &Arc<ImageRecord>) -> Result<bool, StoreError> {
         let mut records = self.records.write();
         let is_unreferenced = records.get(&record.name).is_some_and(|current| {
@@ -229,7 +231,8 @@ impl ImageStore {
             records.remove(&record.name);
             self.changes.send_replace(());
             let path = self.record_path(&record.name);
-            // Not synced to disk: if the record returns after a power failure, the unused image can be removed again.
+            // Not synced to disk: if the record returns after a power failure, the unused image can be
+            // removed again.
             if_exists(fs::remove_file(&path)).context("remove", &path)?;
         }
         Ok(is_unreferenced)

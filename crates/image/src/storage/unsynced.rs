@@ -1,6 +1,6 @@
-//! Journal of files that are written but not yet synced to disk. Syncing each file would take longer than writing it.
-//! Instead, a journal entry is written before each file, which journaling file systems keep in this order. After a
-//! power failure, the entries name the files that must be verified.
+//! Journal of files that are written but not yet synced to disk. Syncing each file would take longer than
+//! writing it. Instead, a journal entry is written before each file, which journaling file systems keep in
+//! this order. After a power failure, the entries name the files that must be verified.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -12,7 +12,8 @@ use wharf_files::if_exists;
 
 use crate::filesystem::fs_error::{Context, FsError};
 
-/// Name of the journal's directory. It stays the same as in earlier versions, so that their journals are found.
+/// Name of the journal's directory. It stays the same as in earlier versions, so that their journals are
+/// found.
 const DIRECTORY: &str = "unsettled";
 
 /// Journal with one file per entry. The file contains the ID of the boot in which it was written.
@@ -34,8 +35,8 @@ impl UnsyncedFiles {
         Ok(UnsyncedFiles { directory, boot_id: boot_id.trim().to_owned(), entries: Mutex::default() })
     }
 
-    /// Lists the entries of earlier boots, whose files may be incomplete. Files of the current boot are complete, even
-    /// if they are not yet synced.
+    /// Lists the entries of earlier boots, whose files may be incomplete. Files of the current boot are
+    /// complete, even if they are not yet synced.
     pub(crate) fn list_from_earlier_boots(&self) -> Result<Vec<String>, FsError> {
         let mut names = Vec::new();
         let mut entries = self.entries.lock();

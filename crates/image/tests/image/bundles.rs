@@ -26,10 +26,13 @@ fn publish_two_platforms(registry: &Registry) -> Digest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_an_image_unchanged() {
-    let (from, to, directory) = (Registry::start().await, Registry::start().await, TestDirectory::new());
+    let from = Registry::start().await;
+    let to = Registry::start().await;
+    let directory = TestDirectory::new();
     let digest = publish_two_platforms(&from);
     let content = open_store(&directory, "content");
-    let (source, target) = (from.name("app:both"), to.name("other/name:v2"));
+    let source = from.name("app:both");
+    let target = to.name("other/name:v2");
     assert_eq!(
         new_transfer(&content).copy(registry_image(&source), registry_image(&target)).await.unwrap(),
         digest
@@ -51,13 +54,16 @@ async fn copies_an_image_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn indexes_can_contain_indexes() {
-    let (from, to, directory) = (Registry::start().await, Registry::start().await, TestDirectory::new());
+    let from = Registry::start().await;
+    let to = Registry::start().await;
+    let directory = TestDirectory::new();
     let inner = publish_two_platforms(&from);
     let size = from.state.manifests.lock()["app:both"].1.len();
     let entry = json!({"mediaType": media_type::OCI_INDEX, "digest": inner, "size": size});
     let index = json!({"schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": [entry]});
     let (outer, _) = put_manifest(&from, "app", "outer", media_type::OCI_INDEX, &index);
-    let (source, target) = (from.name("app:outer"), to.name("app:outer"));
+    let source = from.name("app:outer");
+    let target = to.name("app:outer");
 
     let content = open_store(&directory, "transfer");
     new_transfer(&content).copy(registry_image(&source), registry_image(&target)).await.unwrap();
@@ -82,17 +88,21 @@ async fn indexes_can_contain_indexes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_can_have_no_layers() {
-    let (from, to, directory) = (Registry::start().await, Registry::start().await, TestDirectory::new());
+    let from = Registry::start().await;
+    let to = Registry::start().await;
+    let directory = TestDirectory::new();
     let rootfs = json!({"type": "layers", "diff_ids": null});
     let config = json!({"architecture": "amd64", "os": "linux", "rootfs": rootfs}).to_string();
-    let (digest, size) = (Digest::of(config.as_bytes()), config.len());
+    let digest = Digest::of(config.as_bytes());
+    let size = config.len();
     from.state.blobs.lock().insert(digest, config.into());
     let config = json!({"mediaType": media_type::OCI_CONFIG, "digest": digest, "size": size});
     // Go programs write null for an empty list.
     let manifest =
         json!({"schemaVersion": 2, "mediaType": media_type::OCI_MANIFEST, "config": config, "layers": null});
     put_manifest(&from, "app", "empty", media_type::OCI_MANIFEST, &manifest);
-    let (source, target) = (from.name("app:empty"), to.name("app:empty"));
+    let source = from.name("app:empty");
+    let target = to.name("app:empty");
     let content = open_store(&directory, "transfer");
     new_transfer(&content).copy(registry_image(&source), registry_image(&target)).await.unwrap();
     let images = open_images(&directory);
@@ -103,7 +113,8 @@ async fn an_image_can_have_no_layers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loads_a_saved_archive() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let digest = publish_two_platforms(&registry);
     let content = open_store(&directory, "content");
     let name = registry.name("app:both");

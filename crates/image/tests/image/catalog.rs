@@ -21,7 +21,8 @@ async fn lists_follow_the_links_to_the_next_pages() {
     for (repository, tag) in [("a", "1"), ("a", "2"), ("a", "3"), ("b/c", "1"), ("d", "1")] {
         publish(&registry, repository, tag);
     }
-    let (client, host) = (new_client(), registry.address.to_string());
+    let client = new_client();
+    let host = registry.address.to_string();
     let lists = async {
         let repositories = client.list_repositories(&host, None).await.unwrap();
         (repositories, client.list_tags(&registry.name("a"), None).await.unwrap())
@@ -71,7 +72,9 @@ async fn a_long_list_of_tags_has_no_time_limit_and_an_empty_mirror_is_no_answer(
     let host = listener.local_addr().unwrap().to_string();
     let server =
         tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(answer)).await });
-    let (mirror, down, client) = (Registry::start().await, Registry::start().await, new_client());
+    let mirror = Registry::start().await;
+    let down = Registry::start().await;
+    let client = new_client();
     let mirrors =
         [host.clone(), down.address.to_string()].map(|host| (host, vec![mirror.address.to_string()]));
     client.update_settings(RegistrySettings { mirrors: mirrors.into(), ..RegistrySettings::default() });
@@ -86,7 +89,8 @@ async fn a_long_list_of_tags_has_no_time_limit_and_an_empty_mirror_is_no_answer(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_variant_is_the_image_of_one_platform() {
-    let (registry, client) = (Registry::start().await, new_client());
+    let registry = Registry::start().await;
+    let client = new_client();
     let [amd64, arm64, x86] = ["amd64", "arm64", "386"].map(|architecture| {
         let image = TestImage::new().config(serde_json::json!({"Labels": {"a": "b"}}));
         image.architecture(architecture).publish(&registry, "app", architecture)

@@ -31,7 +31,8 @@ async fn imports_empty_and_compressed_archives() {
     for tar in [vec![0; 10_240], Archive::new().file("a", b"1").tar()] {
         for bytes in encode_in_all_formats(&tar) {
             fs::write(directory.join("rootfs"), bytes).unwrap();
-            let (source, name) = (ImportSource::Tar(directory.join("rootfs")), "app".parse().unwrap());
+            let source = ImportSource::Tar(directory.join("rootfs"));
+            let name = "app".parse().unwrap();
             let image = images.import(source, ImportSpec::default(), &name).await.unwrap();
             assert_eq!(image.chain_ids, [Digest::of(&tar)]);
         }

@@ -30,7 +30,8 @@ fn list_tree(root: &Path) -> Vec<String> {
             let mut names: Vec<_> = xattr::list(entry.path()).unwrap().collect();
             // Overlayfs marks files with such attributes, which are not part of the image.
             names.retain(|n| !n.as_encoded_bytes().starts_with(b"trusted."));
-            // `/` of an overlay belongs to the container, and has the time at which the container was prepared.
+            // `/` of an overlay belongs to the container, and has the time at which the container was
+            // prepared.
             let time = if metadata.is_dir() && name.is_empty() { 0 } else { metadata.mtime() };
             format!(
                 "{name} {:o} {}:{} {time} {content} {names:?}",
@@ -46,7 +47,8 @@ fn list_tree(root: &Path) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_have_the_same_files_as_overlays() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let mut null = header(b"null", EntryType::Char, 0);
     null.set_device_major(1).unwrap();
     null.set_device_minor(3).unwrap();

@@ -18,7 +18,8 @@ fn free_space(directory: &TestDirectory) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_full_disk_while_downloading() {
     // The disk has 1 MiB, and the layer 3 MiB.
-    let (registry, directory) = (Registry::start().await, TestDirectory::small(1024));
+    let registry = Registry::start().await;
+    let directory = TestDirectory::small(1024);
     let images = open_images(&directory);
     let before = free_space(&directory);
     let published = TestImage::new()
@@ -35,7 +36,8 @@ async fn reports_a_full_disk_while_downloading() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_full_disk_while_unpacking() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::small(1024));
+    let registry = Registry::start().await;
+    let directory = TestDirectory::small(1024);
     let images = open_images(&directory);
     let before = free_space(&directory);
     // The data compresses well: the blob fits on the disk, the unpacked files do not.

@@ -15,7 +15,8 @@ const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
 
 /// Creates the directory of an image with the files `a` and `sub/b`, and an empty volume.
 fn create_directories(directory: &TestDirectory) -> (PathBuf, PathBuf) {
-    let (image, volume) = (directory.join("image"), directory.join("volume"));
+    let image = directory.join("image");
+    let volume = directory.join("volume");
     fs::create_dir_all(image.join("sub")).unwrap();
     fs::create_dir(&volume).unwrap();
     for file in ["a", "sub/b"] {
@@ -50,7 +51,8 @@ fn owners_modes_times_attributes_and_links_are_copied() {
         xattr::set(&path, "user.note", name.as_bytes()).unwrap();
         File::open(&path).unwrap().set_modified(UNIX_EPOCH + Duration::new(1000, 5)).unwrap();
     }
-    // The capability belongs to the container's user namespace: the format has the number 3, and ends with its root user.
+    // The capability belongs to the container's user namespace: the format has the number 3, and ends with
+    // its root user.
     let mapped = [&[1, 0, 0, 3], &CAPABILITY[4..], &100_000u32.to_le_bytes()].concat();
     xattr::set(image.join("a"), "security.capability", &mapped).unwrap();
     fill(&image, &volume, &IdMaps::of_range(100_000, 65_536)).unwrap();

@@ -1,4 +1,5 @@
-//! Malicious or corrupt documents and archives of images: they are parsed or rejected, without a panic or other damage.
+//! Malicious or corrupt documents and archives of images: they are parsed or rejected, without a panic or
+//! other damage.
 
 use std::io::Write;
 
@@ -53,7 +54,8 @@ fn archive() -> Vec<u8> {
         .tar()
 }
 
-/// Overwrites some bytes (position and value). For a third of the values of `cut`, also removes a part at the end.
+/// Overwrites some bytes (position and value). For a third of the values of `cut`, also removes a part at the
+/// end.
 fn damage_bytes(mut bytes: Vec<u8>, changes: &[(usize, u8)], cut: usize) -> Vec<u8> {
     for (position, byte) in changes {
         let length = bytes.len();
@@ -106,8 +108,8 @@ proptest! {
         if gzip {
             let mut out = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
             out.write_all(&bytes).unwrap();
-            // At most one byte of the compressed archive is changed. It is cut for other values of `cut` than the archive
-            // in it.
+            // At most one byte of the compressed archive is changed. It is cut for other values of `cut` than
+            // the archive in it.
             let first_change = &changes[..changes.len().min(1)];
             bytes = damage_bytes(out.finish().unwrap(), first_change, cut.wrapping_add(1));
         }

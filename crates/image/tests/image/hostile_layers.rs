@@ -148,7 +148,8 @@ fn rejects_invalid_entries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_pull_names_the_entry_and_leaves_no_files() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let published = TestImage::new()
         .layer(Archive::new().file("ok", b"1"))

@@ -32,8 +32,8 @@ fn import_spec() -> ImportSpec {
     ImportSpec { config, platform: amd64(), ..ImportSpec::default() }
 }
 
-/// Creates a root filesystem with a file for each property that an import must preserve. Its content is always the same,
-/// because the random bytes have a fixed seed.
+/// Creates a root filesystem with a file for each property that an import must preserve. Its content is
+/// always the same, because the random bytes have a fixed seed.
 fn create_rootfs(directory: &TestDirectory, name: &str) -> PathBuf {
     let root = directory.join(name);
     fs::create_dir_all(root.join("bin")).unwrap();
@@ -71,7 +71,9 @@ async fn importing_a_directory_is_reproducible() {
 #[tokio::test(flavor = "multi_thread")]
 async fn imports_pushes_and_pulls_an_image() {
     for chunk_size in [None, Some(100_000)] {
-        let (registry, client, node) = (Registry::start().await, TestDirectory::new(), TestDirectory::new());
+        let registry = Registry::start().await;
+        let client = TestDirectory::new();
+        let node = TestDirectory::new();
         let client_images = open_client_images(&client);
         let remote = registry.name("team/app:v1");
         let source = ImportSource::Directory { path: create_rootfs(&client, "rootfs"), owner: Some((0, 0)) };
@@ -150,7 +152,8 @@ async fn imports_an_archive_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_push_requires_an_image_and_credentials() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_client_images(&directory);
     let remote = registry.name("app:v1");
     let error = images.push(&remote, &PushOptions::default()).await.unwrap_err();

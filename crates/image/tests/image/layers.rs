@@ -84,16 +84,23 @@ fn empty_numbers_of_a_header_count_as_zero() {
     let root = directory.join("root");
     let mut file = header(b"file", EntryType::Regular, 4);
     let fields = file.as_gnu_mut().unwrap();
-    (fields.uid, fields.gid, fields.mtime) = ([0; 8], [0; 8], [0; 12]);
+    fields.uid = [0; 8];
+    fields.gid = [0; 8];
+    fields.mtime = [0; 12];
     let mut device = header(b"device", EntryType::Block, 0);
     let fields = device.as_gnu_mut().unwrap();
-    (fields.mode, fields.uid, fields.gid) = ([b' '; 8], [b' '; 8], [b' '; 8]);
-    (fields.size, fields.dev_major, fields.dev_minor) = ([b' '; 12], [b' '; 8], [0; 8]);
+    fields.mode = [b' '; 8];
+    fields.uid = [b' '; 8];
+    fields.gid = [b' '; 8];
+    fields.size = [b' '; 12];
+    fields.dev_major = [b' '; 8];
+    fields.dev_minor = [0; 8];
     unpack(&Archive::new().raw(file, b"data").raw(device, b"").tar(), &root, &[]).unwrap();
 
     assert_eq!(fs::read(root.join("file")).unwrap(), b"data");
     let stat = |name: &str| root.join(name).symlink_metadata().unwrap();
-    let (file, device) = (stat("file"), stat("device"));
+    let file = stat("file");
+    let device = stat("device");
     assert_eq!((file.uid(), file.gid(), file.mtime(), file.mode() & 0o7777), (0, 0, 0, 0o644));
     assert_eq!((device.uid(), device.gid(), device.rdev(), device.mode() & 0o7777), (0, 0, 0, 0));
 }
@@ -122,7 +129,8 @@ fn later_entries_replace_earlier_ones() {
 #[test]
 fn converts_whiteouts_for_overlayfs() {
     let directory = TestDirectory::new();
-    let (low, root) = (directory.join("low"), directory.join("root"));
+    let low = directory.join("low");
+    let root = directory.join("root");
     unpack(&Archive::new().directory("d/", 0o750).file("d/f", b"x").tar(), &low, &[]).unwrap();
     let tar = Archive::new()
         .file(".wh.gone", b"")
@@ -156,7 +164,8 @@ fn converts_whiteouts_for_overlayfs() {
 #[test]
 fn an_opaque_root_hides_all_lower_layers() {
     let directory = TestDirectory::new();
-    let (low, root) = (directory.join("low"), directory.join("root"));
+    let low = directory.join("low");
+    let root = directory.join("root");
     unpack(&Archive::new().file("a", b"1").file("b/c", b"2").file("d", b"3").tar(), &low, &[]).unwrap();
     unpack(&Archive::new().file(".wh..wh..opq", b"").file("a", b"new").file("b/e", b"").tar(), &root, &[low])
         .unwrap();
@@ -176,7 +185,8 @@ fn ignores_whiteouts_in_the_lowest_layer() {
 #[test]
 fn copies_linked_files_of_lower_layers() {
     let directory = TestDirectory::new();
-    let (low, root) = (directory.join("low"), directory.join("root"));
+    let low = directory.join("low");
+    let root = directory.join("root");
     let mut owned = header(b"bin/tool", EntryType::Regular, 4);
     owned.set_mode(0o4711);
     owned.set_uid(42);
@@ -192,9 +202,10 @@ fn copies_linked_files_of_lower_layers() {
 #[test]
 fn keeps_extended_attributes_of_lower_layers() {
     let directory = TestDirectory::new();
-    let (low, root) = (directory.join("low"), directory.join("root"));
-    // Access control list in the kernel's format: version 2, then the tag, permissions and id of each entry. User 7 may
-    // read everything.
+    let low = directory.join("low");
+    let root = directory.join("root");
+    // Access control list in the kernel's format: version 2, then the tag, permissions and id of each entry.
+    // User 7 may read everything.
     let entries = [(1u16, 7u16, u32::MAX), (2, 5, 7), (4, 5, u32::MAX), (16, 5, u32::MAX), (32, 0, u32::MAX)];
     let mut list = 2u32.to_le_bytes().to_vec();
     for (tag, permissions, id) in entries {
@@ -275,8 +286,8 @@ fn unpacks_sparse_files() {
     let root = directory.join("root");
     let mut data = vec![1u8; 512];
     data.extend_from_slice(&[2, 2]);
-    // In PAX format 1.0, the content starts with a map: the number of segments, and the offset and length of each. It is
-    // filled up to a whole block.
+    // In PAX format 1.0, the content starts with a map: the number of segments, and the offset and length of
+    // each. It is filled up to a whole block.
     let mut map = b"2\n0\n512\n8192\n2\n".to_vec();
     map.resize(512, 0);
     let pax: &[(&str, &[u8])] = &[

@@ -23,10 +23,11 @@ fn list_tags(images: &Images, id: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_that_loses_its_name_is_found_by_its_id() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
-    let (first, second) =
-        (pull(&images, &registry, "one", "1").await, pull(&images, &registry, "two", "2").await);
+    let first = pull(&images, &registry, "one", "1").await;
+    let second = pull(&images, &registry, "two", "2").await;
     let name: ImageName = "app:1".parse().unwrap();
     images.add_name(&images.find_local(&first).unwrap().record, &name).await.unwrap();
     assert_eq!(images.local_images().len(), 2);
@@ -49,7 +50,9 @@ async fn an_image_that_loses_its_name_is_found_by_its_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn images_of_an_archive_can_be_run() {
-    let (registry, from, to) = (Registry::start().await, TestDirectory::new(), TestDirectory::new());
+    let registry = Registry::start().await;
+    let from = TestDirectory::new();
+    let to = TestDirectory::new();
     let source = open_images(&from);
     let id = pull(&source, &registry, "app", "content").await;
     let image = source.find_local(&id).unwrap().record;
@@ -74,7 +77,8 @@ async fn images_of_an_archive_can_be_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_layers_are_downloaded_before_an_image_is_pushed() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let layer = || Archive::new().file("a", b"same");
     // The second image has the same layer with another compression, so the pull does not download it.
@@ -85,7 +89,8 @@ async fn missing_layers_are_downloaded_before_an_image_is_pushed() {
     }
     let image = images.get(&registry.name("zstd")).unwrap();
     assert!(!images.content().contains(&image.layers[0].digest));
-    let (name, pins) = ("app:1".parse().unwrap(), images.new_pins());
+    let name = "app:1".parse().unwrap();
+    let pins = images.new_pins();
     let tagged = images.add_name(&image, &name).await.unwrap();
     images.download_missing_blobs(&tagged, &pins).await.unwrap();
     assert!(images.content().contains(&image.layers[0].digest));
@@ -93,7 +98,8 @@ async fn missing_layers_are_downloaded_before_an_image_is_pushed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_with_other_platforms_can_be_loaded() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let image = TestImage::new().layer(Archive::new().file("a", b"1")).architecture("s390x");
     let image = image.publish(&registry, "app", "s390x");
     publish_index(&registry, "app", "latest", &[&image]);

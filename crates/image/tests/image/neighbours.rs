@@ -1,4 +1,5 @@
-//! Pulls from neighbours, which are other directories of images here. They can lie, break off, or lack the image.
+//! Pulls from neighbours, which are other directories of images here. They can lie, break off, or lack the
+//! image.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -148,8 +149,10 @@ fn count_downloads(registry: &Registry, layer: Digest) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_neighbours_are_replaced_by_others_and_at_last_by_the_registry() {
     use Conduct::{Endless, Honest, Lost, Lying, LyingAndLost};
-    let (registry, holder) = (Registry::start().await, Node::new());
-    let (layer, name) = (publish(&registry, "amd64").layers[0], registry.name("app:amd64"));
+    let registry = Registry::start().await;
+    let holder = Node::new();
+    let layer = publish(&registry, "amd64").layers[0];
+    let name = registry.name("app:amd64");
     holder.pull(&list_neighbours(&name, &[])).await.unwrap();
     assert_eq!(count_downloads(&registry, layer), 1);
     let part = wharf_image::MAX_CHUNK_SIZE as u64;
@@ -164,7 +167,8 @@ async fn bad_neighbours_are_replaced_by_others_and_at_last_by_the_registry() {
     ];
     for (index, (conducts, offsets, downloads)) in cases.into_iter().enumerate() {
         let nodes: Vec<_> = conducts.iter().map(|conduct| (&holder, *conduct)).collect();
-        let (node, neighbours) = (Node::new(), list_neighbours(&name, &nodes));
+        let node = Node::new();
+        let neighbours = list_neighbours(&name, &nodes);
         node.pull(&neighbours).await.unwrap();
         node.images.content().read(&layer, u64::MAX).unwrap();
         assert_eq!(*neighbours.offsets.lock(), offsets, "case {index}");
@@ -174,11 +178,15 @@ async fn bad_neighbours_are_replaced_by_others_and_at_last_by_the_registry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_layer_is_passed_on_while_it_arrives() {
-    let (registry, first, second) = (Registry::start().await, Node::new(), Node::new());
-    let (layer, name) = (publish(&registry, "amd64").layers[0], registry.name("app:amd64"));
+    let registry = Registry::start().await;
+    let first = Node::new();
+    let second = Node::new();
+    let layer = publish(&registry, "amd64").layers[0];
+    let name = registry.name("app:amd64");
     let gate = Arc::new(Semaphore::new(0));
     registry.fault(layer, Fault::Hold(gate.clone()));
-    let (alone, behind) = (list_neighbours(&name, &[]), list_neighbours(&name, &[(&first, Conduct::Honest)]));
+    let alone = list_neighbours(&name, &[]);
+    let behind = list_neighbours(&name, &[(&first, Conduct::Honest)]);
     let follow = async {
         alone.asked.notified().await;
         let open_gate = async {
@@ -194,8 +202,10 @@ async fn a_layer_is_passed_on_while_it_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn neighbours_replace_a_registry_that_is_unreachable_or_lacks_a_pinned_image() {
-    let (registry, holder) = (Registry::start().await, Node::new());
-    let (own, foreign) = (publish(&registry, "amd64"), publish(&registry, "riscv64"));
+    let registry = Registry::start().await;
+    let holder = Node::new();
+    let own = publish(&registry, "amd64");
+    let foreign = publish(&registry, "riscv64");
     let index = publish_index(&registry, "app", "1", &[&own, &foreign]);
     let tag = registry.name("app:1");
     let pinned = tag.with_digest(index);
@@ -226,9 +236,11 @@ async fn neighbours_replace_a_registry_that_is_unreachable_or_lacks_a_pinned_ima
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_blob_is_deleted_after_a_complaint_and_the_error_names_its_neighbour() {
-    let (registry, holder) = (Registry::start().await, Node::new());
+    let registry = Registry::start().await;
+    let holder = Node::new();
     let published = publish(&registry, "amd64");
-    let (name, layer) = (registry.name("app:amd64").with_digest(published.manifest), published.layers[0]);
+    let name = registry.name("app:amd64").with_digest(published.manifest);
+    let layer = published.layers[0];
     holder.pull(&list_neighbours(&name, &[])).await.unwrap();
     registry.state.is_down.store(true, Ordering::Relaxed);
     Node::new().pull(&list_neighbours(&name, &[(&holder, Conduct::Lying)])).await.unwrap_err();
@@ -265,9 +277,13 @@ async fn another_registry_gets_an_image_with_its_digest_and_keeps_its_own_tags()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_parts_of_offered_images_are_passed_on_and_their_removal_ends_no_transfer() {
-    let (registry, node) = (Registry::start().await, Node::new());
-    let (published, images) = (publish(&registry, "amd64"), &node.images);
-    let (name, target, layer) = (registry.name("app:amd64"), published.manifest, published.layers[0]);
+    let registry = Registry::start().await;
+    let node = Node::new();
+    let published = publish(&registry, "amd64");
+    let images = &node.images;
+    let name = registry.name("app:amd64");
+    let target = published.manifest;
+    let layer = published.layers[0];
     let image = images.pull(&name, &amd64(), &PullOptions::default()).await.unwrap();
     assert!(images.read_offered(&name, target, layer, 0).is_none(), "a user of the machine has pulled it");
     images.offer(image).await.unwrap();
@@ -276,7 +292,8 @@ async fn only_parts_of_offered_images_are_passed_on_and_their_removal_ends_no_tr
     assert!(images.read_offered(&name, layer, layer, 0).is_none());
     assert!(images.read_offered(&registry.name("other"), target, layer, 0).is_none());
 
-    let (chunks, records) = (images.read_offered(&name, target, layer, 0).unwrap(), images.watch_records());
+    let chunks = images.read_offered(&name, target, layer, 0).unwrap();
+    let records = images.watch_records();
     images.prune(true, std::time::Duration::ZERO).await.unwrap();
     assert!(!images.content().contains(&layer) && records.has_changed().unwrap());
     let chunks: Vec<Bytes> = chunks.try_collect().await.unwrap();

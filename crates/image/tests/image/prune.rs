@@ -27,7 +27,8 @@ fn set_last_use(directory: &TestDirectory, name: &ImageName, hours: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frees_space_by_removing_the_least_recently_used_images() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::small(9 << 10));
+    let registry = Registry::start().await;
+    let directory = TestDirectory::small(9 << 10);
     let images = open_images(&directory);
     for (name, seed, hours) in [("used", 1, 9), ("old", 2, 5), ("older", 3, 7), ("young", 4, 0)] {
         let image = pull(&images, &registry, name, seed).await;
@@ -52,8 +53,8 @@ async fn frees_space_by_removing_the_least_recently_used_images() {
     let mut left: Vec<String> =
         images.list().iter().map(|image| image.name.repository().to_owned()).collect();
     left.sort();
-    // This test still has a reference to the record of `held`, `used` has a root filesystem, and `young` was used less
-    // than a minute ago.
+    // This test still has a reference to the record of `held`, `used` has a root filesystem, and `young` was
+    // used less than a minute ago.
     assert_eq!(left, ["held", "used", "young"]);
     // The second image of the sorted list is `used`.
     let root = images.prepare(&"task".parse().unwrap(), &images.list()[1]).await.unwrap().rootfs;
@@ -62,7 +63,8 @@ async fn frees_space_by_removing_the_least_recently_used_images() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prunes_on_request() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let used = pull(&images, &registry, "used", 1).await;
     images.prepare(&"task".parse().unwrap(), &used).await.unwrap();

@@ -22,7 +22,8 @@ fn key(text: &str) -> SnapshotKey {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_layers_of_every_format() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     TestImage::new()
         .config(json!({"Entrypoint": ["/bin/app"], "Env": ["A=b"], "ExposedPorts": {"80/tcp": {}}}))
@@ -48,7 +49,8 @@ async fn pulls_layers_of_every_format() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_docker_manifests_and_chooses_by_platform() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let arm = TestImage::new()
         .architecture("arm64")
@@ -71,12 +73,14 @@ async fn pulls_docker_manifests_and_chooses_by_platform() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_an_image_for_an_older_processor() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let layer = Archive::new().file("a", b"1");
     let arm = TestImage::new().layer(layer.clone()).architecture("arm").publish(&registry, "app", "arm");
     let amd = TestImage::new().layer(layer).publish(&registry, "app", "amd");
     publish_index(&registry, "app", "both", &[&amd, &arm]);
-    let (images, host) = (open_images(&directory), Platform::linux("arm64"));
+    let images = open_images(&directory);
+    let host = Platform::linux("arm64");
     let image = images.pull(&registry.name("app:both"), &host, &PullOptions::default()).await.unwrap();
     assert_eq!(
         (image.manifest.digest, image.platform.to_string()),
@@ -86,7 +90,8 @@ async fn pulls_an_image_for_an_older_processor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_the_pull_policy() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let first = TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, "app", "latest");
     let name = registry.name("app");
@@ -119,7 +124,8 @@ async fn follows_the_pull_policy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_digest_selects_the_image_of_another_repository_only_if_the_registry_agrees() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let publish = |repository| {
         TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, repository, "1")
@@ -139,7 +145,8 @@ async fn a_digest_selects_the_image_of_another_repository_only_if_the_registry_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parallel_pulls_download_each_blob_once() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let base = Archive::new().file("base", &[7; 50_000]);
     let one = TestImage::new().layer(base.clone()).layer(Archive::new().file("one", b"1"));
@@ -151,7 +158,8 @@ async fn parallel_pulls_download_each_blob_once() {
     let events = Arc::new(AtomicUsize::new(0));
     let pulls: Vec<_> = (0..40)
         .map(|i| {
-            let (images, name) = (images.clone(), registry.name(if i % 2 == 0 { "one" } else { "two" }));
+            let images = images.clone();
+            let name = registry.name(if i % 2 == 0 { "one" } else { "two" });
             let counter = events.clone();
             let progress: Arc<dyn wharf_image::Progress> = Arc::new(move |event: &ProgressEvent| {
                 if matches!(event, ProgressEvent::Layer { phase: LayerPhase::Done, .. }) {
@@ -180,10 +188,12 @@ async fn parallel_pulls_download_each_blob_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn survives_a_restart_and_collects_garbage() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     TestImage::new().layer(Archive::new().file("a", b"kept")).publish(&registry, "kept", "latest");
     TestImage::new().layer(Archive::new().file("a", b"gone")).publish(&registry, "gone", "latest");
-    let (kept, gone) = (registry.name("kept"), registry.name("gone"));
+    let kept = registry.name("kept");
+    let gone = registry.name("gone");
     {
         let images = open_images(&directory);
         let image = images.pull(&kept, &amd64(), &PullOptions::default()).await.unwrap();
@@ -220,7 +230,8 @@ async fn survives_a_restart_and_collects_garbage() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_stores_images_without_unpacking_them() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = Images::open(ImagesOptions::for_client(directory.path())).unwrap();
     let published =
         TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, "app", "latest");
@@ -233,9 +244,11 @@ async fn a_client_stores_images_without_unpacking_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_credentials_when_requested() {
     for token in [false, true] {
-        let (registry, directory) = (Registry::start().await, TestDirectory::new());
+        let registry = Registry::start().await;
+        let directory = TestDirectory::new();
         TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, "app", "latest");
-        let (username, password) = ("ann", "secret");
+        let username = "ann";
+        let password = "secret";
         let authentication = if token {
             Authentication::Token { username, password }
         } else {
@@ -262,15 +275,17 @@ async fn sends_credentials_when_requested() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tries_mirrors_before_the_registry() {
-    let (registry, mirror, directory) =
-        (Registry::start().await, Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let mirror = Registry::start().await;
+    let directory = TestDirectory::new();
     let layer = || Archive::new().file("a", b"1");
     let published = TestImage::new().layer(layer()).publish(&registry, "both", "latest");
     TestImage::new().layer(layer()).publish(&mirror, "both", "latest");
     TestImage::new().layer(Archive::new().file("b", b"2")).publish(&registry, "own", "latest");
     *mirror.state.authentication.lock() = Some(Authentication::Basic { username: "ann", password: "secret" });
     let images = open_images(&directory);
-    let (host, elsewhere) = (registry.address.to_string(), mirror.address.to_string());
+    let host = registry.address.to_string();
+    let elsewhere = mirror.address.to_string();
     let login = wharf_image::Credentials { username: "ann".into(), password: "secret".into() };
     images.registry().update_settings(RegistrySettings {
         mirrors: [(host, vec!["not a host".into(), elsewhere.clone()])].into(),
@@ -286,15 +301,17 @@ async fn tries_mirrors_before_the_registry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_probe_asks_mirrors_only_if_the_registry_is_unreachable() {
-    let (registry, mirror, directory) =
-        (Registry::start().await, Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let mirror = Registry::start().await;
+    let directory = TestDirectory::new();
     let [new, old] = [(&registry, b"2"), (&mirror, b"1")].map(|(place, data)| {
         TestImage::new().layer(Archive::new().file("a", data)).publish(place, "app", "latest")
     });
     // A socket that does not listen refuses connections, and keeps others from taking its port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let (closed_host, images) = (closed.local_addr().unwrap().to_string(), open_images(&directory));
+    let closed_host = closed.local_addr().unwrap().to_string();
+    let images = open_images(&directory);
     let mirrors = [registry.address.to_string(), closed_host.clone()]
         .map(|host| (host, vec![mirror.address.to_string()]));
     images
@@ -308,8 +325,9 @@ async fn a_probe_asks_mirrors_only_if_the_registry_is_unreachable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cache_replaces_missing_mirrors() {
-    let (registry, cache, directory) =
-        (Registry::start().await, Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let cache = Registry::start().await;
+    let directory = TestDirectory::new();
     let layer = || Archive::new().file("a", b"1");
     TestImage::new().layer(layer()).publish(&registry, "both", "latest");
     TestImage::new().layer(layer()).publish(&cache, "both", "latest");

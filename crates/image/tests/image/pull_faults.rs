@@ -1,5 +1,5 @@
-//! Pulls from faulty, slow or unreachable registries. `registry.fault` sets a `Fault` (`support/faults.rs`) for requests
-//! of one blob. The arguments of `random_bytes` are a seed and the length.
+//! Pulls from faulty, slow or unreachable registries. `registry.fault` sets a `Fault` (`support/faults.rs`)
+//! for requests of one blob. The arguments of `random_bytes` are a seed and the length.
 
 use std::time::Duration;
 
@@ -20,12 +20,14 @@ async fn pull_error(images: &Images, name: &ImageName) -> PullError {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_wrong_data_and_removes_it() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let published = TestImage::new()
         .layer(Archive::new().file("a", &random_bytes(7, 9000)))
         .publish(&registry, "app", "latest");
-    let (layer, name) = (published.layers[0], registry.name("app"));
+    let layer = published.layers[0];
+    let name = registry.name("app");
     registry.fault(layer, Fault::Corrupt);
     let error = pull_error(&images, &name).await;
     assert!(matches!(error, PullError::Layer { .. }), "{error}");
@@ -44,7 +46,8 @@ async fn rejects_wrong_data_and_removes_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_size_removes_only_a_corrupt_blob() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let publish = |repository: &str| {
         // On another base, the shared layer is not unpacked yet, so the pull needs its blob.
@@ -73,7 +76,8 @@ async fn a_wrong_size_removes_only_a_corrupt_blob() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_an_interrupted_download() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let archive = |n: usize| Archive::new().file("a", &random_bytes(7, 400_000 + n));
     let published = TestImage::new().layer(archive(0)).layer(archive(1)).layer(archive(2));
@@ -86,7 +90,8 @@ async fn resumes_an_interrupted_download() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_survives_a_hundred_interruptions() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let files: Vec<Vec<u8>> = (0..4).map(|n| random_bytes(7, 300_000 + n)).collect();
     let mut publish = TestImage::new();
@@ -110,7 +115,8 @@ async fn a_pull_survives_a_hundred_interruptions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_the_download_of_a_previous_process() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let data = random_bytes(7, 400_000);
     let published =
         TestImage::new().layer(Archive::new().file("a", &data)).publish(&registry, "app", "latest");
@@ -145,7 +151,8 @@ async fn resumes_the_download_of_a_previous_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn honours_retry_after() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let published =
         TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, "app", "latest");
@@ -169,12 +176,14 @@ async fn honours_retry_after() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unpacks_layers_while_lower_layers_are_downloaded() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let mut publish =
         TestImage::new().layer(Archive::new().directory("dir/", 0o700).file("dir/below", b"below"));
     for n in 1..12 {
-        // Each layer needs those below it at some point: for a link to a file, or for a directory's attributes.
+        // Each layer needs those below it at some point: for a link to a file, or for a directory's
+        // attributes.
         publish = publish.layer(
             Archive::new()
                 .file(&format!("early-{n}"), b"early")
@@ -187,7 +196,8 @@ async fn unpacks_layers_while_lower_layers_are_downloaded() {
     registry.fault(published.layers[0], Fault::Hold(permits.clone()));
     let name = registry.name("app");
     let pull = tokio::spawn({
-        let (images, name) = (images.clone(), name.clone());
+        let images = images.clone();
+        let name = name.clone();
         async move { images.pull(&name, &amd64(), &PullOptions::default()).await }
     });
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
@@ -210,7 +220,8 @@ async fn unpacks_layers_while_lower_layers_are_downloaded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_a_layer_with_a_wrong_diff_id() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let gzip = Archive::new().file("a", b"1").gzip();
     TestImage::new()
@@ -224,7 +235,8 @@ async fn rejects_a_layer_with_a_wrong_diff_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_missing_image() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let text = pull_error(&images, &registry.name("nothing:here")).await.to_string();
     assert!(text.contains("nothing:here does not exist in registry 127.0.0.1"), "{text}");
@@ -233,7 +245,8 @@ async fn reports_a_missing_image() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_size_and_content_of_documents() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let config = json!({"mediaType": media_type::OCI_CONFIG, "digest": Digest::of(b"{}"), "size": 2});
     let manifest =
@@ -287,7 +300,8 @@ async fn reports_an_unreachable_registry_within_the_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_without_callers_is_cancelled() {
-    let (registry, directory) = (Registry::start().await, TestDirectory::new());
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
     let images = open_images(&directory);
     let published =
         TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, "app", "latest");
@@ -295,7 +309,8 @@ async fn a_pull_without_callers_is_cancelled() {
     registry.fault(published.layers[0], Fault::Hold(permits));
     let name = registry.name("app");
     let pull = tokio::spawn({
-        let (images, name) = (images.clone(), name.clone());
+        let images = images.clone();
+        let name = name.clone();
         async move { images.pull(&name, &amd64(), &PullOptions::default()).await }
     });
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);

@@ -33,8 +33,8 @@ fn commit(snapshots: &Snapshots, count: usize) -> Vec<Digest> {
 
 #[test]
 fn mounts_the_maximum_number_of_layers() {
-    // The paths are too long to fit 128 times into a mount's option string. The second one is also too long for a
-    // parameter of the newer kernel interface, so the older one is used, as on older kernels.
+    // The paths are too long to fit 128 times into a mount's option string. The second one is also too long
+    // for a parameter of the newer kernel interface, so the older one is used, as on older kernels.
     for path in ["long-name-".repeat(12), ["long-name-".repeat(20), "long-name-".repeat(20)].join("/")] {
         let directory = TestDirectory::new();
         let snapshots = Snapshots::open(&directory.join(&path), Arc::new(KernelMounter)).unwrap();
@@ -84,8 +84,8 @@ fn finds_and_remounts_snapshots_after_a_restart() {
         fs::write(snapshot.rootfs.join("written"), b"before").unwrap();
         (layers, snapshot)
     };
-    // A crash can leave the following directories: a layer that was not committed, a partially unpacked layer, and an
-    // incomplete container directory.
+    // A crash can leave the following directories: a layer that was not committed, a partially unpacked
+    // layer, and an incomplete container directory.
     fs::create_dir(directory.join("layers/ff")).unwrap();
     fs::create_dir(directory.join("staging/half")).unwrap();
     fs::create_dir(directory.join("containers/half")).unwrap();

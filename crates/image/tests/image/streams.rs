@@ -31,8 +31,8 @@ async fn a_blob_can_be_received_from_any_offset() {
         assert_eq!(read(blob).await.unwrap(), content.slice(offset as usize..));
     }
 
-    // Some registries ignore the requested range and send the whole blob. The 0 matters only for requests without an
-    // offset.
+    // Some registries ignore the requested range and send the whole blob. The 0 matters only for requests
+    // without an offset.
     registry.fault(digest, Fault::BreakOnceWithoutRanges(0));
     assert_eq!(read(open(123_456).await).await.unwrap(), content.slice(123_456..));
 

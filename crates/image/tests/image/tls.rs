@@ -53,7 +53,8 @@ impl Authority {
 /// Certificates that a server requests from its clients.
 enum ClientCertificates<'a> {
     None,
-    /// Clients can connect without a certificate, but one of another CA is rejected. Wharf's registry does this.
+    /// Clients can connect without a certificate, but one of another CA is rejected. Wharf's registry does
+    /// this.
     Optional(&'a Authority),
     Required(&'a Authority),
 }
@@ -118,7 +119,8 @@ async fn pull(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requires_a_trusted_ca() {
-    let (registry, ca) = (start_registry().await, Authority::new("one"));
+    let registry = start_registry().await;
+    let ca = Authority::new("one");
     let port = start_tls_proxy(registry.address, &ca, ClientCertificates::None).await;
     let error = pull(port, Vec::new(), None).await.unwrap_err();
     assert!(matches!(error, PullError::Registry(RegistryError::Tls { .. })), "{error}");
@@ -135,7 +137,8 @@ async fn requires_a_trusted_ca() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_for_another_name_needs_no_other_ca() {
-    let (registry, ca) = (start_registry().await, Authority::new("one"));
+    let registry = start_registry().await;
+    let ca = Authority::new("one");
     let port = start_tls_proxy(registry.address, &ca, ClientCertificates::None).await;
     let options = RegistryOptions { extra_roots: vec![ca.pem()], attempts: 1, ..RegistryOptions::default() };
     let name = format!("localhost:{port}/app").parse().unwrap();
@@ -145,14 +148,16 @@ async fn a_certificate_for_another_name_needs_no_other_ca() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_a_client_certificate_when_requested() {
-    let (registry, ca) = (start_registry().await, Authority::new("own"));
+    let registry = start_registry().await;
+    let ca = Authority::new("own");
     let port = start_tls_proxy(registry.address, &ca, ClientCertificates::Required(&ca)).await;
     pull(port, vec![ca.pem()], Some(ca.identity())).await.unwrap();
     pull(port, vec![ca.pem()], None).await.unwrap_err();
 
     // A long-running client gets its certificate, or a renewed one, later.
     let options = RegistryOptions { extra_roots: vec![ca.pem()], attempts: 1, ..RegistryOptions::default() };
-    let (client, name) = (RegistryClient::new(options), format!("127.0.0.1:{port}/app").parse().unwrap());
+    let client = RegistryClient::new(options);
+    let name = format!("127.0.0.1:{port}/app").parse().unwrap();
     client.resolve(&name, None).await.unwrap_err();
     client.replace_identity(&ca.identity()).unwrap();
     client.resolve(&name, None).await.unwrap();
@@ -160,7 +165,9 @@ async fn sends_a_client_certificate_when_requested() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_from_the_registry_of_another_cluster() {
-    let (registry, own, other) = (start_registry().await, Authority::new("own"), Authority::new("other"));
+    let registry = start_registry().await;
+    let own = Authority::new("own");
+    let other = Authority::new("other");
     let port = start_tls_proxy(registry.address, &other, ClientCertificates::Optional(&other)).await;
     pull(port, vec![own.pem(), other.pem()], Some(own.identity())).await.unwrap();
 }

@@ -1,5 +1,5 @@
-//! Tests that the client requests tokens with the scopes that its requests need. `None` as the last argument of a request
-//! means that the client has no credentials.
+//! Tests that the client requests tokens with the scopes that its requests need. `None` as the last argument
+//! of a request means that the client has no credentials.
 
 use serde_json::json;
 use wharf_image::registry::RegistryError;
@@ -16,9 +16,10 @@ async fn a_mount_requests_access_to_both_repositories() {
     let digest = Digest::of(b"blob");
     registry.state.blobs.lock().insert(digest, b"blob".as_slice().into());
     let client = new_client();
-    let (source_repository, target) = ("a", registry.name("b:1"));
-    // This requests a token with push access to the target, because an upload usually follows. The mount needs another
-    // token, which also has pull access to the source.
+    let source_repository = "a";
+    let target = registry.name("b:1");
+    // This requests a token with push access to the target, because an upload usually follows. The mount
+    // needs another token, which also has pull access to the source.
     assert!(client.blob_exists(&target, &digest, None).await.unwrap());
     assert!(client.mount_blob(&target, &digest, source_repository, None).await.unwrap());
     // Without access to the source, the blob cannot be mounted.
@@ -44,7 +45,8 @@ async fn deleting_requests_the_scope_in_the_www_authenticate_header() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn identity_tokens_of_docker_are_exchanged_for_access_tokens() {
-    let (registry, directory) = (Registry::start().await, tempfile::tempdir().unwrap());
+    let registry = Registry::start().await;
+    let directory = tempfile::tempdir().unwrap();
     TestImage::new().layer(Archive::new().file("a", b"1")).publish(&registry, "app", "v1");
     *registry.state.authentication.lock() = Some(Authentication::IdentityToken("refresh & more"));
     let host = registry.address.to_string();

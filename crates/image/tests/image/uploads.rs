@@ -14,8 +14,8 @@ use crate::support::Registry;
 /// Size that does not fit into the buffers of a connection.
 const LARGE: usize = 24 << 20;
 
-/// Creates a file in which each KiB differs from the next one. If an upload continues at a wrong position, the digest is
-/// wrong.
+/// Creates a file in which each KiB differs from the next one. If an upload continues at a wrong position,
+/// the digest is wrong.
 fn blob(directory: &Path, size: usize) -> BlobSource {
     let bytes: Vec<u8> = (0..size).map(|n| (n >> 10) as u8).collect();
     let path = directory.join("blob");
@@ -24,8 +24,10 @@ fn blob(directory: &Path, size: usize) -> BlobSource {
 }
 
 async fn upload(registry: &Registry, options: RegistryOptions, source: &BlobSource) {
-    let (client, name) = (RegistryClient::new(options), registry.name("app"));
-    let (credentials, chunk_size) = (None, None);
+    let client = RegistryClient::new(options);
+    let name = registry.name("app");
+    let credentials = None;
+    let chunk_size = None;
     client.upload_blob(&name, source, credentials, chunk_size, Arc::new(|_: u64| ())).await.unwrap();
     assert!(registry.state.blobs.lock().contains_key(&source.digest));
     assert!(registry.state.uploads.lock().is_empty(), "no data of failed attempts is left");
@@ -37,7 +39,8 @@ fn count(requests: &[String], method: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_may_take_longer_than_the_read_timeout() {
-    let (registry, directory) = (Registry::start().await, tempfile::tempdir().unwrap());
+    let registry = Registry::start().await;
+    let directory = tempfile::tempdir().unwrap();
     let source = blob(directory.path(), LARGE);
     let read_timeout = Duration::from_secs(1);
     *registry.state.slow_uploads.lock() = Some(2 * read_timeout);
@@ -47,7 +50,8 @@ async fn an_upload_may_take_longer_than_the_read_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_upload_is_resumed() {
-    let (registry, directory) = (Registry::start().await, tempfile::tempdir().unwrap());
+    let registry = Registry::start().await;
+    let directory = tempfile::tempdir().unwrap();
     let source = blob(directory.path(), LARGE);
     *registry.state.stall_upload.lock() = Some(1 << 20);
     let options = RegistryOptions { write_timeout: Duration::from_secs(1), ..RegistryOptions::default() };

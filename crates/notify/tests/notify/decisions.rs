@@ -61,7 +61,8 @@ fn a_new_leader_neither_repeats_nor_loses_a_message() {
         leader.run(seconds);
         leader.fail_over();
     }
-    (leader.problems, leader.is_informed) = (Vec::new(), false);
+    leader.problems = Vec::new();
+    leader.is_informed = false;
     assert_eq!(leader.collect_titles("ops", MINUTE), ["Critical: a1 is broken"]);
     leader.is_informed = true;
     for seconds in [2, 10, 10] {

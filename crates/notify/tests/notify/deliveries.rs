@@ -70,7 +70,8 @@ fn answer_as_telegram(_: &Request, body: &Value, log: &mut Vec<String>) -> (u16,
 
 #[tokio::test]
 async fn a_dead_chat_does_not_stop_the_others() {
-    let (server, mut state) = (Server::new(answer_as_telegram), DeliveryState::default());
+    let server = Server::new(answer_as_telegram);
+    let mut state = DeliveryState::default();
     let url = "telegram://1:a@telegram?chats=a,kicked,busy,unknown,group";
     let failure = server.deliver(url, &mut state, &create_message()).await.unwrap_err();
     assert_eq!((failure.kind, failure.retry_after), (FailureKind::Temporary, Some(Duration::from_secs(5))));
@@ -106,7 +107,8 @@ async fn ntfy_gets_a_message_without_its_mail_at_the_limit_of_mails() {
     assert!(server.deliver_once("ntfy://a/busy?email=a@example.org").await.is_err());
 }
 
-/// Only the token of the last login is valid. The user is in the rooms `!a:b` and `!c`, and may join `#ops:b`.
+/// Only the token of the last login is valid. The user is in the rooms `!a:b` and `!c`, and may join
+/// `#ops:b`.
 fn answer_as_matrix(request: &Request, body: &Value, log: &mut Vec<String>) -> (u16, Value) {
     let token = log.iter().filter(|line| *line == "login").count();
     let has_token = request.headers.contains(&("authorization".to_owned(), format!("Bearer t{token}")));
@@ -132,7 +134,8 @@ fn answer_as_matrix(request: &Request, body: &Value, log: &mut Vec<String>) -> (
 
 #[tokio::test]
 async fn matrix_logs_in_and_joins_only_when_it_must() {
-    let (server, mut state) = (Server::new(answer_as_matrix), DeliveryState::default());
+    let server = Server::new(answer_as_matrix);
+    let mut state = DeliveryState::default();
     assert_eq!(server.deliver_once("matrix://:t0@matrix.example").await, Ok(Delivered::Completely));
     assert_eq!(server.read_log(), "!a:b/c1-7 !c/c1-7");
     server.log.lock().unwrap().clear();

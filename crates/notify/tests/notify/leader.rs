@@ -97,7 +97,8 @@ impl Leader {
             restored.restore_item(serde_json::from_slice(&serde_json::to_vec(&item).unwrap()).unwrap());
         }
         assert_eq!(restored, self.state);
-        (self.state, self.reporters) = (restored, BTreeMap::new());
+        self.state = restored;
+        self.reporters = BTreeMap::new();
     }
 
     /// Decides once a second.
@@ -107,7 +108,8 @@ impl Leader {
             let state = self.state.clone();
             for target in state.targets() {
                 let rights = Rights::of_owner(&state, target.spec.owner.as_deref());
-                let (problems, is_informed) = (self.problems.as_slice(), self.is_informed);
+                let problems = self.problems.as_slice();
+                let is_informed = self.is_informed;
                 let has_ended = |id: &str| is_informed && problems.iter().all(|problem| problem.id != id);
                 let situation = Situation {
                     state: &state,
@@ -118,7 +120,8 @@ impl Leader {
                 };
                 let reporter = self.reporters.entry(target.spec.name.clone()).or_default();
                 let Some(update) = reporter.decide(target, situation) else { continue };
-                let (name, revision) = (target.spec.name.to_string(), target.revision);
+                let name = target.spec.name.to_string();
+                let revision = target.revision;
                 let change = NotifyChange::Update { name, revision, update: Box::new(update) };
                 self.change(change.clone()).unwrap();
                 assert!(self.change(change).is_err(), "a repeated decision must add no second message");

@@ -19,7 +19,8 @@ fn a_full_queue_drops_the_oldest_messages_and_outlasts_a_new_url() {
     let mut leader = Leader::new();
     for number in 0..MAX_WAITING_MESSAGES + 3 {
         let message = Some(write_test("ops", &number.to_string(), leader.now));
-        let (name, revision) = ("ops".to_owned(), leader.state.target("ops").unwrap().revision);
+        let name = "ops".to_owned();
+        let revision = leader.state.target("ops").unwrap().revision;
         let update = Box::new(TargetUpdate { message, ..TargetUpdate::default() });
         leader.change(NotifyChange::Update { name, revision, update }).unwrap();
     }
@@ -53,7 +54,8 @@ fn a_message_that_some_recipients_refuse_leaves_the_queue_and_a_failure() {
     let mut leader = Leader::new();
     let first = leader.now;
     for _ in 0..2 {
-        let (name, revision) = ("ops".to_owned(), leader.state.target("ops").unwrap().revision);
+        let name = "ops".to_owned();
+        let revision = leader.state.target("ops").unwrap().revision;
         let message = Some(write_test("ops", "ann", leader.now));
         let update = Box::new(TargetUpdate { message, ..TargetUpdate::default() });
         leader.change(NotifyChange::Update { name: name.clone(), revision, update }).unwrap();

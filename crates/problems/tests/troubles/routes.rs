@@ -17,7 +17,8 @@ fn judge(counts: RouteRequests, outcomes: &RouteOutcomes, replaced: u64, is_list
         .unwrap_or_default()
 }
 
-/// Returns the outcomes of a route whose last failure has this age, with this number of failures since the last success.
+/// Returns the outcomes of a route whose last failure has this age, with this number of failures since the
+/// last success.
 fn fail(streak: usize, age: u64) -> RouteOutcomes {
     RouteOutcomes { last_failure: NOW - age, streak: vec![NOW - age; streak], ..RouteOutcomes::default() }
 }

@@ -20,7 +20,8 @@ use crate::{
 
 /// Largest length of a user's name and password together. The time for MD5 grows with it.
 const MAX_CREDENTIALS_LENGTH: usize = 512;
-/// Largest number of remembered credentials. bcrypt ignores the end of a long password, so a user can have many.
+/// Largest number of remembered credentials. bcrypt ignores the end of a long password, so a user can have
+/// many.
 const MAX_REMEMBERED: usize = 1024;
 
 pub(crate) struct BasicAuth {
@@ -28,7 +29,8 @@ pub(crate) struct BasicAuth {
     challenge: HeaderValue,
     removes_header: bool,
     user_header: Option<HeaderName>,
-    /// Hashes of accepted credentials. Browsers send them with each request, and the check is slow on purpose.
+    /// Hashes of accepted credentials. Browsers send them with each request, and the check is slow on
+    /// purpose.
     accepted: Mutex<HashSet<Vec<u8>>>,
     /// Guessed passwords get one thread, and delay only clients who log in at this route.
     checks: Arc<Semaphore>,
@@ -81,7 +83,8 @@ impl BasicAuth {
         if !self.accepted.lock().contains(&key) {
             // The turn lasts until the check has ended, even if the client leaves.
             let turn = self.checks.clone().acquire_owned().await;
-            // An unknown user takes as long as a known one. An earlier request may have had the same credentials.
+            // An unknown user takes as long as a known one. An earlier request may have had the same
+            // credentials.
             let hash = user.or(self.users.first())?.1.clone();
             if !self.accepted.lock().contains(&key)
                 && !tokio::task::spawn_blocking(move || turn.is_ok_and(|_turn| is_password(&password, &hash)))
@@ -121,7 +124,8 @@ fn is_password(password: &[u8], hash: &str) -> bool {
     computed.as_bytes().ct_eq(stored.as_bytes()).into()
 }
 
-/// Returns the last part of a hash of md5crypt, which `htpasswd` uses by default. The libraries with Apache's variant are not maintained.
+/// Returns the last part of a hash of md5crypt, which `htpasswd` uses by default. The libraries with Apache's
+/// variant are not maintained.
 fn compute_md5_crypt(password: &[u8], magic: &str, salt: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     const GROUPS: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];

@@ -53,7 +53,8 @@ impl ErrorPages {
         (status, headers): (StatusCode, &HeaderMap),
         record: &mut Record,
     ) -> Option<Response<ResponseBody>> {
-        let (settings, code) = (&self.settings, status.as_u16());
+        let settings = &self.settings;
+        let code = status.as_u16();
         let contains = |(first, last): &(u16, u16)| (*first..=*last).contains(&code);
         if !settings.statuses.iter().any(contains) || record.is_grpc() {
             return None;
@@ -65,8 +66,8 @@ impl ErrorPages {
             .replace("{status}", &shown.to_string())
             .replace("{originalStatus}", &code.to_string());
         let mut request = Request::new(RequestBody::default());
-        (*request.uri_mut(), *request.headers_mut()) =
-            (target.replace("{url}", &url).parse().ok()?, original.headers);
+        *request.uri_mut() = target.replace("{url}", &url).parse().ok()?;
+        *request.headers_mut() = original.headers;
         let delivery = Delivery {
             pool: &self.pool,
             preferred: None,

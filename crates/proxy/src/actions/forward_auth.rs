@@ -56,7 +56,8 @@ impl ForwardAuth {
         };
         let asking = upstream::send(&delivery, self.create_question(exchange), exchange.record);
         let mut response = tokio::time::timeout(ANSWER_TIMEOUT, asking).await.map_err(|_| {
-            let (service, seconds) = (&self.settings.authority, ANSWER_TIMEOUT.as_secs());
+            let service = &self.settings.authority;
+            let seconds = ANSWER_TIMEOUT.as_secs();
             let cause = format!("{service}, which forwardauth asks, has not answered in {seconds} seconds");
             Refusal::new(StatusCode::GATEWAY_TIMEOUT, cause)
         })??;
@@ -105,7 +106,8 @@ impl ForwardAuth {
     }
 
     fn create_question(&self, exchange: &Exchange<'_>) -> Request<RequestBody> {
-        let (head, wanted) = (&exchange.head, &self.settings.request_headers);
+        let head = &exchange.head;
+        let wanted = &self.settings.request_headers;
         let is_passed = |name: &str| match name {
             "content-length" | "expect" | "connection" | "upgrade" => false,
             _ => {
@@ -126,7 +128,8 @@ impl ForwardAuth {
             headers.insert(name, parse_value(&value).unwrap_or(HeaderValue::from_static("")));
         }
         let mut request = Request::new(RequestBody::default());
-        (*request.uri_mut(), *request.headers_mut()) = (self.target.clone(), headers);
+        *request.uri_mut() = self.target.clone();
+        *request.headers_mut() = headers;
         request
     }
 }

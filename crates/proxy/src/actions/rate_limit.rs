@@ -38,7 +38,8 @@ impl RateLimit {
     /// Returns the response for a client that has sent too many requests.
     pub(super) fn check(&self, exchange: &mut Exchange<'_>) -> Option<Response<ResponseBody>> {
         let client = group_address(exchange.origin.address);
-        let (mut clients, now) = (self.used_until.lock(), Instant::now());
+        let mut clients = self.used_until.lock();
+        let now = Instant::now();
         if clients.len() >= MAX_CLIENTS {
             clients.retain(|_, end| *end > now);
             // This must free enough to be rare.

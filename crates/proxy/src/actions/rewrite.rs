@@ -44,8 +44,8 @@ impl Rewrite {
 
     pub(super) fn apply(&self, exchange: &mut Exchange<'_>) -> Outcome {
         let Exchange { head, origin, options, .. } = exchange;
-        let (uri, current) =
-            (head.uri.clone(), || origin.format_url(origin.scheme(), origin.port(), &head.uri));
+        let uri = head.uri.clone();
+        let current = || origin.format_url(origin.scheme(), origin.port(), &head.uri);
         let redirect = |url: &str, is_permanent| {
             (url != current()).then(|| create_redirect(head, url, is_permanent)).transpose()
         };

@@ -63,7 +63,8 @@ struct Reading {
 impl RequestBody {
     pub(crate) fn new(incoming: Incoming, record: &mut Record) -> Self {
         RequestBody((!incoming.is_end_stream()).then(|| {
-            let (activity, may_pause) = (Activity::begin(record.client()), record.is_grpc());
+            let activity = Activity::begin(record.client());
+            let may_pause = record.is_grpc();
             let upload = record.upload.insert(Arc::default()).clone();
             Box::new(Reading {
                 incoming,
@@ -78,7 +79,8 @@ impl RequestBody {
         }))
     }
 
-    /// Delays the first read until the result is notified. That read tells a client with `Expect: 100-continue` to send the body.
+    /// Delays the first read until the result is notified. That read tells a client with
+    /// `Expect: 100-continue` to send the body.
     pub(crate) fn await_consent(&mut self) -> Arc<Notify> {
         let consent = Arc::new(Notify::new());
         if let Some(reading) = &mut self.0 {

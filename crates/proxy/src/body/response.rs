@@ -1,4 +1,5 @@
-//! Body of a response. When it is dropped, its request is recorded and its connection to the task can be used again.
+//! Body of a response. When it is dropped, its request is recorded and its connection to the task can be used
+//! again.
 
 use std::{
     io::{self, Write},

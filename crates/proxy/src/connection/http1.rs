@@ -1,4 +1,5 @@
-//! Serves HTTP/1. Between the requests of a quiet connection, hyper's buffers are freed, because most connections are quiet.
+//! Serves HTTP/1. Between the requests of a quiet connection, hyper's buffers are freed, because most
+//! connections are quiet.
 
 use std::{
     future::poll_fn,
@@ -39,7 +40,8 @@ enum PauseReason {
 /// Serves all requests of a connection. The header of the first one must be complete at `deadline`.
 pub(super) async fn serve(mut stream: ClientStream, deadline: Instant) {
     // While a header is incomplete: the time by which it must be complete.
-    let (mut deadline, mut is_busy) = (Some(deadline), false);
+    let mut deadline = Some(deadline);
+    let mut is_busy = false;
     loop {
         if !stream.has_unread_bytes() {
             let idle_since = Instant::now();
@@ -88,7 +90,8 @@ async fn serve_until_quiet(
         .max_buf_size(MAX_BUFFER_BYTES)
         .title_case_headers(true);
     let mut connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
-    let (mut check, mut checked_total) = (pin!(sleep(CHECK_INTERVAL)), client.total.load(Relaxed));
+    let mut check = pin!(sleep(CHECK_INTERVAL));
+    let mut checked_total = client.total.load(Relaxed);
     let first_total = checked_total;
     let pause = poll_fn(|cx| {
         if let Poll::Ready(result) = Pin::new(&mut connection).poll(cx) {
@@ -138,7 +141,8 @@ async fn serve_until_quiet(
     None
 }
 
-/// Returns the status with which hyper has refused a request, and the cause. `start` are the first bytes of the request.
+/// Returns the status with which hyper has refused a request, and the cause. `start` are the first bytes of
+/// the request.
 fn describe_invalid(error: &hyper::Error, start: &[u8]) -> (u16, String) {
     if error.is_parse_too_large() {
         let size = MAX_HEADER_BYTES >> 10;

@@ -14,7 +14,8 @@ use crate::request;
 /// Time after which a client that takes no part of any response is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_STREAMS: u32 = 250;
-/// Bytes that a client may send ahead, for one request and for all. Uploads that wait must leave room for the others.
+/// Bytes that a client may send ahead, for one request and for all. Uploads that wait must leave room for the
+/// others.
 const STREAM_WINDOW: u32 = 512 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
@@ -30,8 +31,11 @@ pub(super) async fn serve(mut stream: ClientStream) {
         request::handle(&client, request)
     });
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let (mut used, mut checked_total, mut is_closing) = (Instant::now(), 0, false);
-    let (mut flowing, mut checked_parts) = (Instant::now(), 0);
+    let mut used = Instant::now();
+    let mut checked_total = 0;
+    let mut is_closing = false;
+    let mut flowing = Instant::now();
+    let mut checked_parts = 0;
     loop {
         let serving = poll_fn(|cx| {
             let polled = connection.as_mut().poll(cx);

@@ -12,7 +12,8 @@ use super::{
     repair::{Frame, HeadSearch, Search, measure_frame, repair_frame, repair_head},
 };
 
-/// Length of a part whose end is unknown: a body in chunks, another protocol, or bytes that hyper will refuse.
+/// Length of a part whose end is unknown: a body in chunks, another protocol, or bytes that hyper will
+/// refuse.
 pub(super) const ENDLESS: u64 = u64::MAX;
 /// Length of the text with which a client begins HTTP/2.
 const PREFACE_LENGTH: u64 = 24;
@@ -49,7 +50,8 @@ impl InputBuffer {
         self.unread.extend_from_slice(bytes);
     }
 
-    /// Expects the header of a request in HTTP/1, which begins with `bytes`. Without any, this frees the buffer.
+    /// Expects the header of a request in HTTP/1, which begins with `bytes`. Without any, this frees the
+    /// buffer.
     pub(super) fn restart(&mut self, bytes: &[u8]) {
         let mut unread = BytesMut::from(bytes);
         unread.extend_from_slice(&self.unread);
@@ -57,7 +59,8 @@ impl InputBuffer {
     }
 
     pub(super) fn begin_http2(&mut self) {
-        (self.released, self.next) = (PREFACE_LENGTH, Part::Frame(0));
+        self.released = PREFACE_LENGTH;
+        self.next = Part::Frame(0);
     }
 
     /// Lets all further bytes pass unchanged.
@@ -68,7 +71,8 @@ impl InputBuffer {
     /// Returns whether hyper may read. Otherwise the next part is incomplete.
     pub(super) fn release(&mut self, client: &Client) -> bool {
         if self.released == 0 && matches!(self.next, Part::Body) {
-            (self.released, self.next) = (client.body_length.swap(ENDLESS, Relaxed), Part::default());
+            self.released = client.body_length.swap(ENDLESS, Relaxed);
+            self.next = Part::default();
         }
         if self.released == 0 {
             self.released = self.prepare_head().or_else(|| self.prepare_frame(client)).unwrap_or(0);

@@ -1,5 +1,6 @@
-//! Limits the number of connections. The first half of the capacity is open to everybody, because one address can stand for
-//! many people. The second half is kept for clients with few connections, so that no client can lock out the others.
+//! Limits the number of connections. The first half of the capacity is open to everybody, because one address
+//! can stand for many people. The second half is kept for clients with few connections, so that no client can
+//! lock out the others.
 
 use std::{
     collections::HashMap,
@@ -15,11 +16,13 @@ use nix::sys::{
 
 /// File descriptors that are kept for the log, the agent's requests and the threads.
 const RESERVED_FILES: u64 = 128;
-/// File descriptors for each connection: its own, one to a task, and one for idle connections or further streams.
+/// File descriptors for each connection: its own, one to a task, and one for idle connections or further
+/// streams.
 const FILES_PER_CONNECTION: u64 = 3;
 /// Bytes of the machine's memory for each connection. An idle one needs far less.
 const MEMORY_PER_CONNECTION: u64 = 64 << 10;
-/// In the second half, a client may have this part of the capacity, but at least as many connections as a browser opens.
+/// In the second half, a client may have this part of the capacity, but at least as many connections as a
+/// browser opens.
 const CLIENT_SHARE: u64 = 256;
 const MIN_PER_CLIENT: u64 = 8;
 /// Shortest time between two refusals that are logged.

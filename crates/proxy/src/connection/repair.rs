@@ -14,13 +14,15 @@ pub(super) use text::{HeadSearch, Search};
 
 use percent_encoding::percent_encode_byte;
 
-/// Encodes the bytes of a path and query that hyper refuses, although their meaning is clear. Returns `None` if there are none.
+/// Encodes the bytes of a path and query that hyper refuses, although their meaning is clear. Returns `None`
+/// if there are none.
 fn repair_target(target: &[u8]) -> Option<Vec<u8>> {
     let is_text = std::str::from_utf8(target).is_ok();
     if is_text && !target.iter().any(|byte| matches!(byte, b'"' | b'<' | b'>' | b'`')) {
         return None;
     }
-    let (mut repaired, mut is_query) = (Vec::new(), false);
+    let mut repaired = Vec::new();
+    let mut is_query = false;
     for &byte in target {
         is_query |= byte == b'?';
         let is_refused = match byte {

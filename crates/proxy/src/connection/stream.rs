@@ -77,7 +77,8 @@ impl AsyncWrite for Transport {
     }
 }
 
-/// Connection of a client. It can wait for a request without a buffer, and tells its [`Client`] whether all is sent.
+/// Connection of a client. It can wait for a request without a buffer, and tells its [`Client`] whether all
+/// is sent.
 pub(super) struct ClientStream {
     transport: Transport,
     pub(super) input: InputBuffer,
@@ -173,7 +174,8 @@ impl AsyncWrite for ClientStream {
             }
             self.lingering = self.client.has_unread_body.load(Relaxed).then(|| Box::pin(sleep(LINGER_TIME)));
         }
-        // Closing a socket with unread bytes resets the connection, and the client would lose the response that refuses its upload.
+        // Closing a socket with unread bytes resets the connection, and the client would lose the response
+        // that refuses its upload.
         while self.lingering.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_pending()) {
             let mut space = [MaybeUninit::uninit(); 16384];
             let mut buffer = ReadBuf::uninit(&mut space);

@@ -63,8 +63,8 @@ impl Origin {
 
     /// Returns the URL of a request at another scheme and port. Port 0 stands for the usual one.
     pub(crate) fn format_url(&self, scheme: &str, port: u16, target: &Uri) -> String {
-        let (host, path) =
-            (self.split_authority().0, target.path_and_query().map_or("/", |path| path.as_str()));
+        let host = self.split_authority().0;
+        let path = target.path_and_query().map_or("/", |path| path.as_str());
         match (scheme, port) {
             (_, 0) | ("http", 80) | ("https", 443) => format!("{scheme}://{host}{path}"),
             _ => format!("{scheme}://{host}:{port}{path}"),
@@ -72,7 +72,8 @@ impl Origin {
     }
 }
 
-/// Returns the protocol to which the client wants to switch. That is never HTTP/2, whose requests would pass no route.
+/// Returns the protocol to which the client wants to switch. That is never HTTP/2, whose requests would pass
+/// no route.
 pub(super) fn find_upgrade(head: &mut Parts) -> Option<(HeaderValue, OnUpgrade)> {
     let pending = head.extensions.remove::<OnUpgrade>()?;
     let protocol = head.headers.get(header::UPGRADE)?;
@@ -99,9 +100,8 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
     if head.uri.authority().is_some() {
         head.uri = head.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
     }
-    let (headers, is_trusted) = (&mut head.headers, |address: &IpAddr| {
-        options.trusted_proxies.iter().any(|range| range.contains(address))
-    });
+    let headers = &mut head.headers;
+    let is_trusted = |address: &IpAddr| options.trusted_proxies.iter().any(|range| range.contains(address));
     let proxy_credentials = headers.remove(header::PROXY_AUTHORIZATION);
     remove_hop_headers(headers);
     if head.version == Version::HTTP_2 {
@@ -109,7 +109,8 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
     }
     let is_from_proxy = is_trusted(&client.address);
     remove_where(headers, |name| {
-        // Programs that get headers as variables take `Proxy` for their own proxy, and cannot tell `_` from `-`.
+        // Programs that get headers as variables take `Proxy` for their own proxy, and cannot tell `_` from
+        // `-`.
         name == "proxy" || describes_origin(name) && (!is_from_proxy || name.contains('_'))
     });
     headers.try_reserve(6).map_err(|_| invalid("the request has too many headers"))?;
@@ -151,7 +152,8 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
     Ok(origin)
 }
 
-/// Returns the host of a request with its port. A task must not be able to read another host from it than the rules do.
+/// Returns the host of a request with its port. A task must not be able to read another host from it than the
+/// rules do.
 fn find_authority(head: &Parts) -> Option<HeaderValue> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let authority = match (head.uri.authority(), hosts.next(), hosts.next()) {

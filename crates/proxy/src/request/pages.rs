@@ -20,7 +20,8 @@ impl Refusal {
 
     /// Returns the page for the visitor, and leaves the cause in the record.
     pub(crate) fn into_response(self, record: &mut Record) -> Response<ResponseBody> {
-        let (code, title) = (self.status.as_u16(), self.status.canonical_reason().unwrap_or_default());
+        let code = self.status.as_u16();
+        let title = self.status.canonical_reason().unwrap_or_default();
         let text = match code {
             401 => "This page needs a user name and a password.",
             403 => "This page is not open to your address.",

@@ -27,7 +27,8 @@ pub fn normalize_path(path: &str) -> Result<Option<NormalPath>, &'static str> {
     if !path.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/." | [_, b'%' | b'\\' | b';'])) {
         return Ok(None);
     }
-    let (mut segments, mut is_directory) = (Vec::new(), false);
+    let mut segments = Vec::new();
+    let mut is_directory = false;
     for segment in path[1..].split('/') {
         let decoded = percent_decode_str(segment).decode_utf8_lossy();
         is_directory = matches!(&*decoded, "" | "." | "..");

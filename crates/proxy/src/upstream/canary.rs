@@ -1,4 +1,5 @@
-//! Gives canaries their share of a pool's requests, and counts the answers of both versions for the leader's verdict.
+//! Gives canaries their share of a pool's requests, and counts the answers of both versions for the leader's
+//! verdict.
 
 use std::{
     collections::HashMap,
@@ -53,7 +54,8 @@ impl TrafficSplit {
     }
 }
 
-/// Numbers of the updates whose canaries are in a pool, by the id of the service and the number of the update.
+/// Numbers of the updates whose canaries are in a pool, by the id of the service and the number of the
+/// update.
 #[derive(Default)]
 pub(super) struct CanaryStatsByUpdate(HashMap<(u64, u64), Weak<CanaryStats>>);
 
@@ -115,15 +117,18 @@ impl Sample {
         Some(Box::new(Sample { started: Instant::now(), canary_stats, chosen, is_error: false }))
     }
 
-    /// Returns the canary for the next attempt. After a failed one, the old version gets the request, and `failures` counts anew.
+    /// Returns the canary for the next attempt. After a failed one, the old version gets the request, and
+    /// `failures` counts anew.
     pub(super) fn find_canary(&mut self, failures: &mut usize) -> Option<Arc<Server>> {
         if self.chosen.take_if(|(server, _)| *failures > 0 || server.is_removed()).is_some() {
-            (*failures, self.started) = (0, Instant::now());
+            *failures = 0;
+            self.started = Instant::now();
         }
         self.chosen.as_ref().map(|(server, _)| server.clone())
     }
 
-    /// Counts a failed connection against a canary that should listen by now. Other causes say nothing about its version.
+    /// Counts a failed connection against a canary that should listen by now. Other causes say nothing about
+    /// its version.
     pub(super) fn count_refusal(&self, error: &io::Error) {
         if let Some((server, stats)) = &self.chosen
             && error.kind() == io::ErrorKind::ConnectionRefused

@@ -22,7 +22,8 @@ use crate::connection::{Transport, set_tcp_options};
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts the certificate that an image has made for itself. The address of a task identifies it, and no authority knows that.
+/// Accepts the certificate that an image has made for itself. The address of a task identifies it, and no
+/// authority knows that.
 static TLS: LazyLock<Result<TlsConnector, rustls::Error>> = LazyLock::new(|| {
     Ok(Arc::new(wharf_tls::configure_client_without_verification()?.with_no_client_auth()).into())
 });
@@ -37,7 +38,8 @@ pub(super) async fn connect(server: &Server, protocol: &[u8]) -> io::Result<Task
     }
     let socket = TcpSocket::new_v4()?;
     set_tcp_options(&socket)?;
-    // By this address, the node of the task knows that it has to wait for the request before it stops the task.
+    // By this address, the node of the task knows that it has to wait for the request before it stops the
+    // task.
     if let Some(source) = server.source {
         setsockopt(&socket, IpBindAddressNoPort, &true)?;
         socket.bind((source, 0).into())?;

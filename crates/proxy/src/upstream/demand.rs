@@ -19,7 +19,8 @@ use crate::request::Refusal;
 const WAKE_TIME: Duration = Duration::from_secs(60);
 /// Largest number of requests that wait for one pool.
 const MAX_WAITING: usize = 1000;
-/// Time without a waiting request after which the next one tells the agent. It also reads the counters by itself.
+/// Time without a waiting request after which the next one tells the agent. It also reads the counters by
+/// itself.
 const QUIET_TIME: Duration = Duration::from_millis(200);
 
 /// Requests of a pool.
@@ -77,8 +78,8 @@ impl Demand {
         self.can_sleep.load(Relaxed).then(|| OpenRequest { _reference: self.open.clone() })
     }
 
-    /// Returns whether a request without a task should wait further, because its service is waking. `is_empty` is false if the
-    /// pool has tasks that do not listen.
+    /// Returns whether a request without a task should wait further, because its service is waking.
+    /// `is_empty` is false if the pool has tasks that do not listen.
     pub(super) fn wait_for_wake<'a>(
         &'a self,
         slot: &mut Option<QueueSlot<'a>>,

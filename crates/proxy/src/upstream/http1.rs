@@ -1,4 +1,5 @@
-//! Speaks HTTP/1.1 with a task. The request drives its connection itself, which is faster than a separate asynchronous task.
+//! Speaks HTTP/1.1 with a task. The request drives its connection itself, which is faster than a separate
+//! asynchronous task.
 
 use std::{
     future::poll_fn,
@@ -102,7 +103,8 @@ pub(super) async fn send(
             }
         });
     }
-    // Only the driver completes the response, so it needs no waker. Then it must not wait for its turn either.
+    // Only the driver completes the response, so it needs no waker. Then it must not wait for its turn
+    // either.
     let mut response = pin!(unconstrained(connection.sender.try_send_request(request)));
     let response = poll_fn(|cx| {
         connection.drive(cx);

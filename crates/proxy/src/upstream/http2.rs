@@ -15,8 +15,8 @@ use crate::body::{BodySource, RequestBody, ResponseBody};
 
 /// Largest number of requests on one connection. Servers allow at least 100, and further ones would wait.
 const MAX_STREAMS: usize = 64;
-/// Bytes that a task may send ahead for one request. The window of the connection has room for all, so that a slow client delays
-/// no other.
+/// Bytes that a task may send ahead for one request. The window of the connection has room for all, so that a
+/// slow client delays no other.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 32 << 20;
 

@@ -25,13 +25,16 @@ use super::{
     sockets::OpenSockets,
 };
 
-/// Time for which requests wait after the last task has left: until it has stopped, and its successor is healthy.
+/// Time for which requests wait after the last task has left: until it has stopped, and its successor is
+/// healthy.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
-/// Time for which requests wait for a new task to listen. Without a health check, it counts as healthy from its start.
+/// Time for which requests wait for a new task to listen. Without a health check, it counts as healthy from
+/// its start.
 pub(super) const START_TIME: Duration = Duration::from_secs(10);
 /// Time for which other tasks are preferred after a connection has failed.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
-/// Time after which an unused connection is closed. Many servers close theirs after 5 s, which could hit a request.
+/// Time after which an unused connection is closed. Many servers close theirs after 5 s, which could hit a
+/// request.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// Task that gets requests.
@@ -72,7 +75,8 @@ impl Server {
         self.failed.lock().is_some_and(|time| time.elapsed() < FAILURE_TIME)
     }
 
-    /// Gives access to the connections of a thread. A task that has left keeps none, because it stops when they have ended.
+    /// Gives access to the connections of a thread. A task that has left keeps none, because it stops when
+    /// they have ended.
     pub(super) fn use_connections<T>(
         &self,
         thread: usize,
@@ -101,7 +105,8 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Returns the task for the next attempt of a request, or `None` if as many attempts have failed as there are tasks.
+    /// Returns the task for the next attempt of a request, or `None` if as many attempts have failed as there
+    /// are tasks.
     pub(super) fn choose(&self, preferred: Option<u64>, failures: usize) -> Option<Arc<Server>> {
         let servers = self.servers.read();
         if failures >= servers.len() {
@@ -140,7 +145,9 @@ impl Pool {
     ) -> Vec<Weak<OpenSockets>> {
         let mut known: HashMap<_, _> =
             self.list_servers().into_iter().map(|server| ((server.address, server.source), server)).collect();
-        let (mut servers, mut canaries, mut has_new) = (Vec::new(), Vec::new(), false);
+        let mut servers = Vec::new();
+        let mut canaries = Vec::new();
+        let mut has_new = false;
         let is_console = key.services == [CONSOLE_SERVICE];
         let agent = is_console.then_some(control::Server {
             address: Ipv4Addr::UNSPECIFIED,

@@ -1,5 +1,6 @@
-//! Ends the connections to a task that has left its pool and answers no packets, as when its node is lost. The kernel alone
-//! would wait for a minute. A task that still answers may finish its requests: it is being replaced, or only its agent is lost.
+//! Ends the connections to a task that has left its pool and answers no packets, as when its node is lost.
+//! The kernel alone would wait for a minute. A task that still answers may finish its requests: it is being
+//! replaced, or only its agent is lost.
 
 use std::{
     collections::HashMap,
@@ -70,8 +71,8 @@ fn count_unanswered(socket: BorrowedFd<'_>) -> u8 {
     info.tcpi_probes.max(info.tcpi_retransmits)
 }
 
-/// Makes reads and writes fail at once, by connecting to `AF_UNSPEC` (see connect(2)). After `shutdown`, a response without a
-/// length would look complete. If this fails, the next check repeats it.
+/// Makes reads and writes fail at once, by connecting to `AF_UNSPEC` (see connect(2)). After `shutdown`, a
+/// response without a length would look complete. If this fails, the next check repeats it.
 fn reset(socket: BorrowedFd<'_>) {
     // `AF_UNSPEC` is 0.
     let nowhere = libc::sockaddr { sa_family: 0, sa_data: [0; 14] };

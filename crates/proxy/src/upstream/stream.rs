@@ -1,5 +1,5 @@
-//! Bytes of a connection to a task. It keeps the response of a task that closes its connection during an upload, for example
-//! because the upload is too large.
+//! Bytes of a connection to a task. It keeps the response of a task that closes its connection during an
+//! upload, for example because the upload is too large.
 
 use std::{
     io::{self, ErrorKind, IoSlice},
@@ -14,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::sockets::{OpenSockets, Registration};
 use crate::connection::Transport;
 
-/// Connection whose writes succeed after the task has closed it. hyper would give up without reading what has arrived.
+/// Connection whose writes succeed after the task has closed it. hyper would give up without reading what has
+/// arrived.
 pub(super) struct TaskStream {
     /// Fields are dropped in their order, and this field has to be dropped before the socket.
     _registration: Registration,

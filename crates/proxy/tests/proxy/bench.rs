@@ -95,7 +95,8 @@ impl Bench {
         self.set_table(options, "~routers.all.rule=PathPrefix(`/`)");
     }
 
-    /// Replaces the routes with those of some labels, in the order of their names. `~` stands for `traefik.http.`.
+    /// Replaces the routes with those of some labels, in the order of their names. `~` stands for
+    /// `traefik.http.`.
     pub fn set_labels(&self, lines: &str) {
         self.set_table(Options::default(), lines);
     }
@@ -144,7 +145,8 @@ impl Bench {
 
     /// Sends bytes to the port for HTTP, and returns all that arrives until the proxy closes the connection.
     pub fn exchange(&self, bytes: &[u8]) -> String {
-        let (mut stream, mut answer) = (Bench::connect(self.http_port), Vec::new());
+        let mut stream = Bench::connect(self.http_port);
+        let mut answer = Vec::new();
         // A refusal may reset the connection.
         let _ = stream.write_all(bytes);
         let _ = stream.read_to_end(&mut answer);
@@ -188,7 +190,8 @@ impl Drop for Bench {
 
 /// Reads up to the next empty line, or to the end.
 pub fn read_head(stream: &mut impl Read) -> String {
-    let (mut head, mut byte) = (Vec::new(), [0]);
+    let mut head = Vec::new();
+    let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
         head.push(byte[0]);
     }

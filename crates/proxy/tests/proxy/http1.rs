@@ -65,7 +65,8 @@ fn bytes_after_a_switch_of_the_protocol_are_not_changed() {
         .write_all(b"GET /?\" HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
         .unwrap();
     assert!(read_head(&mut stream).starts_with("HTTP/1.1 101"));
-    let (sent, mut received) = (b"\r\nGET /?\" HTTP/1.1\r\n\r\nGET", [0; 25]);
+    let sent = b"\r\nGET /?\" HTTP/1.1\r\n\r\nGET";
+    let mut received = [0; 25];
     stream.write_all(sent).and_then(|()| stream.read_exact(&mut received)).unwrap();
     assert_eq!(&received, sent);
 }

@@ -1,4 +1,5 @@
-//! Tests the program `wharf-proxy` without a cluster. Each test is its agent, its client and its task. They need root, as the program does.
+//! Tests the program `wharf-proxy` without a cluster. Each test is its agent, its client and its task. They
+//! need root, as the program does.
 
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test; clippy only sees that of test functions")]
 

@@ -114,7 +114,8 @@ fn check_silent_task() {
     assert_refusal(&bench, &[SECOND_TASK], "504", 10);
 }
 
-/// Opens a connection with HTTP/2, and sends the header of its first request. `fields` are encoded with HPACK.
+/// Opens a connection with HTTP/2, and sends the header of its first request. `fields` are encoded with
+/// HPACK.
 fn begin_http2_request(bench: &Bench, fields: &[u8], has_body: bool) -> TcpStream {
     let start = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     // The scheme is http, the path is /, and the host is a.

@@ -14,7 +14,8 @@ pub(super) fn read_backend(
     problems: &mut Vec<LabelProblem>,
 ) -> Result<Backend, LabelProblem> {
     let mut balancer = options.take_prefixed("loadbalancer.");
-    // Other kinds of services, and other servers than the tasks, would get requests that Wharf cannot send there.
+    // Other kinds of services, and other servers than the tasks, would get requests that Wharf cannot send
+    // there.
     options.refuse_rest()?;
     let mut server = balancer.take_prefixed("server.");
     let port = server.parse("port", parse_port)?.map_or(Port::Lowest(None), Port::Fixed);
@@ -67,9 +68,12 @@ fn read_sticky(
     let default_name =
         || format!("_{}", backend.replace(|character: char| !character.is_ascii_alphanumeric(), "_"));
     let name = cookie.parse("name", parse_token)?.unwrap_or_else(default_name);
-    let parse_value = |text: &str| match text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';') {
-        true => Ok(text.to_owned()),
-        false => Err(anyhow!("{text:.80?} cannot be part of a cookie")),
+    let parse_value = |text: &str| {
+        if text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';') {
+            Ok(text.to_owned())
+        } else {
+            Err(anyhow!("{text:.80?} cannot be part of a cookie"))
+        }
     };
     let path = cookie.parse("path", parse_value)?.unwrap_or_else(|| "/".to_owned());
     let attributes = [

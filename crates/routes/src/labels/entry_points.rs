@@ -58,7 +58,8 @@ impl EntryPoints {
         EntryPoints { points: [http, https], keeps_plain_routers: true, ..EntryPoints::default() }
     }
 
-    /// Reads the options of a container, if it is Traefik and they set its entry points. As in Traefik, arguments hide variables.
+    /// Reads the options of a container, if it is Traefik and they set its entry points. As in Traefik,
+    /// arguments hide variables.
     #[must_use]
     pub fn read_container(image: &str, arguments: &[&str], environment: &Labels) -> Option<Self> {
         let repository = image.split('@').next()?.rsplit('/').next()?.split(':').next()?;
@@ -74,9 +75,10 @@ impl EntryPoints {
             });
             // Traefik joins the values of a repeated list.
             let known = settings.entry(name.to_ascii_lowercase()).or_default();
-            *known = match name.to_ascii_lowercase().ends_with(".middlewares") {
-                true => format!("{known},{value}"),
-                false => value.to_owned(),
+            *known = if name.to_ascii_lowercase().ends_with(".middlewares") {
+                format!("{known},{value}")
+            } else {
+                value.to_owned()
             };
         }
         if settings.is_empty() {
@@ -141,13 +143,15 @@ impl EntryPoints {
         if choices.tls.is_none() && on_https {
             if https.has_tls || http.redirects {
                 // A route that only left port 80 would leave its paths to a broader one there.
-                (router.tls, router.serves_http) = (Tls::Public, on_http);
+                router.tls = Tls::Public;
+                router.serves_http = on_http;
                 router.redirects = on_http && http.redirects;
             }
             router.domains.extend(https.domains.iter().cloned());
             router.tls_options.clone_from(&https.tls_options);
         } else if choices.tls.is_none() && on_http {
-            (router.tls, router.redirects) = (Tls::Off, http.redirects && !self.keeps_plain_routers);
+            router.tls = Tls::Off;
+            router.redirects = http.redirects && !self.keeps_plain_routers;
         }
         if self.lacks_resolver && !choices.has_resolver && router.tls == Tls::Public {
             router.tls = Tls::Internal;

@@ -16,7 +16,8 @@ use crate::tls::{ClientAuth, DEFAULT_OPTIONS, TlsOptions, TlsVersion};
 /// Sections of Traefik's files that Wharf reads.
 pub const FILE_SECTIONS: [&str; 3] = ["http.middlewares", "tls.options", "entrypoints"];
 
-/// Declarations in Traefik's files. All names are in lower case. An error is the reason why a declaration is unusable.
+/// Declarations in Traefik's files. All names are in lower case. An error is the reason why a declaration is
+/// unusable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileDeclarations {
     /// Middlewares by name.
@@ -33,7 +34,8 @@ impl FileDeclarations {
     /// Reads the settings.
     #[must_use]
     pub fn read(settings: &Labels) -> Self {
-        let (mut found, mut settings) = (FileDeclarations::default(), Options::new(settings.iter()));
+        let mut found = FileDeclarations::default();
+        let mut settings = Options::new(settings.iter());
         let problems = &mut found.problems;
         for (name, options) in settings.take_groups("http.middlewares.") {
             let middleware = read_middleware(options, problems);

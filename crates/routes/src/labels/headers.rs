@@ -42,11 +42,11 @@ pub(super) fn read_headers(options: &mut Options<'_>) -> Result<Vec<Step>, Label
     options.ignore_flag("forcestsheader", false);
     // In Traefik, this one concerns only `allowedhosts` and `sslhost`.
     options.ignore(&["hostsproxyheaders"]);
-    let (subdomains, preload) =
-        (options.parse_flag("stsincludesubdomains")?, options.parse_flag("stspreload")?);
+    let subdomains = options.parse_flag("stsincludesubdomains")?;
+    let preload = options.parse_flag("stspreload")?;
     if let Some(seconds) = options.parse("stsseconds", parse_number::<u64>)?.filter(|seconds| *seconds > 0) {
-        let (subdomains, preload) =
-            (if subdomains { "; includeSubDomains" } else { "" }, if preload { "; preload" } else { "" });
+        let subdomains = if subdomains { "; includeSubDomains" } else { "" };
+        let preload = if preload { "; preload" } else { "" };
         steps.push(Step::RequireHttps(format!("max-age={seconds}{subdomains}{preload}")));
     }
     let request = options.take_prefixed("customrequestheaders.").into_headers()?;

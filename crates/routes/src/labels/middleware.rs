@@ -148,9 +148,12 @@ fn read_error_pages(options: &mut Options<'_>) -> Result<ErrorPages, LabelProble
     for (range, mut target) in options.take_groups("statusrewrites.") {
         rewrites.push(target.require("", |status| Ok((parse_statuses(&range)?, parse_status(status)?)))?);
     }
-    let query = options.parse("query", |query| match query.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => Ok(query.trim_start_matches('/').to_owned()),
-        false => Err(anyhow!("it has a character that must be encoded")),
+    let query = options.parse("query", |query| {
+        if query.bytes().all(|byte| byte.is_ascii_graphic()) {
+            Ok(query.trim_start_matches('/').to_owned())
+        } else {
+            Err(anyhow!("it has a character that must be encoded"))
+        }
     })?;
     Ok(ErrorPages {
         statuses: options.require_list("status", parse_statuses)?,
@@ -241,8 +244,8 @@ fn parse_user(text: &str) -> Result<(String, String)> {
 
 fn read_forward_auth(options: &mut Options<'_>) -> Result<ForwardAuth, LabelProblem> {
     let (scheme, authority, port, path) = options.require("address", parse_url)?;
-    // The setting `--trusted-proxies` decides whose forwarding headers count. Certificates of tasks are never checked.
-    // The answer is streamed and keeps its `Location`.
+    // The setting `--trusted-proxies` decides whose forwarding headers count. Certificates of tasks are never
+    // checked. The answer is streamed and keeps its `Location`.
     options.ignore(&["trustforwardheader", "maxresponsebodysize"]);
     for key in ["tls.insecureskipverify", "preservelocationheader"] {
         options.ignore_flag(key, true);

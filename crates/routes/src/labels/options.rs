@@ -227,13 +227,15 @@ pub(super) fn parse_port(text: &str) -> Result<u16> {
 /// Parses a duration such as `1m30s`, or a number of seconds. Returns milliseconds.
 pub(super) fn parse_duration(text: &str) -> Result<u64> {
     let parse = || {
-        let (mut total, mut rest) = (0u64, text);
+        let mut total = 0u64;
+        let mut rest = text;
         while !rest.is_empty() {
             let (number, tail) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
             let (unit, tail) = tail.split_at(tail.bytes().take_while(u8::is_ascii_alphabetic).count());
             let units = [("ms", 1), ("s", 1000), ("", 1000), ("m", 60_000), ("h", 3_600_000)];
             let (_, factor) = units.into_iter().find(|(name, _)| *name == unit)?;
-            (total, rest) = (total.checked_add(number.parse::<u64>().ok()?.checked_mul(factor)?)?, tail);
+            total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(factor)?)?;
+            rest = tail;
         }
         Some(total)
     };

@@ -43,7 +43,8 @@ pub(super) fn read_router(
     Ok(router)
 }
 
-/// Reads what is known about the requests of a router that is left out. Returns `None` if it cannot have had any of ports 80 and 443.
+/// Reads what is known about the requests of a router that is left out. Returns `None` if it cannot have had
+/// any of ports 80 and 443.
 pub(super) fn read_barrier(name: String, mut options: Options<'_>, reason: String) -> Option<Router> {
     let syntax = options.parse("rulesyntax", parse_syntax).ok().flatten().unwrap_or(Syntax::Detected);
     let rule_text = options.take("rule")?.to_owned();
@@ -56,7 +57,8 @@ pub(super) fn read_barrier(name: String, mut options: Options<'_>, reason: Strin
         .ok()
         .or(may_protect.then(NamedEntryPoints::default))?;
     let mut router = create_router(name, rule, rule_text, Receiver::Broken(reason));
-    // One problem of a router is reported. The options after an invalid option keep their defaults, which close both ports.
+    // One problem of a router is reported. The options after an invalid option keep their defaults, which
+    // close both ports.
     let _ = read_options(&mut router, &mut options, entry_points);
     Some(router)
 }
@@ -92,7 +94,8 @@ fn read_options(
     router.middlewares = options.parse_list("middlewares", parse_middleware_reference)?;
     let mut tls_options = options.take_prefixed("tls.");
     let tls = options.parse("tls", parse_flag)?.or((!tls_options.is_empty()).then_some(true));
-    let (has_tls, resolver) = (tls == Some(true), tls_options.take("certresolver"));
+    let has_tls = tls == Some(true);
+    let resolver = tls_options.take("certresolver");
     router.choices = Some(Choices { on_http, on_https, tls, has_resolver: resolver.is_some() });
     router.serves_http = !has_tls && (on_http || !on_https);
     router.tls = match (has_tls, on_http, on_https) {
@@ -141,7 +144,9 @@ fn read_entry_points(
     problems: &mut Vec<LabelProblem>,
 ) -> Result<NamedEntryPoints, LabelProblem> {
     let label = options.find_label("entrypoints").unwrap_or(options.any_label);
-    let (mut on_http, mut on_https, mut unknown) = (false, false, None);
+    let mut on_http = false;
+    let mut on_https = false;
+    let mut unknown = None;
     for name in options.parse_list("entrypoints", parse_text)? {
         match find_entrance(&name) {
             Some(Entrance::Http) => on_http = true,

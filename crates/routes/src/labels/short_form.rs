@@ -49,7 +49,8 @@ fn parse_route(name: String, text: &str) -> Result<Router> {
         Some((host, port)) => (host, Some(parse_port(port)?)),
         None => (address, None),
     };
-    let (host, path) = (parse_host(host)?, path.trim_end_matches('/'));
+    let host = parse_host(host)?;
+    let path = path.trim_end_matches('/');
     if path.contains(|character: char| {
         character.is_whitespace() || character.is_control() || "?#,`".contains(character)
     }) {

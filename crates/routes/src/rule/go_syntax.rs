@@ -80,7 +80,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Translates what follows a backslash, as far as it means the same within a class. Returns whether it is a class itself.
+    /// Translates what follows a backslash, as far as it means the same within a class. Returns whether it is
+    /// a class itself.
     fn translate_common_escape(&mut self) -> bool {
         if let Some(character) = self.take_octal() {
             self.add_literal(character);
@@ -118,7 +119,8 @@ impl<'a> Translator<'a> {
         is_class
     }
 
-    /// Removes the digits of a code such as `\012`. A single digit other than 0 would refer to a group, which neither syntax allows.
+    /// Removes the digits of a code such as `\012`. A single digit other than 0 would refer to a group, which
+    /// neither syntax allows.
     fn take_octal(&mut self) -> Option<char> {
         let length = self.rest.bytes().take(3).take_while(|digit| matches!(digit, b'0'..=b'7')).count();
         let (digits, rest) = self.rest.split_at(length);
@@ -127,7 +129,8 @@ impl<'a> Translator<'a> {
         char::from_u32(code)
     }
 
-    /// Translates what follows `[`. Go has no nested classes and no operators for them, and a `-` that forms no range stands for itself.
+    /// Translates what follows `[`. Go has no nested classes and no operators for them, and a `-` that forms
+    /// no range stands for itself.
     fn translate_class(&mut self) {
         let start = if self.accept("^") { "[^" } else { "[" };
         self.output.push_str(start);
@@ -160,7 +163,8 @@ impl<'a> Translator<'a> {
         false
     }
 
-    /// Translates what follows `(`. Only Go allows a name to occur twice or to begin with a digit, so such a group keeps just its number.
+    /// Translates what follows `(`. Only Go allows a name to occur twice or to begin with a digit, so such a
+    /// group keeps just its number.
     fn translate_group(&mut self) {
         self.output.push('(');
         // `(?<=` and `(?<!` look behind, which neither syntax allows.

@@ -38,8 +38,8 @@ pub fn parse_rule(text: &str, syntax: Syntax) -> Result<Rule> {
     Parser { rest: text, syntax, is_lenient: false, is_negated: false }.parse_all()
 }
 
-/// Returns a rule for all requests that an invalid one may be meant for. An invalid matcher counts as fulfilled. After an error in the
-/// structure, only the named hosts limit the rule.
+/// Returns a rule for all requests that an invalid one may be meant for. An invalid matcher counts as
+/// fulfilled. After an error in the structure, only the named hosts limit the rule.
 #[must_use]
 pub fn estimate_rule(text: &str, syntax: Syntax) -> Rule {
     Parser { rest: text, syntax, is_lenient: true, is_negated: false }.parse_all().unwrap_or_else(|_| {
@@ -173,7 +173,8 @@ impl Parser<'_> {
         if !self.accept("\"") {
             return Err(self.describe_unexpected("a value in backticks (`)"));
         }
-        let (mut value, mut characters) = (String::new(), self.rest.chars());
+        let mut value = String::new();
+        let mut characters = self.rest.chars();
         loop {
             match characters.next().context("a quote (\") is missing at the end")? {
                 '"' => break,
@@ -214,9 +215,12 @@ fn create_matcher(name: &str, values: &[String], syntax: Syntax) -> Result<Rule>
         ("host" | "hostheader", _) => match_any(&|host| {
             if host == "*" { Ok(Rule::All(Vec::new())) } else { parse_host(host).map(Rule::Host) }
         }),
-        ("hostregexp", _) => match_any(&|host| match is_template(host) || syntax == Syntax::Second {
-            true => Ok(Rule::HostRegex(check_regex(&format!("(?i){}$", convert_template(host, "[^.]+")?))?)),
-            false => Ok(Rule::HostRegex(check_regex(host)?)),
+        ("hostregexp", _) => match_any(&|host| {
+            if is_template(host) || syntax == Syntax::Second {
+                Ok(Rule::HostRegex(check_regex(&format!("(?i){}$", convert_template(host, "[^.]+")?))?))
+            } else {
+                Ok(Rule::HostRegex(check_regex(host)?))
+            }
         }),
         ("path", _) => match_path("$", Rule::Path),
         ("pathprefix", _) => match_path("", Rule::PathPrefix),
@@ -229,12 +233,15 @@ fn create_matcher(name: &str, values: &[String], syntax: Syntax) -> Result<Rule>
         }
         ("query", _) if syntax != Syntax::Third && values.iter().all(|pair| pair.contains('=')) => {
             let pairs = values.iter().filter_map(|pair| pair.split_once('='));
-            let create = |(key, value): (&str, &str)| match is_template(value) {
-                true => Ok(Rule::QueryRegex(
-                    key.to_owned(),
-                    check_regex(&(convert_template(value, ".*")? + "$"))?,
-                )),
-                false => Ok(Rule::Query(key.to_owned(), value.to_owned())),
+            let create = |(key, value): (&str, &str)| {
+                if is_template(value) {
+                    Ok(Rule::QueryRegex(
+                        key.to_owned(),
+                        check_regex(&(convert_template(value, ".*")? + "$"))?,
+                    ))
+                } else {
+                    Ok(Rule::Query(key.to_owned(), value.to_owned()))
+                }
             };
             Ok(combine(pairs.map(create).collect::<Result<_>>()?, Rule::All))
         }

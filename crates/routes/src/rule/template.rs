@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result};
 
-/// Returns whether a text has a placeholder. Its name begins with a letter, unlike a repetition such as `{2,3}`.
+/// Returns whether a text has a placeholder. Its name begins with a letter, unlike a repetition such as
+/// `{2,3}`.
 pub(super) fn has_placeholder(text: &str) -> bool {
     text.match_indices('{').any(|(index, _)| {
         let is_escape = [r"\", r"\p", r"\P", r"\x"].iter().any(|escape| text[..index].ends_with(escape));
@@ -10,9 +11,11 @@ pub(super) fn has_placeholder(text: &str) -> bool {
     })
 }
 
-/// Returns a regular expression for the beginning of a text. A placeholder without an expression stands for `default`.
+/// Returns a regular expression for the beginning of a text. A placeholder without an expression stands for
+/// `default`.
 pub(super) fn convert_template(template: &str, default: &str) -> Result<String> {
-    let (mut regex, mut rest) = ("^".to_owned(), template);
+    let mut regex = "^".to_owned();
+    let mut rest = template;
     while let Some((literal, placeholder)) = rest.split_once('{') {
         let mut depth = 1;
         let end = placeholder.find(|character| {

@@ -2,8 +2,8 @@
 //!
 //! - `run BUNDLE`: starts a container and supervises it
 //! - `exec BUNDLE PROCESS PIDFILE`: runs a process in a container and waits for it
-//! - `interact BUNDLE PROCESS PIDFILE SOCKET`: runs a process that a client can control through a socket. SOCKET is the
-//!   number of the inherited file descriptor
+//! - `interact BUNDLE PROCESS PIDFILE SOCKET`: runs a process that a client can control through a socket.
+//!   SOCKET is the number of the inherited file descriptor
 //! - `allow-links ROOTFS`: lets the mounts of a new container follow symbolic links
 //! - `seccomp`: compiles a seccomp filter from stdin to stdout
 
@@ -16,7 +16,8 @@ use wharf_runtime::shim;
 const CANNOT_RUN: u8 = 126;
 
 fn main() -> ExitCode {
-    // The agent starts the program through a descriptor, whose number would be its name in `top`. Nothing depends on the name.
+    // The agent starts the program through a descriptor, whose number would be its name in `top`. Nothing
+    // depends on the name.
     let _ = nix::sys::prctl::set_name(c"wharf-shim");
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();

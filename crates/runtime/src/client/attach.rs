@@ -1,4 +1,5 @@
-//! Connects the agent to the input and output of a container's first process. The container's shim holds these streams.
+//! Connects the agent to the input and output of a container's first process. The container's shim holds
+//! these streams.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -18,11 +19,12 @@ use crate::interactive::{Input, Process, Streams, WindowSize};
 use crate::layout::{Reply, Request};
 use wharf_files::descriptors;
 
-/// Message to the shim that the client is about to detach, so that the container's input stays open. The shim accepts
-/// any byte.
+/// Message to the shim that the client is about to detach, so that the container's input stays open. The shim
+/// accepts any byte.
 const DETACH_MESSAGE: &[u8] = b"l";
 
-/// Attaches to a container: creates pipes for its input and output, and sends one end of each pipe to the shim.
+/// Attaches to a container: creates pipes for its input and output, and sends one end of each pipe to the
+/// shim.
 pub(crate) async fn attach(shims: &Shims, id: &str, options: AttachOptions) -> Result<Streams, RuntimeError> {
     if shims.recorded_exit(id)?.is_some() {
         return Err(RuntimeError::NotRunning(id.to_owned()));
@@ -30,15 +32,16 @@ pub(crate) async fn attach(shims: &Shims, id: &str, options: AttachOptions) -> R
     let dir = shims.inner.dir(id)?;
     let attach_error = |e| io_error("cannot attach to the container in", &dir, e);
     let pipes = Pipes::create(options.input).map_err(attach_error)?;
-    // Requested before the client is attached. Otherwise the container could be deleted before its exit code is read.
+    // Requested before the client is attached. Otherwise the container could be deleted before its exit code
+    // is read.
     let exit_reply = shim_socket::request_exit(&dir).await.map_err(attach_error)?;
     let (Some(exit_reply), Some(socket)) =
         (exit_reply, shim_socket::connect(&dir).await.map_err(attach_error)?)
     else {
         return Err(RuntimeError::NotRunning(id.to_owned()));
     };
-    // With `owner`, the container's output waits until this client has read it. `shares_input` keeps the input open for
-    // other clients when the input of this owner ends. `more_follow` announces another client.
+    // With `owner`, the container's output waits until this client has read it. `shares_input` keeps the
+    // input open for other clients when the input of this owner ends. `more_follow` announces another client.
     let AttachOptions { owner, shares_input, more_follow, .. } = options;
     let request = Request::Attach { owner, shares_input, more_follow };
     let line = shim_socket::encode(&request).map_err(attach_error)?;

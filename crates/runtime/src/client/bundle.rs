@@ -1,5 +1,6 @@
-//! Changes to the OCI spec for the embedded runtime, libcontainer, which ignores some settings and applies others
-//! differently from runc. The shim applies these settings instead. Other runtimes get the unchanged spec.
+//! Changes to the OCI spec for the embedded runtime, libcontainer, which ignores some settings and applies
+//! others differently from runc. The shim applies these settings instead. Other runtimes get the unchanged
+//! spec.
 
 use std::path::{Path, PathBuf};
 
@@ -35,16 +36,18 @@ pub(crate) struct ShimSettings {
 
 /// Changes a spec for libcontainer and returns the settings that the shim applies instead.
 ///
-/// - The system call filter is removed. It is compiled once instead of for every container, and exec uses it too.
-///   Without `no_new_privileges` it must be loaded before capabilities are dropped, so the capabilities are removed
-///   too.
-/// - On cgroup v1, libcontainer would mount the container's cgroups writable, and the container could raise its limits.
+/// - The system call filter is removed. It is compiled once instead of for every container, and exec uses it
+///   too. Without `no_new_privileges` it must be loaded before capabilities are dropped, so the capabilities
+///   are removed too.
+/// - On cgroup v1, libcontainer would mount the container's cgroups writable, and the container could raise
+///   its limits.
 /// - On cgroup v2, libcontainer as built here cannot restrict devices, because that needs libbpf.
 /// - On cgroup v1, libcontainer sets no limits without a devices controller.
-/// - libcontainer enters a new user namespace before all other namespaces. It may then no longer enter a network
-///   namespace that belongs to the host's user namespace.
+/// - libcontainer enters a new user namespace before all other namespaces. It may then no longer enter a
+///   network namespace that belongs to the host's user namespace.
 /// - libcontainer ignores some limits and the propagation of mounts.
-/// - libcontainer sets kernel parameters through a detached procfs, which LXC's AppArmor profile mistakes for `/sys`.
+/// - libcontainer sets kernel parameters through a detached procfs, which LXC's AppArmor profile mistakes for
+///   `/sys`.
 pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettings, CreateError> {
     let mut settings = ShimSettings::default();
     let mut linux = spec.linux().clone().unwrap_or_default();
@@ -52,8 +55,8 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
     let resources = linux.resources().clone().unwrap_or_default();
     match host.cgroup_mode {
         CgroupMode::V2 => {
-            // Without the host's root privileges, a container cannot create or open a device that the agent's user
-            // cannot open.
+            // Without the host's root privileges, a container cannot create or open a device that the agent's
+            // user cannot open.
             let hierarchy = host.cgroup_mounts.iter().find(|m| m.v2 && host.user_namespace.is_none());
             settings.device_cgroup =
                 hierarchy.zip(convert_device_rules(&resources)).map(|(hierarchy, rules)| DeviceCgroup {
@@ -109,8 +112,8 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
     Ok(settings)
 }
 
-/// Removes and returns the parameters of the container's own network namespace. With a user namespace they stay, because
-/// their values can contain ids of this namespace.
+/// Removes and returns the parameters of the container's own network namespace. With a user namespace they
+/// stay, because their values can contain ids of this namespace.
 fn take_network_sysctls(linux: &mut Linux) -> Vec<(String, String)> {
     let has_namespace = |kind| linux.namespaces().iter().flatten().any(|namespace| namespace.typ() == kind);
     if !has_namespace(LinuxNamespaceType::Network) || has_namespace(LinuxNamespaceType::User) {
@@ -122,8 +125,9 @@ fn take_network_sysctls(linux: &mut Linux) -> Vec<(String, String)> {
     network
 }
 
-/// Makes the kernel refuse links on the way to nested targets. libcontainer would follow one that another container has made
-/// since the check, even to the root directory. A hook allows links again before the container's root is entered.
+/// Makes the kernel refuse links on the way to nested targets. libcontainer would follow one that another
+/// container has made since the check, even to the root directory. A hook allows links again before the
+/// container's root is entered.
 pub(crate) fn pin_nested_targets(spec: &mut Spec, nested: NestedTargets, rootfs: &Path, host: &HostFacts) {
     // The first version in which `mount_setattr` knows this flag.
     if nested.targets.is_empty() || host.kernel < (5, 14) {
@@ -145,13 +149,15 @@ pub(crate) fn pin_nested_targets(spec: &mut Spec, nested: NestedTargets, rootfs:
 
 /// Returns the mount points whose propagation the shim sets, with their options.
 ///
-/// libcontainer leaves each bind mount a slave of the node's mount, if that is shared as with systemd. CRIU cannot restore such a
-/// mount unless its source is a mount point. So all mounts become private, unless one of them asks for something else.
+/// libcontainer leaves each bind mount a slave of the node's mount, if that is shared as with systemd. CRIU
+/// cannot restore such a mount unless its source is a mount point. So all mounts become private, unless one
+/// of them asks for something else.
 fn list_propagations(spec: &Spec) -> Vec<(PathBuf, String)> {
     let listed: Vec<_> = spec.mounts().iter().flatten().filter_map(find_propagation).collect();
-    match listed.iter().all(|(_, option)| option == "rprivate") {
-        true => vec![("/".into(), "rprivate".to_owned())],
-        false => listed,
+    if listed.iter().all(|(_, option)| option == "rprivate") {
+        vec![("/".into(), "rprivate".to_owned())]
+    } else {
+        listed
     }
 }
 
@@ -206,8 +212,8 @@ fn bind_cgroups(spec: &mut Spec, host: &HostFacts, cgroup_path: &Path) {
         adapted.push(new_mount("tmpfs", &target, &["nosuid", "noexec", "nodev", "mode=755", "size=64k"]));
         for hierarchy in host.cgroup_mounts.iter().filter(|m| !m.v2 && !m.controllers.is_empty()) {
             let source = super::cgroup::cgroup_dir(hierarchy, cgroup_path);
-            // A hierarchy is mounted under its name on the host, such as `cpu,cpuacct`, and under the name of each
-            // controller.
+            // A hierarchy is mounted under its name on the host, such as `cpu,cpuacct`, and under the name of
+            // each controller.
             let own_name = hierarchy.path.file_name().map(Path::new);
             let names = hierarchy.controllers.iter().map(Path::new).filter(|n| Some(*n) != own_name);
             for name in own_name.into_iter().chain(names) {

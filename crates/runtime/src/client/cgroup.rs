@@ -97,7 +97,8 @@ fn parse_cpu_details_v2(text: &str) -> CpuDetails {
     }
 }
 
-/// Parses the files of cgroup v1: `cpuacct.stat` has `times` in clock ticks, and `cpu.stat` has the effects of `limits`.
+/// Parses the files of cgroup v1: `cpuacct.stat` has `times` in clock ticks, and `cpu.stat` has the effects
+/// of `limits`.
 fn parse_cpu_details_v1(times: &str, limits: &str) -> CpuDetails {
     let nanos = |name| {
         let time = read_field(times, name).and_then(ticks_to_time).unwrap_or_default();
@@ -113,10 +114,11 @@ fn parse_cpu_details_v1(times: &str, limits: &str) -> CpuDetails {
     }
 }
 
-/// Returns the bytes read from and written to all devices. Cgroup v1 has a line `8:0 Read 4096` for each device and
-/// operation, v2 a line `8:0 rbytes=4096 wbytes=0 …` for each device.
+/// Returns the bytes read from and written to all devices. Cgroup v1 has a line `8:0 Read 4096` for each
+/// device and operation, v2 a line `8:0 rbytes=4096 wbytes=0 …` for each device.
 fn sum_block_io(text: &str) -> (u64, u64) {
-    let (mut read, mut written) = (0, 0);
+    let mut read = 0;
+    let mut written = 0;
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
@@ -160,9 +162,10 @@ fn list_subdirectories(dir: &Path) -> Vec<PathBuf> {
     entries.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()).collect()
 }
 
-/// Makes the move of a new container's process to its cgroup fast. The first move after a pause waits for an RCU grace
-/// period of the kernel, which takes 5 to 15 ms; further moves within about 20 ms do not. This function makes that
-/// first move in advance: it moves the current process to the cgroup that it is in already.
+/// Makes the move of a new container's process to its cgroup fast. The first move after a pause waits for an
+/// RCU grace period of the kernel, which takes 5 to 15 ms; further moves within about 20 ms do not. This
+/// function makes that first move in advance: it moves the current process to the cgroup that it is in
+/// already.
 pub(crate) fn warm_up_cgroup_moves(host: &HostFacts) -> io::Result<()> {
     let Some(procs) = find_own_procs_file(host, &fs::read_to_string("/proc/self/cgroup")?) else {
         return Ok(());
@@ -170,11 +173,13 @@ pub(crate) fn warm_up_cgroup_moves(host: &HostFacts) -> io::Result<()> {
     fs::write(procs, std::process::id().to_string())
 }
 
-/// Returns the `cgroup.procs` file of a cgroup of this process. `own_cgroup` is the content of `/proc/self/cgroup`.
+/// Returns the `cgroup.procs` file of a cgroup of this process. `own_cgroup` is the content of
+/// `/proc/self/cgroup`.
 fn find_own_procs_file(host: &HostFacts, own_cgroup: &str) -> Option<PathBuf> {
     own_cgroup.lines().find_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (fields.next()?, fields.next()?);
+        let controllers = fields.next()?;
+        let path = fields.next()?;
         let mount = host.cgroup_mounts.iter().find(|mount| match controllers {
             "" => mount.v2,
             names => {
@@ -187,9 +192,9 @@ fn find_own_procs_file(host: &HostFacts, own_cgroup: &str) -> Option<PathBuf> {
 
 /// Creates the parent of a container's cgroup in all hierarchies.
 ///
-/// Runtimes create the parent too, but fail if another process creates or removes an ancestor at the same time. Several
-/// containers may start at once, and other agents on this machine may remove an empty ancestor that they share. Once
-/// the parent exists, its ancestors cannot be removed.
+/// Runtimes create the parent too, but fail if another process creates or removes an ancestor at the same
+/// time. Several containers may start at once, and other agents on this machine may remove an empty ancestor
+/// that they share. Once the parent exists, its ancestors cannot be removed.
 pub(crate) fn create_parent(host: &HostFacts, cgroup_path: &Path) {
     let Some(parent) = cgroup_path.parent() else { return };
     for hierarchy in &host.cgroup_mounts {
@@ -260,7 +265,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let mut host = HostFacts::for_test(CgroupMode::V2);
         host.cgroup_mounts[0].path = root.path().to_owned();
-        let (shared, own) = (root.path().join("wharf"), root.path().join("wharf/own"));
+        let shared = root.path().join("wharf");
+        let own = root.path().join("wharf/own");
         let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {

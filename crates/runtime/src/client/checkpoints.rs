@@ -41,8 +41,8 @@ impl Checkpoints for Shims {
     }
 
     async fn describe_node(&self, directory: &Path) -> Result<(), RuntimeError> {
-        let (program, directory) =
-            (self.inner.find_criu(Some(EMBEDDED)).map_err(to_runtime_error)?, directory.to_owned());
+        let program = self.inner.find_criu(Some(EMBEDDED)).map_err(to_runtime_error)?;
+        let directory = directory.to_owned();
         let host = &self.inner.config.host;
         let features = [(CGROUP_V2, host.cgroup_mode == CgroupMode::V2), (APPARMOR, host.apparmor)];
         for (file, _) in features.into_iter().filter(|(_, is_present)| *is_present) {
@@ -53,7 +53,8 @@ impl Checkpoints for Shims {
     }
 
     async fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError> {
-        let (id, directory) = (id.to_owned(), directory.to_owned());
+        let id = id.to_owned();
+        let directory = directory.to_owned();
         self.run_blocking(move |inner| inner.save(&id, &directory, connections)).await
     }
 
@@ -101,7 +102,9 @@ impl Inner {
     }
 
     fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError> {
-        let (config, bundle, host) = (self.shim_config(id)?, self.dir(id)?, &self.config.host);
+        let config = self.shim_config(id)?;
+        let bundle = self.dir(id)?;
+        let host = &self.config.host;
         let refuse = |reason: &str| Err(RuntimeError::Runtime(reason.to_owned()));
         let started = self.read_start(id)?.ok_or_else(|| RuntimeError::NotRunning(id.to_owned()))?;
         if config.runtime.is_some() || config.has_user_namespace {
@@ -147,7 +150,8 @@ impl Inner {
         if directory.join(CGROUP_V2).exists() != (self.config.host.cgroup_mode == CgroupMode::V2) {
             return Err(RuntimeError::Runtime("the nodes have different versions of cgroups".to_owned()));
         }
-        // CRIU gives each process its former profile, and has no option to drop it on a kernel without AppArmor.
+        // CRIU gives each process its former profile, and has no option to drop it on a kernel without
+        // AppArmor.
         if directory.join(APPARMOR).exists() && !self.config.host.apparmor {
             return Err(RuntimeError::Runtime("only the container's present node uses AppArmor".to_owned()));
         }

@@ -1,6 +1,6 @@
-//! Kills the child processes of a health check that takes too long, while its command can still reap them. If the command
-//! exits first, the container's first process inherits them and may take a killed child for a crash of its own: PostgreSQL
-//! then restarts and drops all connections.
+//! Kills the child processes of a health check that takes too long, while its command can still reap them. If
+//! the command exits first, the container's first process inherits them and may take a killed child for a
+//! crash of its own: PostgreSQL then restarts and drops all connections.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Creates containers: writes the container's files, starts its shim, and waits for the shim's report that the
-//! container runs.
+//! Creates containers: writes the container's files, starts its shim, and waits for the shim's report that
+//! the container runs.
 
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
@@ -31,7 +31,8 @@ pub(crate) const SHIM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/us
 pub(crate) const INCOMPLETE_PREFIX: &str = ".new-";
 /// Largest first reply of a shim, in bytes.
 const MAX_REPLY: usize = 64 * 1024;
-/// Longest wait for a container to be created. A container that takes longer hangs, and blocks the creation of others.
+/// Longest wait for a container to be created. A container that takes longer hangs, and blocks the creation
+/// of others.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Longest wait for a container from a checkpoint, which may have hundreds of gigabytes.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -57,7 +58,8 @@ impl Inner {
             apparmor::ensure_loaded(profile).map_err(CreateError::Runtime)?;
         }
         let nested = check_mount_targets(&spec.rootfs, oci.mounts().as_deref().unwrap_or_default())?;
-        // The embedded runtime, libcontainer, ignores some settings or misapplies them. The shim applies these instead.
+        // The embedded runtime, libcontainer, ignores some settings or misapplies them. The shim applies
+        // these instead.
         let settings = match runtime {
             Runtime::Embedded => {
                 bundle::pin_nested_targets(&mut oci, nested, &spec.rootfs, &self.config.host);
@@ -87,8 +89,8 @@ impl Inner {
         dir: &Path,
         listener: UnixListener,
     ) -> Result<Started, CreateError> {
-        let (id, timeout) =
-            (&config.id, if config.restore.is_some() { RESTORE_TIMEOUT } else { CREATE_TIMEOUT });
+        let id = &config.id;
+        let timeout = if config.restore.is_some() { RESTORE_TIMEOUT } else { CREATE_TIMEOUT };
         let result = self.start_shim(dir, listener, timeout);
         if result.is_err() {
             // The next call of `list` or `delete` finds and removes the rest.
@@ -99,9 +101,9 @@ impl Inner {
         result
     }
 
-    /// Writes a container's directory under a temporary name and renames it, so that it appears with all its files and
-    /// a socket that accepts connections. The agent creates the socket instead of the shim: clients can connect from
-    /// the start, and only the exit of the shim closes it.
+    /// Writes a container's directory under a temporary name and renames it, so that it appears with all its
+    /// files and a socket that accepts connections. The agent creates the socket instead of the shim: clients
+    /// can connect from the start, and only the exit of the shim closes it.
     pub(super) fn write_bundle(
         &self,
         dir: &Path,
@@ -193,8 +195,8 @@ impl Inner {
         }
     }
 
-    /// Starts the shim for the bundle `dir`, and waits until the container runs. The shim inherits `listener` as its
-    /// stdin.
+    /// Starts the shim for the bundle `dir`, and waits until the container runs. The shim inherits `listener`
+    /// as its stdin.
     fn start_shim(
         &self,
         dir: &Path,

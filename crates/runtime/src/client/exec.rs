@@ -1,5 +1,5 @@
-//! Runs a command in a running container and returns its output, as for health checks. Its time and its output are
-//! limited. `interact` runs commands whose streams are connected to a user.
+//! Runs a command in a running container and returns its output, as for health checks. Its time and its
+//! output are limited. `interact` runs commands whose streams are connected to a user.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -123,7 +123,8 @@ impl Drop for ExecFiles {
     }
 }
 
-/// Returns the container's process with another command. `terminal` is `None` for a command without a terminal.
+/// Returns the container's process with another command. `terminal` is `None` for a command without a
+/// terminal.
 pub(super) fn build_process(
     dir: &Path,
     command: &ExecSpec,
@@ -164,9 +165,10 @@ pub(super) fn build_process(
     let uid = process.user().uid();
     ensure_home(&mut env, || resolve_user(&root, &uid.to_string()).ok()?.home);
     process.set_env(Some(env));
-    let capabilities = match command.privileged {
-        true => Some(build_oci_capabilities(&host.capabilities, uid)),
-        false => process.capabilities().as_ref().map(|caps| build_capabilities_for_user(caps, uid)),
+    let capabilities = if command.privileged {
+        Some(build_oci_capabilities(&host.capabilities, uid))
+    } else {
+        process.capabilities().as_ref().map(|caps| build_capabilities_for_user(caps, uid))
     };
     process.set_capabilities(capabilities);
     Ok(process)
@@ -251,8 +253,8 @@ async fn kill_exec(
     files: &ExecFiles,
     child: &mut Child,
 ) {
-    // A health check must reap its child processes itself: if it exited first, the container's first process would inherit
-    // them.
+    // A health check must reap its child processes itself: if it exited first, the container's first process
+    // would inherit them.
     if let Some(pid) = files.command_pid().filter(|_| command.is_read_only) {
         kill_descendants(pid).await;
     }

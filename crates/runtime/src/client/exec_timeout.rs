@@ -1,5 +1,5 @@
-//! Timeout of a command in a container. Time in which the agent was delayed does not count. This module reads no clock:
-//! callers pass the elapsed time.
+//! Timeout of a command in a container. Time in which the agent was delayed does not count. This module reads
+//! no clock: callers pass the elapsed time.
 
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ const MAX_WAIT_FACTOR: u32 = 10;
 
 /// Timeout of a command, divided into intervals.
 ///
-/// An interval counts if the command was running at its end and the agent noticed that in time. An overloaded agent may
-/// start the command late or notice its exit late, and the whole machine may be suspended: such time does not count.
+/// An interval counts if the command was running at its end and the agent noticed that in time. An overloaded
+/// agent may start the command late or notice its exit late, and the whole machine may be suspended: such
+/// time does not count.
 #[derive(Debug)]
 pub(super) struct ExecTimeout {
     timeout: Duration,

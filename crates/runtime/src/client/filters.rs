@@ -1,5 +1,5 @@
-//! Cache of compiled system call filters (seccomp). The program `wharf-shim` compiles them, because the agent is not
-//! linked with libseccomp.
+//! Cache of compiled system call filters (seccomp). The program `wharf-shim` compiles them, because the agent
+//! is not linked with libseccomp.
 
 use std::collections::HashMap;
 use std::io::Write;
@@ -26,7 +26,8 @@ impl FilterCache {
         Self { shim, by_source: Mutex::default() }
     }
 
-    /// Returns a filter in compiled form. Concurrent callers wait, because they most likely need the same filter.
+    /// Returns a filter in compiled form. Concurrent callers wait, because they most likely need the same
+    /// filter.
     pub(crate) fn get_or_compile(&self, seccomp: &LinuxSeccomp) -> Result<Arc<Vec<u8>>> {
         let source = serde_json::to_vec(seccomp)?;
         let mut filters = self.by_source.lock().unwrap_or_else(PoisonError::into_inner);
@@ -51,8 +52,8 @@ impl FilterCache {
             .stderr(Stdio::piped())
             .spawn()
             .with_context(run_error)?;
-        // The program reads its whole input before it writes. If it stops reading early, its own error message explains
-        // why.
+        // The program reads its whole input before it writes. If it stops reading early, its own error
+        // message explains why.
         let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(source));
         let output = child.wait_with_output().with_context(run_error)?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());

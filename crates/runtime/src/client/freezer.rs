@@ -79,7 +79,8 @@ pub(crate) fn set_frozen(host: &HostFacts, cgroup: &Path, frozen: bool) -> io::R
     let freezer = Freezer::find(host, cgroup).ok_or_else(none)?;
     let deadline = Instant::now() + FREEZE_TIMEOUT;
     loop {
-        // In cgroup v1 the request has to be repeated, because a process that was being forked may have escaped.
+        // In cgroup v1 the request has to be repeated, because a process that was being forked may have
+        // escaped.
         freezer.request(frozen)?;
         if freezer.are_all_frozen()? == frozen {
             return Ok(());

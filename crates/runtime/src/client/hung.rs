@@ -1,5 +1,5 @@
-//! Handles containers whose shim, the process that supervises a container, does not respond. Signals are then sent
-//! directly to the container's first process. To kill the container, its shim is killed too.
+//! Handles containers whose shim, the process that supervises a container, does not respond. Signals are then
+//! sent directly to the container's first process. To kill the container, its shim is killed too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,8 +16,8 @@ use crate::layout::{Reply, Request};
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Shims {
-    /// Sends a signal to the container's first process. Returns `false` if the shim did not respond and the signal was
-    /// sent directly.
+    /// Sends a signal to the container's first process. Returns `false` if the shim did not respond and the
+    /// signal was sent directly.
     pub(super) async fn send_signal(&self, id: &str, signal: i32) -> Result<bool, RuntimeError> {
         let has_replied = match self.send_request(id, Request::Signal { signal }).await {
             Ok(Some(Reply::Error { error })) => return Err(RuntimeError::Runtime(error)),
@@ -45,8 +45,8 @@ impl Shims {
 
     /// Kills a container, and its shim too if that does not report the exit.
     pub(super) async fn kill(&self, id: &str) -> Result<Exit, RuntimeError> {
-        // If the first process has a pid namespace of its own, the kernel also kills the container's other processes.
-        // Otherwise `wait` kills them.
+        // If the first process has a pid namespace of its own, the kernel also kills the container's other
+        // processes. Otherwise `wait` kills them.
         if self.send_signal(id, libc::SIGKILL).await?
             && let Ok(ended) = tokio::time::timeout(KILL_TIMEOUT, self.wait(id)).await
         {
@@ -55,8 +55,8 @@ impl Shims {
         exit_from_status(self.kill_hung(id).await?)
     }
 
-    /// Waits up to `grace` for the processes of a stopping container to exit. Then kills the remaining processes and
-    /// the shim, unless the shim was only slow and reports the exit.
+    /// Waits up to `grace` for the processes of a stopping container to exit. Then kills the remaining
+    /// processes and the shim, unless the shim was only slow and reports the exit.
     pub(super) async fn stop_hung(&self, id: &str, grace: Duration) -> Result<Exit, RuntimeError> {
         let all_exited = async {
             while !self.has_no_processes(id).await? {
@@ -75,7 +75,8 @@ impl Shims {
 
     /// Returns `true` if no process of a container is alive.
     pub(super) async fn has_no_processes(&self, id: &str) -> Result<bool, RuntimeError> {
-        let (config, started) = (self.inner.shim_config(id)?, self.inner.read_start(id)?);
+        let config = self.inner.shim_config(id)?;
+        let started = self.inner.read_start(id)?;
         if started.is_some_and(|started| exec::is_running(started.pid)) {
             return Ok(false);
         }
@@ -95,8 +96,8 @@ impl Shims {
         RuntimeError::Hung(self.run_blocking(move |_| describe_hung_shim(&dir)).await)
     }
 
-    /// Returns a container's entry for the list, even if its status cannot be determined. Returns `None` if the
-    /// container was deleted meanwhile.
+    /// Returns a container's entry for the list, even if its status cannot be determined. Returns `None` if
+    /// the container was deleted meanwhile.
     pub(super) async fn build_list_entry(&self, id: String) -> Option<ListedContainer> {
         let reason = match tokio::time::timeout(LIST_TIMEOUT, self.status(&id)).await {
             Ok(Ok(status)) => return Some(ListedContainer { id, status }),
@@ -115,10 +116,11 @@ impl Shims {
 }
 
 impl Inner {
-    /// Sends a signal to a container's first process. Its pid cannot have been reused, because the hanging shim is its
-    /// parent and has not reaped it.
+    /// Sends a signal to a container's first process. Its pid cannot have been reused, because the hanging
+    /// shim is its parent and has not reaped it.
     fn signal_directly(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {
-        let (started, config) = (self.read_start(id)?, self.shim_config(id)?);
+        let started = self.read_start(id)?;
+        let config = self.shim_config(id)?;
         let Some(started) =
             started.filter(|started| processes::list(&self.config.host, &config).contains(&started.pid))
         else {

@@ -20,10 +20,11 @@ impl Inner {
         self.config.run_dir.join(PROGRAMS).join("init")
     }
 
-    /// Writes the init program if it has changed. The file is replaced, because running containers may still execute
-    /// the previous one.
+    /// Writes the init program if it has changed. The file is replaced, because running containers may still
+    /// execute the previous one.
     pub(super) fn install_init(&self) -> io::Result<()> {
-        let (path, directory) = (self.init_path(), self.config.run_dir.join(PROGRAMS));
+        let path = self.init_path();
+        let directory = self.config.run_dir.join(PROGRAMS);
         // Containers with a user namespace of their own access the program through this directory.
         DirBuilder::new().recursive(true).mode(0o755).create(&directory)?;
         // The run directory may be on a file system that is mounted with `noexec`.
@@ -37,8 +38,8 @@ impl Inner {
     }
 }
 
-/// Unmounts the file system that [`Shims::new`](super::Shims::new) may have mounted in its run directory, so that the
-/// directory can be removed.
+/// Unmounts the file system that [`Shims::new`](super::Shims::new) may have mounted in its run directory, so
+/// that the directory can be removed.
 pub fn unmount_run_dir(run_dir: &Path) {
     unmount_programs(&run_dir.join(PROGRAMS));
 }

@@ -1,6 +1,6 @@
-//! Starts interactive commands in running containers, as for `docker exec`. Each command has a supervisor, the process
-//! `wharf-shim interact`. The command's pipes lead directly to the agent, and the agent controls the command through
-//! messages to the supervisor (see [`crate::control`]).
+//! Starts interactive commands in running containers, as for `docker exec`. Each command has a supervisor,
+//! the process `wharf-shim interact`. The command's pipes lead directly to the agent, and the agent controls
+//! the command through messages to the supervisor (see [`crate::control`]).
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -95,7 +95,8 @@ impl AgentPipes {
     fn create(stdio: Stdio) -> io::Result<(Self, CommandPipes)> {
         // A terminal replaces all pipes.
         let Stdio::Pipes { input } = stdio else { return Ok(Default::default()) };
-        let (mut agent_pipes, mut command_pipes) = (AgentPipes::default(), CommandPipes::default());
+        let mut agent_pipes = AgentPipes::default();
+        let mut command_pipes = CommandPipes::default();
         if input {
             let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
             agent_pipes.input = Some(Box::new(pipe::Sender::from_owned_fd(writer)?));
@@ -131,8 +132,8 @@ impl CommandSupervisor {
     }
 }
 
-/// Starts a command and waits until it runs. Returns the process that supervises it, and the host side of its terminal
-/// if it has one.
+/// Starts a command and waits until it runs. Returns the process that supervises it, and the host side of its
+/// terminal if it has one.
 async fn start_command(
     inner: &Inner,
     id: &str,
@@ -212,8 +213,8 @@ fn spawn_supervisor(
         .stdout(stdio(command_pipes.output))
         .stderr(stdio(command_pipes.error));
     // The program inherits the socket, because the closure clears the close-on-exec flag.
-    // SAFETY: the closure makes only one system call between fork and exec, on a descriptor that the parent keeps open
-    // until then.
+    // SAFETY: the closure makes only one system call between fork and exec, on a descriptor that the parent
+    // keeps open until then.
     unsafe {
         command.pre_exec(move || match libc::fcntl(socket, libc::F_SETFD, 0) {
             0 => Ok(()),

@@ -1,6 +1,6 @@
-//! Corrects the OOM scores of containers that earlier versions started. The kernel uses this score to choose which
-//! process it kills when memory runs out. Earlier versions did not set it, so the containers' processes inherited the
-//! agent's score, with which the kernel kills them last.
+//! Corrects the OOM scores of containers that earlier versions started. The kernel uses this score to choose
+//! which process it kills when memory runs out. Earlier versions did not set it, so the containers' processes
+//! inherited the agent's score, with which the kernel kills them last.
 
 use std::fs;
 
@@ -11,7 +11,8 @@ use crate::layout::{self, CONFIG};
 use crate::spec::is_valid_id;
 
 impl Inner {
-    /// Sets the default score for processes that inherited the agent's score. Keeps scores that were set explicitly.
+    /// Sets the default score for processes that inherited the agent's score. Keeps scores that were set
+    /// explicitly.
     pub(crate) fn reset_inherited_oom_scores(&self) {
         let host = &self.config.host;
         if host.oom_score_adj == 0 {

@@ -1,6 +1,6 @@
-//! Cgroup limits that the shim sets itself when a container is created with the embedded runtime. These are the limits
-//! that libcontainer ignores. On a cgroup v1 host without a devices controller they are all limits, because
-//! libcontainer requires that controller for any limit.
+//! Cgroup limits that the shim sets itself when a container is created with the embedded runtime. These are
+//! the limits that libcontainer ignores. On a cgroup v1 host without a devices controller they are all
+//! limits, because libcontainer requires that controller for any limit.
 
 use std::path::{Path, PathBuf};
 

@@ -45,8 +45,8 @@ impl Inner {
         Ok(Status::Exited(record.into()))
     }
 
-    /// Kills all processes of a container without its shim: first the shim, if it hangs, and its helper processes, then
-    /// the container's own processes.
+    /// Kills all processes of a container without its shim: first the shim, if it hangs, and its helper
+    /// processes, then the container's own processes.
     pub(crate) fn kill_processes(&self, dir: &Path, config: &ShimConfig) -> Result<(), RuntimeError> {
         shim_processes::kill_all(dir).map_err(|e| io_error("cannot kill the shim's processes in", dir, e))?;
         self.kill_if_paused(config)?;
@@ -54,14 +54,16 @@ impl Inner {
             .map_err(|e| io_error("cannot kill the processes of", &config.cgroup_path, e))
     }
 
-    /// Kills the processes of a paused container, so that none of them runs again. They may have been saved, and continue elsewhere.
+    /// Kills the processes of a paused container, so that none of them runs again. They may have been saved,
+    /// and continue elsewhere.
     pub(super) fn kill_if_paused(&self, config: &ShimConfig) -> Result<(), RuntimeError> {
-        let (host, cgroup) = (&self.config.host, &config.cgroup_path);
+        let host = &self.config.host;
+        let cgroup = &config.cgroup_path;
         if !freezer::is_frozen(host, cgroup) {
             return Ok(());
         }
-        // With cgroup v1, a paused process handles SIGKILL only when it is resumed. Without a signal of its own, it would
-        // then run until the first process has exited.
+        // With cgroup v1, a paused process handles SIGKILL only when it is resumed. Without a signal of its
+        // own, it would then run until the first process has exited.
         processes::send_kill(&processes::list(host, config));
         match self.set_frozen(&config.id, cgroup, false) {
             // With cgroup v2, the processes exit at once, and their shim may have removed the cgroup.
@@ -72,8 +74,8 @@ impl Inner {
         }
     }
 
-    /// Removes the files and cgroups of a container whose shim has exited or could not be started. Kills processes that are
-    /// left.
+    /// Removes the files and cgroups of a container whose shim has exited or could not be started. Kills
+    /// processes that are left.
     pub(crate) fn remove(&self, id: &str) -> Result<(), RuntimeError> {
         let dir = self.dir(id)?;
         let path = dir.join(SHIM_CONFIG);
@@ -98,8 +100,8 @@ impl Inner {
         fs::remove_dir_all(&dir).map_err(|e| io_error("cannot remove", &dir, e))
     }
 
-    /// Removes the files in which the OCI runtime keeps the state of a container. An external runtime deletes the
-    /// container itself first.
+    /// Removes the files in which the OCI runtime keeps the state of a container. An external runtime deletes
+    /// the container itself first.
     fn remove_oci_state(&self, config: &ShimConfig) -> Result<(), RuntimeError> {
         if let Some(program) = &config.runtime {
             let status = Command::new(program)

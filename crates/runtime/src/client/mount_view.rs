@@ -1,7 +1,9 @@
-//! Plans the mounts that the embedded runtime sees while it creates a container (`shim/mount_view.rs` enters them).
+//! Plans the mounts that the embedded runtime sees while it creates a container (`shim/mount_view.rs` enters
+//! them).
 //!
-//! The machine's mount table has two entries for each container. For a new container, the kernel would copy the whole table,
-//! and libcontainer would read it several times. So the runtime starts in an empty mount namespace, with only the paths that it needs.
+//! The machine's mount table has two entries for each container. For a new container, the kernel would copy
+//! the whole table, and libcontainer would read it several times. So the runtime starts in an empty mount
+//! namespace, with only the paths that it needs.
 
 use std::fs::File;
 use std::io;
@@ -42,7 +44,8 @@ impl EmptyNamespace {
     /// Returns the view for the container with this bundle, or `None` if it needs all mounts of the machine.
     pub(super) fn plan_view(&self, spec: &Spec, config: &ShimConfig, bundle: &Path) -> Option<MountView> {
         let linux = spec.linux().as_ref()?;
-        // Hooks are programs of the machine. The mounts of a shared root propagate through the machine's root.
+        // Hooks are programs of the machine. The mounts of a shared root propagate through the machine's
+        // root.
         if spec.hooks().is_some() || linux.rootfs_propagation().as_deref() == Some("shared") {
             return None;
         }
@@ -62,8 +65,9 @@ impl EmptyNamespace {
     }
 }
 
-/// Returns the paths to mount so that each of the `needed` ones leads to the same file as on the machine. Returns `None` if one lies
-/// below another, where a link or a later mount could make a difference. `resolve` follows the links in an existing path.
+/// Returns the paths to mount so that each of the `needed` ones leads to the same file as on the machine.
+/// Returns `None` if one lies below another, where a link or a later mount could make a difference. `resolve`
+/// follows the links in an existing path.
 fn select_paths<'a>(
     needed: impl Iterator<Item = &'a Path>,
     resolve: impl Fn(&Path) -> Option<PathBuf>,

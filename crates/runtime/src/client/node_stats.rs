@@ -1,5 +1,5 @@
-//! Reads the CPU time of the whole node. Clients compare it with the CPU time of a container, to show the usage in
-//! percent.
+//! Reads the CPU time of the whole node. Clients compare it with the CPU time of a container, to show the
+//! usage in percent.
 
 use std::fs;
 use std::time::Duration;
@@ -12,8 +12,8 @@ pub(crate) fn read_cpu_nanos() -> u64 {
     u64::try_from(ticks_to_time(ticks).unwrap_or(Duration::ZERO).as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Adds up the first line of `/proc/stat`: user, nice, system, idle, iowait, irq and softirq. As in Docker, the time
-/// that other virtual machines used does not count.
+/// Adds up the first line of `/proc/stat`: user, nice, system, idle, iowait, irq and softirq. As in Docker,
+/// the time that other virtual machines used does not count.
 fn sum_ticks(stat: &str) -> u64 {
     let line = stat.lines().next().unwrap_or_default();
     line.split_whitespace().skip(1).take(7).filter_map(|ticks| ticks.parse::<u64>().ok()).sum()

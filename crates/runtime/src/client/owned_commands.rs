@@ -1,8 +1,8 @@
-//! Remembers who has started each command in a container, and kills the commands of an owner. The records are files in the
-//! container's directory, because commands outlive the agent.
+//! Remembers who has started each command in a container, and kills the commands of an owner. The records are
+//! files in the container's directory, because commands outlive the agent.
 //!
-//! A command leads a session, which identifies the processes that it leaves behind. A daemon that has left both its session and
-//! its parent is not found.
+//! A command leads a session, which identifies the processes that it leaves behind. A daemon that has left
+//! both its session and its parent is not found.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,7 +28,8 @@ const MAX_SEARCHES: usize = 16;
 struct Record {
     owner: String,
     pid: i32,
-    /// Start of the command in clock ticks; `None` if it had exited already. It distinguishes a later process with the same pid.
+    /// Start of the command in clock ticks; `None` if it had exited already. It distinguishes a later process
+    /// with the same pid.
     started: Option<u64>,
 }
 
@@ -58,7 +59,8 @@ pub(super) fn list_owners(inner: &Inner, id: &str) -> Result<Vec<String>, Runtim
     Ok(owners.into_iter().collect())
 }
 
-/// Kills the processes of an owner's commands. All are stopped first, so that no script goes on after the end of its current step.
+/// Kills the processes of an owner's commands. All are stopped first, so that no script goes on after the end
+/// of its current step.
 pub(super) fn kill_commands(inner: &Inner, id: &str, owner: &str) -> Result<(), RuntimeError> {
     let send = |pids: &BTreeSet<i32>, signal| {
         for pid in pids {

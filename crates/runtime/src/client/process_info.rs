@@ -70,7 +70,8 @@ fn find_terminal_name(device: u32) -> Option<String> {
     const CONSOLES: u32 = 4;
     /// Minor number of the first serial port. Lower numbers are consoles.
     const FIRST_SERIAL_PORT: u32 = 64;
-    let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xf_ff00));
+    let major = (device >> 8) & 0xfff;
+    let minor = (device & 0xff) | ((device >> 12) & 0xf_ff00);
     match major {
         PTS => Some(format!("pts/{minor}")),
         CONSOLES if minor < FIRST_SERIAL_PORT => Some(format!("tty{minor}")),

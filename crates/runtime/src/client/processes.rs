@@ -1,5 +1,5 @@
-//! Lists and kills the processes of a container, and reads their resource usage. The processes are found by their
-//! cgroup, or by their root directory on a node that has no cgroups for containers.
+//! Lists and kills the processes of a container, and reads their resource usage. The processes are found by
+//! their cgroup, or by their root directory on a node that has no cgroups for containers.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -79,8 +79,8 @@ pub(crate) fn send_kill(pids: &BTreeSet<i32>) {
     }
 }
 
-/// Returns the processes with this root directory. A process that has changed its root is missing, but the kernel kills
-/// it with the container's first process, as both are in the same pid namespace.
+/// Returns the processes with this root directory. A process that has changed its root is missing, but the
+/// kernel kills it with the container's first process, as both are in the same pid namespace.
 fn list_with_root(root: &Path) -> BTreeSet<i32> {
     let Ok(root) = fs::metadata(root) else { return BTreeSet::new() };
     let has_this_root = |pid: &i32| {

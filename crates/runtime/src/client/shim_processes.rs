@@ -1,6 +1,6 @@
-//! Finds and kills the shim of a container and the shim's helper processes. All of them have the container's bundle as
-//! their working directory. They must be killed if the shim hangs or was killed: helper processes that are not in the
-//! container's cgroup yet would otherwise run or wait forever.
+//! Finds and kills the shim of a container and the shim's helper processes. All of them have the container's
+//! bundle as their working directory. They must be killed if the shim hangs or was killed: helper processes
+//! that are not in the container's cgroup yet would otherwise run or wait forever.
 
 use std::fs;
 use std::io;

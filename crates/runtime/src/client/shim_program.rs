@@ -1,7 +1,8 @@
 //! The program `wharf-shim` on a read-only mount.
 //!
-//! A container's command starts as a copy of the shim. If the command is `/proc/self/exe`, or a script with this interpreter,
-//! the container's processes can open the shim's file through `/proc`. Only the mount keeps their root from overwriting it.
+//! A container's command starts as a copy of the shim. If the command is `/proc/self/exe`, or a script with
+//! this interpreter, the container's processes can open the shim's file through `/proc`. Only the mount keeps
+//! their root from overwriting it.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

@@ -19,14 +19,14 @@ use crate::layout::{Reply, Request, SOCKET};
 const MAX_REPLY: u64 = 64 * 1024;
 /// Longest wait for a reply that a shim sends immediately. A shim that takes longer hangs.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for which a request is repeated while the shim closes connections without a reply. An exiting shim closes its
-/// socket last.
+/// Time for which a request is repeated while the shim closes connections without a reply. An exiting shim
+/// closes its socket last.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Sends a request to the shim of the container in `dir` and returns its reply, or `None` if the shim has exited. Only
-/// a refused connection proves that the shim has exited: if a connection closes without a reply, the request is
-/// repeated.
+/// Sends a request to the shim of the container in `dir` and returns its reply, or `None` if the shim has
+/// exited. Only a refused connection proves that the shim has exited: if a connection closes without a reply,
+/// the request is repeated.
 pub(crate) async fn send_request(dir: &Path, request: &Request) -> io::Result<Option<Reply>> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     let line = encode(request)?;
@@ -42,8 +42,8 @@ pub(crate) async fn send_request(dir: &Path, request: &Request) -> io::Result<Op
     Ok(None)
 }
 
-/// Asks the shim of the container in `dir` for the exit status, which [`read_reply`] receives from the returned socket.
-/// Returns `None` if the shim has exited.
+/// Asks the shim of the container in `dir` for the exit status, which [`read_reply`] receives from the
+/// returned socket. Returns `None` if the shim has exited.
 pub(crate) async fn request_exit(dir: &Path) -> io::Result<Option<UnixStream>> {
     let Some(mut socket) = connect(dir).await? else { return Ok(None) };
     match socket.write_all(&encode(&Request::Wait)?).await {
@@ -76,8 +76,8 @@ async fn exchange(mut stream: UnixStream, line: &[u8]) -> io::Result<Option<Stri
     }
 }
 
-/// Reads the reply to a request, or `None` if the shim has exited. Unlike [`exchange`], leaves the connection open for
-/// later messages to the shim. The shim sends nothing after the reply.
+/// Reads the reply to a request, or `None` if the shim has exited. Unlike [`exchange`], leaves the connection
+/// open for later messages to the shim. The shim sends nothing after the reply.
 pub(crate) async fn read_reply(socket: &UnixStream) -> io::Result<Option<Reply>> {
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
@@ -122,8 +122,8 @@ pub(crate) fn listen(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(build_short_path(&dir))
 }
 
-/// Connects to the shim of the container in `dir`, and waits while its queue of connections is full. Returns `None` if
-/// the shim has exited.
+/// Connects to the shim of the container in `dir`, and waits while its queue of connections is full. Returns
+/// `None` if the shim has exited.
 pub(crate) async fn connect(dir: &Path) -> io::Result<Option<UnixStream>> {
     loop {
         match try_connect(dir).await {
@@ -135,8 +135,8 @@ pub(crate) async fn connect(dir: &Path) -> io::Result<Option<UnixStream>> {
     }
 }
 
-/// Connects to the shim of the container in `dir`. Returns `None` if the shim has exited, and the error `WouldBlock` if
-/// its queue of connections is full.
+/// Connects to the shim of the container in `dir`. Returns `None` if the shim has exited, and the error
+/// `WouldBlock` if its queue of connections is full.
 async fn try_connect(dir: &Path) -> io::Result<Option<UnixStream>> {
     let Some(dir) = if_exists(open_dir(dir))? else { return Ok(None) };
     loop {

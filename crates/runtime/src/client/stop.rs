@@ -1,6 +1,6 @@
-//! Stops containers. A container gets one signal and one grace period, however often and by whomever it is asked to stop:
-//! some programs, such as PostgreSQL, take a second signal as a request to stop at once. The request is recorded in a file,
-//! because a container may still be stopping when the agent starts again.
+//! Stops containers. A container gets one signal and one grace period, however often and by whomever it is
+//! asked to stop: some programs, such as PostgreSQL, take a second signal as a request to stop at once. The
+//! request is recorded in a file, because a container may still be stopping when the agent starts again.
 
 use std::panic::resume_unwind;
 use std::path::PathBuf;
@@ -34,7 +34,8 @@ impl Shims {
             return self.wait(id).await;
         }
         // A caller that gives up must not prevent the record of a signal that was sent.
-        let (shims, owned) = (self.clone(), id.to_owned());
+        let shims = self.clone();
+        let owned = id.to_owned();
         let requested = tokio::spawn(async move { shims.request_stop(&owned, signal, grace).await });
         let stopping = requested.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
         if let Err(error) = self.resume(id).await {
@@ -52,7 +53,8 @@ impl Shims {
         self.kill(id).await
     }
 
-    /// Sends the signal, unless the container was asked to stop before. Then the earlier of the two deadlines counts.
+    /// Sends the signal, unless the container was asked to stop before. Then the earlier of the two deadlines
+    /// counts.
     async fn request_stop(
         &self,
         id: &str,

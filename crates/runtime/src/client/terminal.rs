@@ -1,5 +1,5 @@
-//! Asynchronous access to a terminal's host side, from which the agent reads the command's output and to which it
-//! writes the input.
+//! Asynchronous access to a terminal's host side, from which the agent reads the command's output and to
+//! which it writes the input.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -8,8 +8,8 @@ use crate::api::{InterfaceStats, TrafficStats};
 /// Number of columns for each direction in `/proc/net/dev`.
 const COLUMNS_PER_DIRECTION: usize = 8;
 
-/// Returns the traffic of each interface in the network namespace of a process, without loopback. Returns nothing for
-/// the node's own namespace, because its traffic does not belong to the container.
+/// Returns the traffic of each interface in the network namespace of a process, without loopback. Returns
+/// nothing for the node's own namespace, because its traffic does not belong to the container.
 pub(crate) fn read_interfaces(pid: i32) -> BTreeMap<String, InterfaceStats> {
     let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let process = pid.to_string();
@@ -19,8 +19,8 @@ pub(crate) fn read_interfaces(pid: i32) -> BTreeMap<String, InterfaceStats> {
     parse(&fs::read_to_string(format!("/proc/{process}/net/dev")).unwrap_or_default())
 }
 
-/// Parses the kernel's table of interfaces. Each line has the interface, then the received and the sent traffic. Both
-/// begin with the columns bytes, packets, errors and dropped.
+/// Parses the kernel's table of interfaces. Each line has the interface, then the received and the sent
+/// traffic. Both begin with the columns bytes, packets, errors and dropped.
 fn parse(table: &str) -> BTreeMap<String, InterfaceStats> {
     let parse_line = |line: &str| {
         let (name, columns) = line.split_once(':')?;

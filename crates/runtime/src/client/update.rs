@@ -62,8 +62,8 @@ fn list_limit_files(
     let memory = resources.memory().unwrap_or_default();
     let no_limit = if is_v2("memory") { "max" } else { "-1" };
     if host.swap_accounting {
-        // With cgroup v1, the limit for memory must never exceed the one for memory and swap together. So the latter is
-        // removed first, and set again below.
+        // With cgroup v1, the limit for memory must never exceed the one for memory and swap together. So the
+        // latter is removed first, and set again below.
         set("memory", "memory.memsw.limit_in_bytes", "", None, no_limit);
     }
     set("memory", "memory.limit_in_bytes", "memory.max", memory.limit().map(|v| v.to_string()), no_limit);
@@ -120,8 +120,8 @@ mod tests {
         };
         let half = ["cpu.cfs_period_us=100000", "cpu.cfs_quota_us=50000", "cpu.shares=1024"];
         let v1 = format_limits(CgroupMode::V1, &limits);
-        // The limit for memory and swap together is removed first, and set again after the memory limit. By default, a
-        // container may use as much swap as memory.
+        // The limit for memory and swap together is removed first, and set again after the memory limit. By
+        // default, a container may use as much swap as memory.
         let memory = ["memory.memsw.limit_in_bytes=-1", "memory.limit_in_bytes=67108864"];
         assert_eq!(v1[..2], memory);
         assert_eq!(v1[2..4], ["memory.memsw.limit_in_bytes=134217728", "memory.soft_limit_in_bytes=-1"]);

@@ -16,9 +16,10 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     directories.map(|directory| directory.join(name)).find(|path| path.is_absolute() && path.is_file())
 }
 
-/// Allows the execution of the files in a directory. If its file system is mounted with `noexec`, the directory is
-/// mounted on itself without this flag. A process that is root only in a user namespace cannot remove the flag: then an
-/// empty tmpfs is mounted on the directory and hides its files. So callers write the files afterwards.
+/// Allows the execution of the files in a directory. If its file system is mounted with `noexec`, the
+/// directory is mounted on itself without this flag. A process that is root only in a user namespace cannot
+/// remove the flag: then an empty tmpfs is mounted on the directory and hides its files. So callers write the
+/// files afterwards.
 ///
 /// # Errors
 /// If the directory cannot be mounted like this.
@@ -66,7 +67,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let flags = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         mount(Some("test"), dir.path(), Some("tmpfs"), flags, None::<&str>).unwrap();
-        let (directory, program) = (dir.path().join("programs"), dir.path().join("programs/true"));
+        let directory = dir.path().join("programs");
+        let program = dir.path().join("programs/true");
         fs::create_dir(&directory).unwrap();
         fs::copy("/bin/busybox", &program).unwrap();
         fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();

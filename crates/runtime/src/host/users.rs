@@ -43,7 +43,8 @@ pub fn is_rootless() -> bool {
     fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| is_rootless_map(&map))
 }
 
-/// Returns `true` if root stands for the single id of a user. In a machine's container, root is the first id of a range.
+/// Returns `true` if root stands for the single id of a user. In a machine's container, root is the first id
+/// of a range.
 fn is_rootless_map(map: &str) -> bool {
     map.lines().any(|line| matches!(Vec::from_iter(line.split_whitespace())[..], ["0", _, "1"]))
 }
@@ -67,8 +68,8 @@ fn owns_network_namespace() -> io::Result<bool> {
     Ok(owner.metadata()?.ino() == fs::metadata("/proc/self/ns/user")?.ino())
 }
 
-/// Returns the value of `net.ipv4.ping_group_range` that allows all groups to send pings. The kernel rejects groups
-/// that do not exist in this user namespace.
+/// Returns the value of `net.ipv4.ping_group_range` that allows all groups to send pings. The kernel rejects
+/// groups that do not exist in this user namespace.
 #[must_use]
 pub fn choose_ping_group_range() -> String {
     let map = fs::read_to_string("/proc/self/gid_map").unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Compressed files of the log driver `local`. The blocks of a file are compressed separately. An index contains the
-//! time and the number of lines of each block, so that readers decompress only the blocks that they need. A block
-//! consists of chunks, which the module `frame` describes.
+//! Compressed files of the log driver `local`. The blocks of a file are compressed separately. An index
+//! contains the time and the number of lines of each block, so that readers decompress only the blocks that
+//! they need. A block consists of chunks, which the module `frame` describes.
 //!
-//! The file ends with the index: for each block `first time (8 bytes), lines (4), compressed length (4), length (4)`,
-//! then `number of blocks (4), "WLA1"`. All numbers are little-endian.
+//! The file ends with the index: for each block `first time (8 bytes), lines (4), compressed length (4),
+//! length (4)`, then `number of blocks (4), "WLA1"`. All numbers are little-endian.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
@@ -47,7 +47,8 @@ pub fn compress(from: &Path, to: &Path) -> io::Result<()> {
     let target = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     let mut target = BufWriter::new(target);
     let mut content = Vec::with_capacity(CHUNK_SIZE * CHUNKS_PER_BLOCK);
-    let (mut index, mut blocks) = (Vec::new(), 0u32);
+    let mut index = Vec::new();
+    let mut blocks = 0u32;
     loop {
         content.clear();
         let length = (&mut source).take((CHUNK_SIZE * CHUNKS_PER_BLOCK) as u64).read_to_end(&mut content)?;
@@ -100,8 +101,9 @@ pub fn read_index(file: &File) -> io::Result<Vec<Block>> {
     let mut offset = 0;
     for entry in index.chunks_exact(INDEX_ENTRY_SIZE) {
         let first_time = entry[..8].try_into().map(u64::from_le_bytes).unwrap_or(0);
-        let (lines, compressed_length, length) =
-            (number(&entry[8..12]), number(&entry[12..16]), number(&entry[16..]));
+        let lines = number(&entry[8..12]);
+        let compressed_length = number(&entry[12..16]);
+        let length = number(&entry[16..]);
         let end = offset + compressed_length as u64;
         if end > index_start || length > CHUNK_SIZE * CHUNKS_PER_BLOCK {
             return Err(corrupt());
@@ -130,7 +132,8 @@ mod tests {
     #[test]
     fn a_compressed_file_is_smaller_and_has_the_same_content() {
         let dir = tempfile::tempdir().unwrap();
-        let (plain, compressed) = (dir.path().join("local.1.log"), dir.path().join("local.1.zst"));
+        let plain = dir.path().join("local.1.log");
+        let compressed = dir.path().join("local.1.zst");
         let mut bytes = Vec::new();
         for n in 0..30_000u64 {
             let at = bytes.len() as u64;
@@ -162,7 +165,8 @@ mod tests {
         let mut entry = [0u8; INDEX_ENTRY_SIZE];
         entry[12] = u8::try_from(block.len()).unwrap();
         entry[16] = 1;
-        let (blocks, index) = (block.repeat(count as usize), entry.repeat(count as usize));
+        let blocks = block.repeat(count as usize);
+        let index = entry.repeat(count as usize);
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&[&blocks[..], &index, &count.to_le_bytes(), MAGIC].concat()).unwrap();
         let blocks = read_index(&file).unwrap();

@@ -20,8 +20,8 @@ pub(super) const MAX_BYTES: usize = 256 << 10;
 pub struct Start {
     /// Number of last lines to read.
     pub tail: Option<u64>,
-    /// Time in nanoseconds since 1970. Reading starts shortly before the first entry of this time or later, so the caller
-    /// has to drop earlier entries.
+    /// Time in nanoseconds since 1970. Reading starts shortly before the first entry of this time or later,
+    /// so the caller has to drop earlier entries.
     pub since: u64,
 }
 

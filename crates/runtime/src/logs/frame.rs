@@ -1,4 +1,5 @@
-//! Log file format of the log driver `local`: a file consists of chunks of [`CHUNK_SIZE`] bytes, and a chunk of frames.
+//! Log file format of the log driver `local`: a file consists of chunks of [`CHUNK_SIZE`] bytes, and a chunk
+//! of frames.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -27,8 +28,8 @@ const PARTIAL: u8 = 2;
 /// Flag of frames that continue the line of the previous frame.
 const CONTINUES: u8 = 4;
 
-/// Appends a line as one or more frames. Fills up the current chunk if a frame does not fit into it. `file_offset` is
-/// the file position of the first appended byte, and `time` is in nanoseconds since 1970.
+/// Appends a line as one or more frames. Fills up the current chunk if a frame does not fit into it.
+/// `file_offset` is the file position of the first appended byte, and `time` is in nanoseconds since 1970.
 pub fn encode(out: &mut Vec<u8>, file_offset: u64, stream: Stream, line: &[u8], time: u64) {
     let start = out.len();
     let (mut rest, last_flags) = match line.strip_suffix(b"\n") {
@@ -45,12 +46,13 @@ pub fn encode(out: &mut Vec<u8>, file_offset: u64, stream: Stream, line: &[u8], 
         if after.is_empty() {
             return;
         }
-        (rest, continues) = (after, CONTINUES);
+        rest = after;
+        continues = CONTINUES;
     }
 }
 
-/// Appends a frame at the file position `file_offset`. If it does not fit into the current chunk, fills the chunk with
-/// zeros first.
+/// Appends a frame at the file position `file_offset`. If it does not fit into the current chunk, fills the
+/// chunk with zeros first.
 fn append_frame(out: &mut Vec<u8>, file_offset: u64, flags: u8, piece: &[u8], time: u64) {
     let used = usize::try_from(file_offset % CHUNK_SIZE as u64).unwrap_or(0);
     if used + HEADER_SIZE + piece.len() > CHUNK_SIZE {
@@ -82,7 +84,8 @@ pub fn decode(chunk: &[u8], position: usize) -> DecodeResult {
     }
     let Some(length) = read_array::<4>(chunk, position) else { return DecodeResult::Incomplete };
     let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
-    // A length of 0 marks the end of the chunk. Invalid data is skipped up to the next chunk, which begins with a frame.
+    // A length of 0 marks the end of the chunk. Invalid data is skipped up to the next chunk, which begins
+    // with a frame.
     if !(HEADER_SIZE - 4..=HEADER_SIZE - 4 + MAX_PIECE_SIZE).contains(&length)
         || position + 4 + length > CHUNK_SIZE
     {
@@ -109,7 +112,8 @@ fn read_array<const N: usize>(bytes: &[u8], position: usize) -> Option<[u8; N]> 
     bytes.get(position..position + N)?.try_into().ok()
 }
 
-/// Returns the length of a file up to the end of its last complete frame. `size` is the length of the whole file.
+/// Returns the length of a file up to the end of its last complete frame. `size` is the length of the whole
+/// file.
 ///
 /// # Errors
 /// If the file cannot be read.
@@ -127,7 +131,9 @@ pub fn complete_length(file: &File, size: u64) -> io::Result<u64> {
 /// Returns the number of lines that begin in a chunk, and the time of its first entry.
 #[must_use]
 pub fn summarize(chunk: &[u8]) -> (u64, Option<u64>) {
-    let (mut position, mut count, mut first) = (0, 0, None);
+    let mut position = 0;
+    let mut count = 0;
+    let mut first = None;
     while let DecodeResult::Entry(entry, next) = decode(chunk, position) {
         first = first.or(Some(entry.at));
         count += u64::from(!entry.continues);

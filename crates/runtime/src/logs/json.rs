@@ -1,5 +1,5 @@
-//! Encodes and parses log entries in the format of Docker's `json-file` driver, a JSON object per line, and finds lines
-//! by number or time in such a file.
+//! Encodes and parses log entries in the format of Docker's `json-file` driver, a JSON object per line, and
+//! finds lines by number or time in such a file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,8 +12,8 @@ use super::{Entry, Stream, time};
 
 /// Number of bytes read at a time when searching for line feeds.
 const BLOCK_SIZE: usize = 32 << 10;
-/// Length in bytes of the remaining range at which the binary search for a time ends. Reading then starts at the
-/// beginning of that range.
+/// Length in bytes of the remaining range at which the binary search for a time ends. Reading then starts at
+/// the beginning of that range.
 const MIN_SEARCH_RANGE: u64 = 64 << 10;
 
 #[derive(Deserialize)]
@@ -107,8 +107,8 @@ pub fn complete_length(file: &File, size: u64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Returns the start of the last `lines` lines of a file and their number, which is lower if the file has fewer lines.
-/// Reads the file from its end.
+/// Returns the start of the last `lines` lines of a file and their number, which is lower if the file has
+/// fewer lines. Reads the file from its end.
 ///
 /// # Errors
 /// If the file cannot be read.
@@ -118,7 +118,8 @@ pub fn find_last_lines(file: &File, lines: u64) -> io::Result<(u64, u64)> {
         return Ok((end, 0));
     }
     let mut block = vec![0; BLOCK_SIZE];
-    let (mut position, mut found) = (end, 0);
+    let mut position = end;
+    let mut found = 0;
     while position > 0 {
         let size = usize::try_from(position).unwrap_or(BLOCK_SIZE).min(BLOCK_SIZE);
         position -= size as u64;
@@ -140,13 +141,15 @@ pub fn find_last_lines(file: &File, lines: u64) -> io::Result<(u64, u64)> {
     Ok((0, if end > 0 { found + 1 } else { 0 }))
 }
 
-/// Returns the start of a line shortly before the first line that is not older than `since`. Uses binary search.
+/// Returns the start of a line shortly before the first line that is not older than `since`. Uses binary
+/// search.
 ///
 /// # Errors
 /// If the file cannot be read.
 pub fn find_time(file: &File, since: u64) -> io::Result<u64> {
     // `low` is the start of the file or of a line that is too old. No line from `high` on is too old.
-    let (mut low, mut high) = (0, file.metadata()?.len());
+    let mut low = 0;
+    let mut high = file.metadata()?.len();
     while high - low > MIN_SEARCH_RANGE {
         let middle = low + (high - low) / 2;
         match read_line_after(file, middle, high)? {

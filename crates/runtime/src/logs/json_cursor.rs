@@ -13,8 +13,8 @@ use super::{Entry, MAX_LINE};
 /// Largest number of rotated files that are read.
 const MAX_ROTATED: u32 = 1000;
 
-/// Longest valid line of a log file in bytes: an escaped byte takes up to six bytes in JSON, and the other fields need
-/// some space too. Longer lines are skipped.
+/// Longest valid line of a log file in bytes: an escaped byte takes up to six bytes in JSON, and the other
+/// fields need some space too. Longer lines are skipped.
 const MAX_JSON_LINE: usize = MAX_LINE * 6 + (64 << 10);
 
 /// Read position in the log.
@@ -67,7 +67,8 @@ impl JsonCursor {
     pub(super) fn read(&mut self) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        // An empty result means the end of the log, so reading continues even if a long line takes several iterations.
+        // An empty result means the end of the log, so reading continues even if a long line takes several
+        // iterations.
         while entries.is_empty() || (entries.len() < MAX_ENTRIES && bytes < MAX_BYTES) {
             let Some(current) = &mut self.current else {
                 // The container has not written anything yet.
@@ -133,8 +134,8 @@ impl JsonCursor {
     }
 }
 
-/// Opens the files of the log and returns them oldest first. The newest is opened first, so that a concurrent rotation
-/// can at worst make a file appear twice. The inode reveals that, and the file is returned once.
+/// Opens the files of the log and returns them oldest first. The newest is opened first, so that a concurrent
+/// rotation can at worst make a file appear twice. The inode reveals that, and the file is returned once.
 fn open_files(path: &Path) -> io::Result<VecDeque<File>> {
     let mut files = VecDeque::new();
     let mut inodes = Vec::new();

@@ -92,8 +92,10 @@ mod tests {
         let long = |length: usize| [vec![b'x'; length], vec![b'\n']].concat();
         let lengths = [3, 20_000, 5, MAX_LINE, 100_000, MAX_PIECE_SIZE, 0];
         // Directories with a log of the driver `local`, and of `json-file`.
-        let (local, json_file) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (mut frames, mut lines) = (Vec::new(), Vec::new());
+        let local = tempfile::tempdir().unwrap();
+        let json_file = tempfile::tempdir().unwrap();
+        let mut frames = Vec::new();
+        let mut lines = Vec::new();
         for (at, length) in (1..).zip(lengths) {
             let stream = if at % 2 == 0 { Stream::Stderr } else { Stream::Stdout };
             let file_offset = frames.len() as u64;

@@ -1,7 +1,8 @@
-//! Reads a log of the driver `local`, also while the log is written, rotated and compressed. The log consists of
-//! numbered files, and a file keeps its number when it is compressed. A plain file is a sequence of chunks, each with
-//! some entries ([`super::frame`]). A compressed file is a sequence of blocks, each with some chunks
-//! ([`super::archive`]). Here, a *part* is a chunk of a plain file or a block of a compressed one.
+//! Reads a log of the driver `local`, also while the log is written, rotated and compressed. The log consists
+//! of numbered files, and a file keeps its number when it is compressed. A plain file is a sequence of
+//! chunks, each with some entries ([`super::frame`]). A compressed file is a sequence of blocks, each with
+//! some chunks ([`super::archive`]). Here, a *part* is a chunk of a plain file or a block of a compressed
+//! one.
 
 use std::fs::{self, File};
 use std::io;
@@ -103,9 +104,11 @@ impl OpenFile {
         }
     }
 
-    /// Returns the last part that begins before `since`, or the first part if there is none. Uses binary search.
+    /// Returns the last part that begins before `since`, or the first part if there is none. Uses binary
+    /// search.
     fn find_part(&self, since: u64) -> io::Result<usize> {
-        let (mut low, mut high) = (0, self.parts()?);
+        let mut low = 0;
+        let mut high = self.parts()?;
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             match self.summarize(middle)?.1 {
@@ -197,7 +200,8 @@ impl LocalCursor {
         Ok(())
     }
 
-    /// Reads new data at the end of the part or continues with the next file. Returns `false` if there is no new data.
+    /// Reads new data at the end of the part or continues with the next file. Returns `false` if there is no
+    /// new data.
     fn read_new_data(&mut self) -> io::Result<bool> {
         // Looks for the next file before reading: the current file is complete only if the next one exists.
         let next = list_file_numbers(&self.dir)?.into_iter().find(|number| *number > self.number);
@@ -207,14 +211,18 @@ impl LocalCursor {
             return Ok(true);
         }
         if self.part + 1 < self.file.parts()? {
-            (self.part, self.offset) = (self.part + 1, 0);
+            self.part = self.part + 1;
+            self.offset = 0;
             self.bytes = self.file.read(self.part)?;
             return Ok(true);
         }
         let Some(next) = next else { return Ok(false) };
         // If rotation has removed the file meanwhile, the next call continues with its successor.
         if let Some(file) = if_exists(OpenFile::open(&self.dir, next))? {
-            (self.file, self.part, self.offset, self.skip) = (file, 0, 0, 0);
+            self.file = file;
+            self.part = 0;
+            self.offset = 0;
+            self.skip = 0;
             self.bytes = Vec::new();
         }
         self.number = next;

@@ -19,8 +19,8 @@ pub struct LogOptions {
     pub max_files: u32,
     /// Compress full files of the driver `local`.
     pub compress: bool,
-    /// Size in bytes of the buffer for output that the driver does not accept yet. Further output is dropped and
-    /// counted. If absent, the container waits.
+    /// Size in bytes of the buffer for output that the driver does not accept yet. Further output is dropped
+    /// and counted. If absent, the container waits.
     pub buffer: Option<u64>,
     /// Id of the container as clients of Docker see it. If it is empty, drivers use the runtime's id.
     pub container_id: String,
@@ -61,7 +61,8 @@ impl Default for LogOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SyslogOptions {
-    /// Address: `unixgram:///path`, `unix:///path`, `udp://host:port`, `tcp://host:port` or `tcp+tls://host:port`.
+    /// Address: `unixgram:///path`, `unix:///path`, `udp://host:port`, `tcp://host:port` or
+    /// `tcp+tls://host:port`.
     pub address: String,
     /// Facility number.
     pub facility: u8,

@@ -46,7 +46,8 @@ mod tests {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
         for day in (0..200_000).step_by(13) {
-            let (at, mut out) = (day * 86_400_000_000_000, Vec::new());
+            let at = day * 86_400_000_000_000;
+            let mut out = Vec::new();
             format(&mut out, at);
             assert_eq!(parse(&String::from_utf8(out).unwrap()), Some(at));
         }

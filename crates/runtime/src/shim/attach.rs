@@ -1,9 +1,9 @@
-//! Connects clients to the output and the input of a container, as for `docker attach`. Each client has pipes for the
-//! output, and one for input if requested.
+//! Connects clients to the output and the input of a container, as for `docker attach`. Each client has pipes
+//! for the output, and one for input if requested.
 //!
-//! Output that does not fit into a client's pipe is buffered: at most one chunk per stream while the container runs,
-//! and all output that remains at its exit. The container waits for the client that owns it; other clients miss further
-//! output.
+//! Output that does not fit into a client's pipe is buffered: at most one chunk per stream while the
+//! container runs, and all output that remains at its exit. The container waits for the client that owns it;
+//! other clients miss further output.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -34,7 +34,8 @@ pub(crate) struct AttachMode {
     pub(crate) owner: bool,
     /// The container's input stays open for other clients when the input of this owner ends.
     pub(crate) shares_input: bool,
-    /// Another client attaches next. If the container's output waits for a first client, it waits for that one too.
+    /// Another client attaches next. If the container's output waits for a first client, it waits for that
+    /// one too.
     pub(crate) more_follow: bool,
 }
 
@@ -57,8 +58,8 @@ pub(crate) struct Attachment {
 pub(crate) enum Disconnect {
     /// The container continues unchanged.
     Detached,
-    /// The client that owned the container's input disconnected without detaching. The input is then closed, unless it is
-    /// a terminal.
+    /// The client that owned the container's input disconnected without detaching. The input is then closed,
+    /// unless it is a terminal.
     Lost,
 }
 
@@ -72,7 +73,9 @@ impl Attachment {
         let (Some(stdout), Some(stderr)) = (files.next(), files.next()) else {
             return Err(io::ErrorKind::InvalidData.into());
         };
-        let (stdout, stderr, input) = (OutputPipe::new(stdout), OutputPipe::new(stderr), files.next());
+        let stdout = OutputPipe::new(stdout);
+        let stderr = OutputPipe::new(stderr);
+        let input = files.next();
         let had_input = input.is_some();
         Ok(Self { connection, stdout, stderr, input, mode, is_detaching: false, had_input })
     }
@@ -153,8 +156,8 @@ impl Attachment {
         }
     }
 
-    /// Returns `true` if the end of this client's input also closes the container's input: the client owns the
-    /// container and its input, and has not announced that it detaches.
+    /// Returns `true` if the end of this client's input also closes the container's input: the client owns
+    /// the container and its input, and has not announced that it detaches.
     pub(crate) fn closes_container_input(&mut self) -> bool {
         // The announcement arrives before the end of the input. A disconnection is detected again later.
         let _ = self.check_disconnect();
@@ -196,8 +199,8 @@ impl OutputPipe {
         Self { pipe: Some(pipe), buffer: Vec::new(), missed: 0 }
     }
 
-    /// Writes or buffers output. If earlier output is still buffered, `keep` decides whether the new output is buffered
-    /// too or is only counted as missed.
+    /// Writes or buffers output. If earlier output is still buffered, `keep` decides whether the new output
+    /// is buffered too or is only counted as missed.
     fn write(&mut self, bytes: &[u8], keep: bool) {
         if self.pipe.is_none() {
             return;

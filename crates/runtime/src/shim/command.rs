@@ -14,13 +14,14 @@ use super::exec;
 use super::process::{fork_child, install_stdio, read_text, wait_for};
 use crate::layout::{CONFIG, RUNTIME_PID, STOP, STOPPING};
 
-/// Starts the command in the container with the bundle `container`, and returns its pid. The command becomes a child of the
-/// shim.
+/// Starts the command in the container with the bundle `container`, and returns its pid. The command becomes
+/// a child of the shim.
 pub(super) fn start(container: &Path, stdio: &[OwnedFd; 3]) -> Result<i32> {
     let bundle = std::env::current_dir().context("cannot find the bundle")?;
     let pid_file = bundle.join(RUNTIME_PID);
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe")?;
-    // The command inherits the standard streams of the process that starts it, and the shim still needs its own.
+    // The command inherits the standard streams of the process that starts it, and the shim still needs its
+    // own.
     let starter = fork_child(move || {
         let installed = (0..).zip(stdio).try_for_each(|(target, fd)| install_stdio(fd, target));
         let started = installed

@@ -1,4 +1,5 @@
-//! Receives the terminal of a container. The OCI runtime creates the terminal and sends its host side over a socket.
+//! Receives the terminal of a container. The OCI runtime creates the terminal and sends its host side over a
+//! socket.
 
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};

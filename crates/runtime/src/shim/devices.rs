@@ -1,6 +1,6 @@
-//! Restricts the devices that a container may use on cgroup v2, with a small BPF program on its cgroup. On cgroup v1,
-//! the embedded runtime uses the devices controller instead. Without a restriction, root in a container could create a
-//! node for the host's disk and read it.
+//! Restricts the devices that a container may use on cgroup v2, with a small BPF program on its cgroup. On
+//! cgroup v1, the embedded runtime uses the devices controller instead. Without a restriction, root in a
+//! container could create a node for the host's disk and read it.
 
 use std::fs::File;
 use std::io;
@@ -34,8 +34,8 @@ const DEFAULT_DEVICES: [(i32, Option<i32>); 9] = [
     (136, None),  // pts/*
 ];
 
-/// Largest number of rules. Each takes at most six instructions, and the kernel accepts a million from privileged
-/// processes.
+/// Largest number of rules. Each takes at most six instructions, and the kernel accepts a million from
+/// privileged processes.
 const MAX_RULES: usize = 10_000;
 
 /// eBPF instruction.
@@ -93,8 +93,8 @@ pub(crate) fn restrict(cgroup: &DeviceCgroup) -> io::Result<()> {
     bpf(PROG_ATTACH, &attributes).map(drop)
 }
 
-/// Returns a program whose input is the access and device type in one word, the major and the minor number. It returns
-/// 1 to allow and 0 to deny access.
+/// Returns a program whose input is the access and device type in one word, the major and the minor number.
+/// It returns 1 to allow and 0 to deny access.
 fn build_program(rules: &[DeviceRule]) -> Vec<Instruction> {
     const LOAD_WORD: u8 = 0x61;
     const AND: u8 = 0x54;
@@ -110,8 +110,8 @@ fn build_program(rules: &[DeviceRule]) -> Vec<Instruction> {
         offset,
         value,
     };
-    // Registers: 0 has the result, 1 the address of the input, 2 the access, 3 the type, 4 the major and 5 the minor
-    // number.
+    // Registers: 0 has the result, 1 the address of the input, 2 the access, 3 the type, 4 the major and 5
+    // the minor number.
     let mut code = vec![
         instruction(LOAD_WORD, 2, 1, 0, 0),
         instruction(MOVE, 3, 2, 0, 0),
@@ -170,8 +170,8 @@ fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
 }
 
 fn bpf<T>(command: i32, attributes: &T) -> io::Result<i32> {
-    // SAFETY: the attributes have the type that the command expects and are only read. The memory that they point to
-    // lives until the caller returns.
+    // SAFETY: the attributes have the type that the command expects and are only read. The memory that they
+    // point to lives until the caller returns.
     let result =
         unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
     if result < 0 { Err(io::Error::last_os_error()) } else { i32::try_from(result).map_err(io::Error::other) }
@@ -203,7 +203,8 @@ mod tests {
         let cgroup = Cgroup(v2.path.join(format!("wharf-test-devices-{}", std::process::id())));
         std::fs::create_dir(&cgroup.0).unwrap();
         let rule = |kind, major, minor, write| DeviceRule { kind, major, minor, read: true, write };
-        let (block, character) = (Some(DeviceKind::Block), Some(DeviceKind::Character));
+        let block = Some(DeviceKind::Block);
+        let character = Some(DeviceKind::Character);
         let rules = vec![rule(block, Some(7), Some(1), true), rule(character, Some(10), None, false)];
         restrict(&DeviceCgroup { path: cgroup.0.clone(), rules }).unwrap();
         let node = tempfile::tempdir().unwrap();
@@ -211,7 +212,8 @@ mod tests {
             let procs = cgroup.0.join("cgroup.procs");
             let mut command = Command::new("/bin/sh");
             command.arg("-c").arg(script).current_dir(node.path());
-            // SAFETY: only writes to a file between fork and exec; the test's other threads hold no lock it needs.
+            // SAFETY: only writes to a file between fork and exec; the test's other threads hold no lock it
+            // needs.
             unsafe { command.pre_exec(move || std::fs::write(&procs, "0")) };
             command.stderr(std::process::Stdio::null()).status().unwrap().success()
         };

@@ -1,6 +1,6 @@
-//! Embedded OCI runtime: creates containers with the library libcontainer, in short-lived child processes of the shim.
-//! A fork without exec avoids loading and linking a program for every container, and memory that libcontainer allocates
-//! is never part of the shim.
+//! Embedded OCI runtime: creates containers with the library libcontainer, in short-lived child processes of
+//! the shim. A fork without exec avoids loading and linking a program for every container, and memory that
+//! libcontainer allocates is never part of the shim.
 
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -25,12 +25,12 @@ use super::seccomp::CompiledFilter;
 use super::{devices, loopback, mount_view, sysctls, user_namespace};
 use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
 
-/// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as stdin,
-/// stdout and stderr. Returns its pid once it executes the command; it is then a child of this process. A container that is
-/// to be restored is only created.
+/// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as
+/// stdin, stdout and stderr. Returns its pid once it executes the command; it is then a child of this
+/// process. A container that is to be restored is only created.
 pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32> {
-    // All processes that create the container hold the writing end until the command is executed. The end of the stream
-    // means that it was executed or that all processes have failed.
+    // All processes that create the container hold the writing end until the command is executed. The end of
+    // the stream means that it was executed or that all processes have failed.
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe")?;
     let child = fork_child(|| {
         let report = StatusReport::new(writer.as_raw_fd());
@@ -42,8 +42,8 @@ pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32> {
     })
     .context("cannot fork")?;
     drop(writer);
-    // The child can exit before its report is read, because the report fits into the pipe. Reading first could block
-    // forever: if the child is killed, its own children wait for it and keep the pipe open.
+    // The child can exit before its report is read, because the report fits into the pipe. Reading first
+    // could block forever: if the child is killed, its own children wait for it and keep the pipe open.
     let ended = wait_for(child);
     if !matches!(ended, Ok(WaitStatus::Exited(..))) {
         kill_children();
@@ -59,8 +59,8 @@ pub(crate) fn start(config: &ShimConfig, stdio: &[OwnedFd; 3]) -> Result<i32> {
     }
 }
 
-/// Creates and starts the container with libcontainer, in a child process of the shim. Returns the pid of its first
-/// process.
+/// Creates and starts the container with libcontainer, in a child process of the shim. Returns the pid of its
+/// first process.
 fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> Result<i32> {
     reset_signals();
     // libcontainer writes the state to each hook, and a hook may exit without reading it.
@@ -85,13 +85,15 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> R
         .build()?;
     let pid = Pid::from_raw(container.pid().context("libcontainer returned no pid")?.as_raw());
     start_created(config, &mut container, pid).inspect_err(|_| {
-        // The waiting process keeps the report open, so the shim would never read the error. It may have ended already.
+        // The waiting process keeps the report open, so the shim would never read the error. It may have
+        // ended already.
         let _ = kill(pid, Signal::SIGKILL);
     })?;
     Ok(pid.as_raw())
 }
 
-/// Applies the settings that libcontainer has left to the shim, and starts the container unless it is to be restored.
+/// Applies the settings that libcontainer has left to the shim, and starts the container unless it is to be
+/// restored.
 fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Result<()> {
     // The cgroup exists already, and no program of the image has run yet.
     if let Some(cgroup) = &config.device_cgroup {
@@ -111,7 +113,8 @@ fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Re
     Ok(())
 }
 
-/// Makes `pid` the first process of a container that was created but not started, so that commands can join it.
+/// Makes `pid` the first process of a container that was created but not started, so that commands can join
+/// it.
 pub(crate) fn adopt_process(config: &ShimConfig, pid: i32) -> Result<()> {
     let mut container = Container::load(config.oci_root.join(&config.id))?;
     Ok(container.set_pid(pid).set_status(ContainerStatus::Running).save()?)
@@ -140,9 +143,9 @@ fn create_executor(config: &ShimConfig, bundle: &Path, report: &StatusReport) ->
     Ok(CommandExecutor { filter, capabilities, report: report.clone(), is_init: false })
 }
 
-/// Starts a process in a running container and returns its pid. The process uses the stdio of this process, or a new
-/// terminal that is sent to the socket `console`. It is a child of this process, which is not the container's shim but
-/// was started for this command.
+/// Starts a process in a running container and returns its pid. The process uses the stdio of this process,
+/// or a new terminal that is sent to the socket `console`. It is a child of this process, which is not the
+/// container's shim but was started for this command.
 pub(crate) fn exec(
     config: &ShimConfig,
     bundle: &Path,

@@ -1,5 +1,5 @@
-//! Runs a command in a running container, for `wharf-shim exec`. The agent starts this short-lived process, which waits
-//! for the command and exits with its exit code. The container's shim is not involved.
+//! Runs a command in a running container, for `wharf-shim exec`. The agent starts this short-lived process,
+//! which waits for the command and exits with its exit code. The container's shim is not involved.
 
 use std::path::Path;
 use std::thread::sleep;
@@ -18,9 +18,9 @@ use crate::layout::{SHIM_CONFIG, ShimConfig, read_json};
 /// Longest wait for the processes of a command that could not be started.
 const REAP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Runs the process described by a file, in the format of the OCI spec, in the running container of this bundle. The
-/// new process uses the stdio of the calling process, and its pid is written to `pid_file`. Returns the exit code of
-/// the new process.
+/// Runs the process described by a file, in the format of the OCI spec, in the running container of this
+/// bundle. The new process uses the stdio of the calling process, and its pid is written to `pid_file`.
+/// Returns the exit code of the new process.
 ///
 /// # Errors
 /// If the process cannot be started.
@@ -33,8 +33,8 @@ pub fn exec(bundle: &Path, process: &Path, pid_file: &Path) -> anyhow::Result<i3
     }
 }
 
-/// Starts a process in the container of a bundle as a child of this process, and returns its pid. With `console`, the
-/// process gets a new terminal, which is sent to this socket.
+/// Starts a process in the container of a bundle as a child of this process, and returns its pid. With
+/// `console`, the process gets a new terminal, which is sent to this socket.
 pub(super) fn start(
     bundle: &Path,
     process: &Path,
@@ -53,8 +53,8 @@ pub(super) fn start(
     })
 }
 
-/// Waits a moment for the processes of a command that could not be started. They would count as processes of the
-/// container until the machine's init reaps them.
+/// Waits a moment for the processes of a command that could not be started. They would count as processes of
+/// the container until the machine's init reaps them.
 fn reap_children() {
     let deadline = Instant::now() + REAP_TIMEOUT;
     while Instant::now() < deadline {

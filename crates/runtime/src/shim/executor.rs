@@ -1,5 +1,5 @@
-//! Last step of starting a container's process with the embedded runtime: finds the program, loads the system call
-//! filter and executes the program.
+//! Last step of starting a container's process with the embedded runtime: finds the program, loads the system
+//! call filter and executes the program.
 
 use std::collections::HashMap;
 use std::ffi::CString;
@@ -17,15 +17,16 @@ use super::process::reset_signals;
 use super::report::StatusReport;
 use super::seccomp::CompiledFilter;
 
-/// Executes a container's command. Unlike libcontainer's default executor, it distinguishes missing programs from
-/// programs that cannot be executed, as Docker does, and loads a precompiled system call filter.
+/// Executes a container's command. Unlike libcontainer's default executor, it distinguishes missing programs
+/// from programs that cannot be executed, as Docker does, and loads a precompiled system call filter.
 #[derive(Clone)]
 pub(crate) struct CommandExecutor {
     pub(crate) filter: Option<CompiledFilter>,
     /// Capabilities that the program keeps. `None` if libcontainer has dropped the others already.
     pub(crate) capabilities: Option<Vec<String>>,
     pub(crate) report: StatusReport,
-    /// The program is Wharf's init. It starts the container's command, so it also reports whether that succeeded.
+    /// The program is Wharf's init. It starts the container's command, so it also reports whether that
+    /// succeeded.
     pub(crate) is_init: bool,
 }
 
@@ -43,8 +44,8 @@ impl Executor for CommandExecutor {
     }
 
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
-        // libcontainer does not read errors at this point, so the report is the only way to the shim. If the program is
-        // executed, the report ends without a failure, which the shim reads as success.
+        // libcontainer does not read errors at this point, so the report is the only way to the shim. If the
+        // program is executed, the report ends without a failure, which the shim reads as success.
         self.exec_program(spec).inspect_err(|error| self.report.write_failure(&error.to_string()))
     }
 }
@@ -96,7 +97,8 @@ fn set_window_size(process: &Process) {
     let size = process.console_size().filter(|_| process.terminal() == Some(true));
     let Some(size) = size else { return };
     let clamp = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
-    let (ws_row, ws_col) = (clamp(size.height()), clamp(size.width()));
+    let ws_row = clamp(size.height());
+    let ws_col = clamp(size.width());
     let size = libc::winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the size is only read. If the call fails, the terminal keeps its size.
     unsafe { libc::ioctl(0, libc::TIOCSWINSZ, &raw const size) };

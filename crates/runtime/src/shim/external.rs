@@ -27,8 +27,8 @@ impl<'a> ExternalRuntime<'a> {
         Self { program, config }
     }
 
-    /// Creates and starts the container and returns the pid of its first process, which gets the given stdin, stdout
-    /// and stderr.
+    /// Creates and starts the container and returns the pid of its first process, which gets the given stdin,
+    /// stdout and stderr.
     pub(crate) fn start(&self, [stdin, stdout, stderr]: [OwnedFd; 3]) -> Result<i32> {
         let log = Path::new(RUNTIME_LOG);
         let mut create = self.new_command("create", log);
@@ -60,10 +60,11 @@ impl<'a> ExternalRuntime<'a> {
         self.run(delete, log)
     }
 
-    /// Starts a process in the running container and returns its pid. The process uses the stdio of this process, or a
-    /// new terminal that is sent to the socket `console`.
+    /// Starts a process in the running container and returns its pid. The process uses the stdio of this
+    /// process, or a new terminal that is sent to the socket `console`.
     pub(crate) fn exec(&self, process: &Path, pid_file: &Path, console: Option<&Path>) -> Result<i32> {
-        // The command has a log of its own, because failing health checks would fill the container's runtime log.
+        // The command has a log of its own, because failing health checks would fill the container's runtime
+        // log.
         let log = pid_file.with_extension("log");
         let mut exec = self.new_command("exec", &log);
         exec.arg("--detach").arg("--process").arg(process).arg("--pid-file").arg(pid_file);
@@ -110,11 +111,11 @@ impl<'a> ExternalRuntime<'a> {
 
 /// Raises the soft limit of open files to the hard limit.
 ///
-/// Programs written in Go do so when they start. In `runc exec` this can overwrite the limit of the command, because
-/// runc sets it while the process that becomes the command is starting:
-/// <https://github.com/opencontainers/runc/issues/4195>. If both limits are equal before, Go 1.19.9 and later keep the
-/// limit that runc sets. With a runc built by Go 1.19.0 to 1.19.8, such as Debian 12's, commands that start slowly
-/// still get the hard limit as their soft limit.
+/// Programs written in Go do so when they start. In `runc exec` this can overwrite the limit of the command,
+/// because runc sets it while the process that becomes the command is starting:
+/// <https://github.com/opencontainers/runc/issues/4195>. If both limits are equal before, Go 1.19.9 and later
+/// keep the limit that runc sets. With a runc built by Go 1.19.0 to 1.19.8, such as Debian 12's, commands
+/// that start slowly still get the hard limit as their soft limit.
 fn raise_open_files_limit() -> io::Result<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?)
@@ -123,7 +124,8 @@ fn raise_open_files_limit() -> io::Result<()> {
 /// Passes a pipe to the container's init and returns the reading end.
 fn pass_report(create: &mut Command) -> Result<OwnedFd> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe")?;
-    // The container inherits one descriptor after the standard ones: number 3, on which its init writes the report.
+    // The container inherits one descriptor after the standard ones: number 3, on which its init writes the
+    // report.
     create.args(["--preserve-fds", "1"]);
     let report = StatusReport::new(writer.as_raw_fd());
     // SAFETY: runs between fork and exec of a single-threaded process and makes one system call.

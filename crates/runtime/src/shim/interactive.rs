@@ -1,9 +1,10 @@
-//! Interactive commands in running containers. For each command, the agent starts a process that sends the command's
-//! terminal to the agent, forwards signals to the command, and exits with the command's exit code.
+//! Interactive commands in running containers. For each command, the agent starts a process that sends the
+//! command's terminal to the agent, forwards signals to the command, and exits with the command's exit code.
 //!
-//! If the client or the agent disconnects, the command continues, as with Docker: its input is closed, its terminal
-//! stays open, and this process reads and discards its output. It kills nothing, because the container's first process
-//! inherits the child processes of a killed command and may take a killed child for a crash of its own.
+//! If the client or the agent disconnects, the command continues, as with Docker: its input is closed, its
+//! terminal stays open, and this process reads and discards its output. It kills nothing, because the
+//! container's first process inherits the child processes of a killed command and may take a killed child for
+//! a crash of its own.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -27,9 +28,9 @@ use wharf_files::descriptors;
 /// Exit code if the command was not started. The agent uses the report instead.
 const NOT_STARTED: i32 = 126;
 
-/// Runs the process described by a file, in the format of the OCI spec, in the running container of this bundle. The
-/// new process uses the stdio of the calling process, or a terminal that is sent over the socket. Returns the exit code
-/// of the new process.
+/// Runs the process described by a file, in the format of the OCI spec, in the running container of this
+/// bundle. The new process uses the stdio of the calling process, or a terminal that is sent over the socket.
+/// Returns the exit code of the new process.
 ///
 /// # Errors
 /// If the agent cannot be informed.
@@ -47,7 +48,8 @@ pub fn interact(bundle: &Path, process: &Path, pid_file: &Path, socket: RawFd) -
         Signal::SIGQUIT,
     ]);
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&signals), None)?;
-    // Opened before the command starts: if its client disconnects, the command must not be killed when it writes.
+    // Opened before the command starts: if its client disconnects, the command must not be killed when it
+    // writes.
     let pipes = vec![open_reading_end(1)?, open_reading_end(2)?];
     match start_command(bundle, process, pid_file) {
         Ok((pid, terminal)) => {
@@ -60,7 +62,8 @@ pub fn interact(bundle: &Path, process: &Path, pid_file: &Path, socket: RawFd) -
                 }
                 None => pipes,
             };
-            // Clients must see the end of the output when the command closes it, so this process must not keep it open.
+            // Clients must see the end of the output when the command closes it, so this process must not
+            // keep it open.
             let null: OwnedFd = fs::File::options().read(true).write(true).open("/dev/null")?.into();
             for target in 0..3 {
                 super::process::install_stdio(&null, target)?;
@@ -76,8 +79,8 @@ pub fn interact(bundle: &Path, process: &Path, pid_file: &Path, socket: RawFd) -
     }
 }
 
-/// Opens another reading end of the pipe behind an output of this process. While it is open, writers to the pipe are
-/// not killed by SIGPIPE.
+/// Opens another reading end of the pipe behind an output of this process. While it is open, writers to the
+/// pipe are not killed by SIGPIPE.
 fn open_reading_end(output: RawFd) -> anyhow::Result<File> {
     let path = format!("/proc/self/fd/{output}");
     let opened = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&path);
@@ -174,12 +177,12 @@ impl CommandSupervisor {
         Ok(())
     }
 
-    /// Sends a signal to the command. SIGINT and SIGQUIT go to its whole process group, as from a terminal: a shell
-    /// that waits for another program relies on that program to exit.
+    /// Sends a signal to the command. SIGINT and SIGQUIT go to its whole process group, as from a terminal: a
+    /// shell that waits for another program relies on that program to exit.
     fn signal(&self, signal: i32) {
         let target = if matches!(signal, libc::SIGINT | libc::SIGQUIT) { -self.pid } else { self.pid };
-        // SAFETY: kill takes plain numbers. The pid cannot have been reused, because it belongs to a child that was not
-        // reaped. The child leads a session, and so a process group.
+        // SAFETY: kill takes plain numbers. The pid cannot have been reused, because it belongs to a child
+        // that was not reaped. The child leads a session, and so a process group.
         unsafe { libc::kill(target, signal) };
     }
 

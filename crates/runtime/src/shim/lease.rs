@@ -1,4 +1,5 @@
-//! Ends a container whose lease has expired. The shim does that, because the container outlives the agent that renews the lease.
+//! Ends a container whose lease has expired. The shim does that, because the container outlives the agent
+//! that renews the lease.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -12,7 +13,8 @@ use rustix::process::{Signal, pidfd_send_signal};
 use super::process::{close_stdio, fork_child, open_pidfd, wait_for};
 use crate::lease::{Lease, read_clock, read_deadline};
 
-/// Longest time between two checks. A timeout of the kernel would not count the time in which the machine sleeps.
+/// Longest time between two checks. A timeout of the kernel would not count the time in which the machine
+/// sleeps.
 const CHECK_MILLIS: u16 = 250;
 
 /// Lease of a container, and its last known deadlines.

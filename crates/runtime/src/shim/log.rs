@@ -22,7 +22,8 @@ use crate::logs::{ELSEWHERE_FILE, LogDriver, MAX_PIECE_SIZE, Stream};
 use background::{BackgroundDriver, WhenFull};
 pub(crate) use lines::LineSplitter;
 
-/// Default size in bytes of the buffer for lines to a log server. The container waits only while the buffer is full.
+/// Default size in bytes of the buffer for lines to a log server. The container waits only while the buffer
+/// is full.
 const DEFAULT_BUFFER_SIZE: u64 = 1 << 20;
 
 /// Destination of log lines.
@@ -115,8 +116,8 @@ impl Log {
         if options.driver == LogDriver::Loki && !options.loki.no_file {
             sinks.push(Sink::Direct(Box::new(files::LocalFile::open(config)?)));
         } else if !matches!(options.driver, LogDriver::JsonFile | LogDriver::Local) {
-            // The node has no copy of the lines. This file names the driver, so that requests for the log can tell where
-            // they are.
+            // The node has no copy of the lines. This file names the driver, so that requests for the log can
+            // tell where they are.
             fs::write(config.dir.join(ELSEWHERE_FILE), options.driver.as_str())?;
         }
         let outputs = sinks.into_iter().map(|sink| Output { sink, loss_counter: LossCounter::default() });
@@ -180,8 +181,8 @@ fn now() -> u64 {
     to_nanos(SystemTime::now())
 }
 
-/// Counts lines that could not be written, because a failing log must not stop the container. A note in the log reports
-/// the number as soon as a line can be written again, and at the latest at the end of the log.
+/// Counts lines that could not be written, because a failing log must not stop the container. A note in the
+/// log reports the number as soon as a line can be written again, and at the latest at the end of the log.
 #[derive(Default)]
 struct LossCounter {
     lost: u64,

@@ -1,4 +1,5 @@
-//! Enables the loopback interface of a container with a new network namespace. Unlike runc, libcontainer leaves it down.
+//! Enables the loopback interface of a container with a new network namespace. Unlike runc, libcontainer
+//! leaves it down.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -11,7 +12,8 @@ use nix::sys::wait::WaitStatus;
 
 use super::process::{fork_child, wait_for};
 
-/// Enables the interface of a created container. A child process of the shim enters its network namespace for this.
+/// Enables the interface of a created container. A child process of the shim enters its network namespace for
+/// this.
 pub(super) fn enable(pid: i32) -> anyhow::Result<()> {
     let namespace = File::open(format!("/proc/{pid}/ns/net")).context("cannot open the network namespace")?;
     let child = fork_child(|| enter_and_enable(&namespace).map_or_else(|error| error as i32, |()| 0))?;

@@ -3,21 +3,21 @@
 use std::fs;
 use std::io;
 
-/// Unmaps pages of programs and libraries that were only needed to create the container. The kernel maps them again
-/// from the page cache when they are accessed.
+/// Unmaps pages of programs and libraries that were only needed to create the container. The kernel maps them
+/// again from the page cache when they are accessed.
 pub(crate) fn release_file_pages() -> io::Result<()> {
     for (start, end) in find_unmodified_file_mappings(&fs::read_to_string("/proc/self/smaps")?) {
-        // SAFETY: the range is a read-only file mapping of this process that was never written to. Its pages have the
-        // same content when they are mapped again.
+        // SAFETY: the range is a read-only file mapping of this process that was never written to. Its pages
+        // have the same content when they are mapped again.
         let result = unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_DONTNEED) };
         nix::Error::result(result)?;
     }
     Ok(())
 }
 
-/// Returns the ranges of read-only file mappings that were never written to. In `smaps`, each mapping begins with a
-/// line `START-END PERMISSIONS OFFSET DEVICE INODE PATH`. Lines such as `Anonymous: 0 kB` follow, with the size of the
-/// pages that differ from the file.
+/// Returns the ranges of read-only file mappings that were never written to. In `smaps`, each mapping begins
+/// with a line `START-END PERMISSIONS OFFSET DEVICE INODE PATH`. Lines such as `Anonymous: 0 kB` follow, with
+/// the size of the pages that differ from the file.
 fn find_unmodified_file_mappings(smaps: &str) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut mapping = None;
@@ -34,7 +34,8 @@ fn find_unmodified_file_mappings(smaps: &str) -> Vec<(usize, usize)> {
 /// Parses the first line of a mapping. Returns its range if it is a read-only mapping of a file.
 fn parse_read_only(range: &str, rest: &str) -> Option<(usize, usize)> {
     let mut fields = rest.split_ascii_whitespace();
-    let (permissions, path) = (fields.next()?, fields.nth(3)?);
+    let permissions = fields.next()?;
+    let path = fields.nth(3)?;
     let (start, end) = range.split_once('-')?;
     let address = |text| usize::from_str_radix(text, 16).ok();
     (matches!(permissions, "r-xp" | "r--p") && path.starts_with('/'))

@@ -1,5 +1,5 @@
-//! Moves the process that creates a container to a mount namespace with only the paths that it needs. `client/mount_view.rs`
-//! gives the reason.
+//! Moves the process that creates a container to a mount namespace with only the paths that it needs.
+//! `client/mount_view.rs` gives the reason.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,13 +16,14 @@ use rustix::process::{chroot, fchdir};
 
 use crate::layout::MountView;
 
-/// Enters the view if that is possible, and otherwise keeps the mounts of the machine. The runtime then only takes longer, and
-/// reports a missing path itself. The working directory stays the same.
+/// Enters the view if that is possible, and otherwise keeps the mounts of the machine. The runtime then only
+/// takes longer, and reports a missing path itself. The working directory stays the same.
 ///
 /// # Errors
 /// If the process cannot return to the mounts of the machine.
 pub(super) fn enter(view: &MountView) -> io::Result<()> {
-    let (machine, directory) = (File::open("/proc/self/ns/mnt")?, std::env::current_dir()?);
+    let machine = File::open("/proc/self/ns/mnt")?;
+    let directory = std::env::current_dir()?;
     // These calls need Linux 5.2.
     let Ok(copies) = copy_mounts(view) else { return Ok(()) };
     let Ok(empty) = File::open(&view.namespace) else { return Ok(()) };
@@ -35,7 +36,8 @@ pub(super) fn enter(view: &MountView) -> io::Result<()> {
     std::env::set_current_dir(directory)
 }
 
-/// Copies the mounts at and below each path. Like bind mounts, the copies get the later mounts of the machine.
+/// Copies the mounts at and below each path. Like bind mounts, the copies get the later mounts of the
+/// machine.
 fn copy_mounts(view: &MountView) -> rustix::io::Result<Vec<OwnedFd>> {
     let flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;

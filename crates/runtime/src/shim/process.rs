@@ -74,10 +74,10 @@ pub(crate) fn reset_signals() {
     struct KernelAction([u64; 4]);
     let default = KernelAction([0; 4]);
     for signal in 1..=64 {
-        // The system call is made directly, because libc's function refuses the two signals that libc uses itself. This
-        // process may have inherited that they are ignored.
-        // SAFETY: the action is only read and has the kernel's size; the default action runs no code of this program.
-        // The call fails for SIGKILL and SIGSTOP, whose action cannot change.
+        // The system call is made directly, because libc's function refuses the two signals that libc uses
+        // itself. This process may have inherited that they are ignored.
+        // SAFETY: the action is only read and has the kernel's size; the default action runs no code of this
+        // program. The call fails for SIGKILL and SIGSTOP, whose action cannot change.
         unsafe {
             libc::syscall(
                 libc::SYS_rt_sigaction,
@@ -109,7 +109,8 @@ pub(crate) fn close_stdio() {
     }
 }
 
-/// Reads the text that a child writes before it closes the pipe, up to a limit. Removes surrounding whitespace.
+/// Reads the text that a child writes before it closes the pipe, up to a limit. Removes surrounding
+/// whitespace.
 pub(crate) fn read_text(from: OwnedFd) -> String {
     let mut bytes = Vec::new();
     // Text read before an error is still useful.

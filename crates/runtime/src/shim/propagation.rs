@@ -1,5 +1,5 @@
-//! Sets the propagation of a container's bind mounts: whether mounts that are created below them on one side appear on
-//! the other. libcontainer ignores this setting.
+//! Sets the propagation of a container's bind mounts: whether mounts that are created below them on one side
+//! appear on the other. libcontainer ignores this setting.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ pub(crate) fn parse_propagation(option: &str) -> Option<MsFlags> {
     })
 }
 
-/// Sets the propagation of mount points in a created container, before it is started. A child process of the shim
-/// enters the container's mount namespace for this.
+/// Sets the propagation of mount points in a created container, before it is started. A child process of the
+/// shim enters the container's mount namespace for this.
 pub(crate) fn set(pid: i32, mounts: &[(PathBuf, String)]) -> anyhow::Result<()> {
     if mounts.is_empty() {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Reports whether a container was created, from the processes that create it to the shim. They write lines into a
-//! pipe, which all of them hold open until the container's command is executed.
+//! Reports whether a container was created, from the processes that create it to the shim. They write lines
+//! into a pipe, which all of them hold open until the container's command is executed.
 
 use std::fmt::{self, Write as _};
 use std::fs::File;
@@ -37,10 +37,11 @@ impl StatusReport {
         self.write_line(FAILED, reason);
     }
 
-    /// Passes the writing end to the program that this process executes next. A container's init closes it once the
-    /// command is executed.
+    /// Passes the writing end to the program that this process executes next. A container's init closes it
+    /// once the command is executed.
     pub(crate) fn pass_to_init(&self) -> nix::Result<()> {
-        // SAFETY: both calls take plain numbers. Any other descriptor with this number would be closed by exec anyway.
+        // SAFETY: both calls take plain numbers. Any other descriptor with this number would be closed by
+        // exec anyway.
         let result = unsafe {
             if self.fd == INIT_REPORT {
                 libc::fcntl(INIT_REPORT, libc::F_SETFD, 0)
@@ -61,8 +62,8 @@ impl StatusReport {
 
     fn write_line(&self, kind: &str, text: &str) {
         let line = format!("{kind}{}\n", text.replace('\n', " "));
-        // SAFETY: the descriptor stays open while this process creates a container. The file is never dropped, so the
-        // descriptor is not closed here.
+        // SAFETY: the descriptor stays open while this process creates a container. The file is never
+        // dropped, so the descriptor is not closed here.
         let mut file = ManuallyDrop::new(unsafe { File::from_raw_fd(self.fd) });
         // There is no other way to report an error.
         let _ = file.write_all(line.as_bytes());

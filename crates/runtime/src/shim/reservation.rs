@@ -1,5 +1,6 @@
 //! Memory reservations on cgroup v2. The kernel protects no more memory of a group than its ancestors reserve
-//! (Documentation/admin-guide/cgroup-v2.rst, memory.low), so each ancestor must reserve the sum of its child groups.
+//! (Documentation/admin-guide/cgroup-v2.rst, memory.low), so each ancestor must reserve the sum of its child
+//! groups.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,8 +16,9 @@ pub(super) fn has_reservation(group: &Path) -> bool {
     read_reservation(group) != 0
 }
 
-/// Updates the reservations of a group's ancestors to the sums of their child groups. `cgroup_path` is the group's path
-/// below the root; the root and the groups above it are managed by other programs and stay unchanged.
+/// Updates the reservations of a group's ancestors to the sums of their child groups. `cgroup_path` is the
+/// group's path below the root; the root and the groups above it are managed by other programs and stay
+/// unchanged.
 ///
 /// # Errors
 /// If the kernel rejects a value.

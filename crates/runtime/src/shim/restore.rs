@@ -19,8 +19,8 @@ use crate::checkpoint::Connections;
 use crate::criu::{Criu, PIPES};
 use crate::layout::{CONFIG, RUNTIME_PID, RestoreConfig, ShimConfig, read_json};
 
-/// Replaces the waiting process `init_pid`, and returns the pid of the new first process. It is a child of the shim, which
-/// inherits it when CRIU exits.
+/// Replaces the waiting process `init_pid`, and returns the pid of the new first process. It is a child of
+/// the shim, which inherits it when CRIU exits.
 pub(super) fn restore(
     config: &ShimConfig,
     checkpoint: &RestoreConfig,
@@ -65,7 +65,8 @@ pub(super) fn restore(
     Ok(pid)
 }
 
-/// Makes CRIU run in the container's cgroups. The restored processes inherit them, and their memory counts from the first page.
+/// Makes CRIU run in the container's cgroups. The restored processes inherit them, and their memory counts
+/// from the first page.
 fn join_cgroups(criu: &mut Criu, checkpoint: &RestoreConfig) -> io::Result<()> {
     // The runtime uses only some of the hierarchies.
     let lists =

@@ -1,5 +1,5 @@
-//! Main function of the shim, for `wharf-shim run`: detaches from the agent, creates the container, supervises it and
-//! records its exit status.
+//! Main function of the shim, for `wharf-shim run`: detaches from the agent, creates the container,
+//! supervises it and records its exit status.
 
 use std::fs::File;
 use std::io::Write;
@@ -26,8 +26,8 @@ use crate::layout::{
     read_json, to_nanos, write_json_atomically, write_private_file,
 };
 
-/// Starts the shim of the container with this bundle. The calling process forks the shim in a new session and returns.
-/// The shim writes its first reply to stdout.
+/// Starts the shim of the container with this bundle. The calling process forks the shim in a new session and
+/// returns. The shim writes its first reply to stdout.
 ///
 /// # Errors
 /// If the shim cannot be started.
@@ -53,7 +53,8 @@ fn supervise_container() -> Result<()> {
     prctl::set_child_subreaper(true)?;
     // The container's processes inherit this mask, which is Docker's.
     umask(Mode::from_bits_truncate(0o022));
-    // Signals are received through a descriptor, so that a signal to the agent's session does not stop a container.
+    // Signals are received through a descriptor, so that a signal to the agent's session does not stop a
+    // container.
     let signals = SigSet::from_iter([
         Signal::SIGCHLD,
         Signal::SIGTERM,
@@ -70,8 +71,8 @@ fn supervise_container() -> Result<()> {
     let log = Log::open(&config.log, &config.id)
         .with_context(|| format!("cannot start the log driver {driver}"))?;
     let supervised = start(&config).and_then(|(pid, stdio)| {
-        // The socket stays in stdin until now, so that no process that creates the container inherits it. It must close
-        // when the shim exits.
+        // The socket stays in stdin until now, so that no process that creates the container inherits it. It
+        // must close when the shim exits.
         let listener = take_listener().context("cannot use the socket")?;
         let moved = config.restore.as_ref().and_then(|restore| restore.moved);
         let started_at_nanos = moved.unwrap_or_else(|| to_nanos(SystemTime::now()));
@@ -127,8 +128,8 @@ fn find_memory_group(config: &ShimConfig) -> Option<&Path> {
     config.oom_file.as_deref().and_then(Path::parent)
 }
 
-/// Updates the parents' memory reservations after a change in a group that reserves memory. The kernel protects no more
-/// memory of a group than its parents reserve.
+/// Updates the parents' memory reservations after a change in a group that reserves memory. The kernel
+/// protects no more memory of a group than its parents reserve.
 fn update_memory_reservations(config: &ShimConfig, group: Option<&Path>) {
     if let Some(group) = group {
         // If the kernel refuses, the container runs without a reservation.
@@ -144,7 +145,8 @@ fn take_listener() -> std::io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Creates and starts the container. Returns the pid of its first process and the shim's ends of its standard streams.
+/// Creates and starts the container. Returns the pid of its first process and the shim's ends of its standard
+/// streams.
 fn start(config: &ShimConfig) -> Result<(i32, Stdio)> {
     let pipe = || pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe");
     let null = || File::open("/dev/null").map(OwnedFd::from).context("cannot open /dev/null");
@@ -204,8 +206,8 @@ fn build_exit_record(config: &ShimConfig, started: &StartedRecord, exit_status: 
     }
 }
 
-/// Returns `true` if the OOM killer killed a process. `memory.oom_control` of v1 and `memory.events` of v2 have a line
-/// `oom_kill N`.
+/// Returns `true` if the OOM killer killed a process. `memory.oom_control` of v1 and `memory.events` of v2
+/// have a line `oom_kill N`.
 fn has_oom_kill(path: &Path) -> bool {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     text.lines().filter_map(|l| l.strip_prefix("oom_kill ")).any(|n| n.trim() != "0")

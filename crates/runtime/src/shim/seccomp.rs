@@ -1,5 +1,5 @@
-//! System call filters. They are compiled once per profile and loaded by each container's process, because compiling
-//! takes longer than all other steps of starting a container.
+//! System call filters. They are compiled once per profile and loaded by each container's process, because
+//! compiling takes longer than all other steps of starting a container.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -33,7 +33,8 @@ impl CompiledFilter {
         Ok(Self(bytes))
     }
 
-    /// Applies the filter to this process and its future children. The process needs `no_new_privs` or `CAP_SYS_ADMIN`.
+    /// Applies the filter to this process and its future children. The process needs `no_new_privs` or
+    /// `CAP_SYS_ADMIN`.
     pub(crate) fn load(&self) -> io::Result<()> {
         let instructions: Vec<libc::sock_filter> = self
             .0
@@ -49,7 +50,8 @@ impl CompiledFilter {
             len: u16::try_from(instructions.len()).map_err(io::Error::other)?,
             filter: instructions.as_ptr().cast_mut(),
         };
-        // SAFETY: `program` points to `len` instructions that live until after the call, which only reads them.
+        // SAFETY: `program` points to `len` instructions that live until after the call, which only reads
+        // them.
         let result = unsafe {
             libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, std::ptr::from_ref(&program))
         };
@@ -85,12 +87,14 @@ fn build_filter(seccomp: &LinuxSeccomp) -> anyhow::Result<ScmpFilterContext> {
         filter.add_arch(convert_architecture(*arch))?;
     }
     for flag in seccomp.flags().iter().flatten() {
-        // The flag TSYNC applies a filter to all threads of a process. The process that loads this filter has only one.
+        // The flag TSYNC applies a filter to all threads of a process. The process that loads this filter has
+        // only one.
         if *flag != LinuxSeccompFilterFlag::SeccompFilterFlagTsync {
             bail!("the flag {flag:?} is not supported by the embedded runtime; choose another runtime");
         }
     }
-    // Compiles the rules to a binary tree instead of a list, because the kernel runs the filter for every system call.
+    // Compiles the rules to a binary tree instead of a list, because the kernel runs the filter for every
+    // system call.
     filter.set_ctl_optimize(2)?;
     for rule in seccomp.syscalls().iter().flatten() {
         let action = convert_action(rule.action(), rule.errno_ret())?;
@@ -106,8 +110,8 @@ fn build_filter(seccomp: &LinuxSeccomp) -> anyhow::Result<ScmpFilterContext> {
             if has_distinct_args(rule.args().as_deref().unwrap_or_default()) {
                 filter.add_rule_conditional(action, call, &args)?;
             } else {
-                // libseccomp accepts each argument once per rule. As in runc, each condition then becomes a rule of its
-                // own.
+                // libseccomp accepts each argument once per rule. As in runc, each condition then becomes a
+                // rule of its own.
                 for arg in &args {
                     filter.add_rule_conditional(action, call, std::slice::from_ref(arg))?;
                 }
@@ -183,9 +187,9 @@ fn convert_architecture(arch: Arch) -> ScmpArch {
     }
 }
 
-/// Returns instructions that make native system calls newer than any in the filter fail with ENOSYS, as runc does.
-/// Libraries try new calls first, and use older ones only after that error. Returns no instructions if unknown calls do
-/// not fail with an error code anyway, or if this architecture has no default profile.
+/// Returns instructions that make native system calls newer than any in the filter fail with ENOSYS, as runc
+/// does. Libraries try new calls first, and use older ones only after that error. Returns no instructions if
+/// unknown calls do not fail with an error code anyway, or if this architecture has no default profile.
 fn reject_unknown_calls(seccomp: &LinuxSeccomp) -> anyhow::Result<Vec<u8>> {
     if seccomp.default_action() != LinuxSeccompAction::ScmpActErrno {
         return Ok(Vec::new());
@@ -204,9 +208,9 @@ fn reject_unknown_calls(seccomp: &LinuxSeccomp) -> anyhow::Result<Vec<u8>> {
     const IF_GREATER: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
     const IF_AT_LEAST: u16 = (libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K) as u16;
     const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
-    // Each instruction consists of the operation, the numbers of instructions to skip if its condition is true and if
-    // it is false, and the operand. The input contains the call's number at offset 0 and the architecture at offset 4.
-    // A jump past the last instruction continues with libseccomp's filter.
+    // Each instruction consists of the operation, the numbers of instructions to skip if its condition is
+    // true and if it is false, and the operand. The input contains the call's number at offset 0 and the
+    // architecture at offset 4. A jump past the last instruction continues with libseccomp's filter.
     let program: [(u16, u8, u8, u32); 6] = [
         (LOAD, 0, 0, 4),
         // Calls of another architecture: skip the rest.
@@ -227,7 +231,8 @@ fn reject_unknown_calls(seccomp: &LinuxSeccomp) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the kernel's number for this architecture (`AUDIT_ARCH_*`), or `None` if it has no default profile.
+/// Returns the kernel's number for this architecture (`AUDIT_ARCH_*`), or `None` if it has no default
+/// profile.
 fn find_native_audit_arch() -> Option<u32> {
     match std::env::consts::ARCH {
         "x86_64" => Some(0xC000_003E),

@@ -1,4 +1,5 @@
-//! Serves the shim's socket. Clients send requests as lines of JSON, and the shim replies to each with a line of JSON.
+//! Serves the shim's socket. Clients send requests as lines of JSON, and the shim replies to each with a line
+//! of JSON.
 
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -8,7 +9,8 @@ use super::attach::{AttachMode, Attachment};
 use crate::layout::{Reply, Request};
 use wharf_files::descriptors;
 
-/// Largest number of connected clients. The agent needs two or three; further clients are rejected and have to retry.
+/// Largest number of connected clients. The agent needs two or three; further clients are rejected and have
+/// to retry.
 const MAX_CLIENTS: usize = 64;
 /// Largest request, in bytes.
 const MAX_REQUEST: usize = 1024;
@@ -126,8 +128,8 @@ impl Client {
         Ok(ClientState::Connected)
     }
 
-    /// Sends a reply. Replies are smaller than the socket's buffer, so a failed write means that the client does not
-    /// read.
+    /// Sends a reply. Replies are smaller than the socket's buffer, so a failed write means that the client
+    /// does not read.
     fn send(&mut self, reply: &Reply) -> io::Result<()> {
         let mut line = serde_json::to_vec(reply)?;
         line.push(b'\n');

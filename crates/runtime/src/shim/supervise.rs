@@ -1,6 +1,6 @@
-//! Main loop of the shim while its container runs: copies the container's output to the log and to attached clients,
-//! and their input to the container, handles requests and reaps orphans, until the container's first process has
-//! exited.
+//! Main loop of the shim while its container runs: copies the container's output to the log and to attached
+//! clients, and their input to the container, handles requests and reaps orphans, until the container's first
+//! process has exited.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -26,8 +26,8 @@ const FIRST_CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest time for which attached clients may read the remaining output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Shim's ends of a container's standard streams. With a terminal, input and output use copies of the same descriptor,
-/// and there is no separate stderr.
+/// Shim's ends of a container's standard streams. With a terminal, input and output use copies of the same
+/// descriptor, and there is no separate stderr.
 pub(crate) struct Stdio {
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: OwnedFd,
@@ -101,9 +101,10 @@ impl Supervisor {
             if self.first_client_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 self.first_client_deadline = None;
             }
-            // Until the first client has attached, the container counts as running, and others use the pid of its first
-            // process. If that has exited, it stays unreaped, so that no other process gets its pid. It may also have exited
-            // before its SIGCHLD could be received, so the signal is not needed here.
+            // Until the first client has attached, the container counts as running, and others use the pid of
+            // its first process. If that has exited, it stays unreaped, so that no other process gets its
+            // pid. It may also have exited before its SIGCHLD could be received, so the signal is not needed
+            // here.
             if self.first_client_deadline.is_none()
                 && let Some(exit_status) = self.reap_children()?
             {
@@ -170,8 +171,8 @@ impl Supervisor {
         wait(fds, deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())))
     }
 
-    /// Returns `true` if this stream must not be read now: the first client has not attached yet, or the log or the client
-    /// that owns the container cannot take more output.
+    /// Returns `true` if this stream must not be read now: the first client has not attached yet, or the log
+    /// or the client that owns the container cannot take more output.
     fn is_blocked(&self, stream: Stream) -> bool {
         self.first_client_deadline.is_some()
             || self.log.blocked_until().is_some()
@@ -192,7 +193,8 @@ impl Supervisor {
 
     fn handle_requests(&mut self) {
         self.clients.accept();
-        let (started, terminal) = (&self.started, self.sources.first().filter(|_| self.is_terminal));
+        let started = &self.started;
+        let terminal = self.sources.first().filter(|_| self.is_terminal);
         let attached = self.clients.handle_requests(|request| handle_request(request, started, terminal));
         // If another client follows, the output waits for that client too.
         if attached.iter().any(|client| !client.is_followed()) {
@@ -210,8 +212,8 @@ impl Supervisor {
             }
             match client.read_input() {
                 Some(chunk) if !chunk.is_empty() => self.input.write(chunk),
-                // A terminal's input stays open for the next client, because users send end-of-file to a terminal with
-                // a key.
+                // A terminal's input stays open for the next client, because users send end-of-file to a
+                // terminal with a key.
                 Some(_) if !self.is_terminal && client.closes_container_input() => self.input.close(),
                 Some(_) | None => {}
             }
@@ -232,8 +234,8 @@ impl Supervisor {
         }
     }
 
-    /// Discards received signals. They only interrupt the wait: children are reaped in any case, and other signals are
-    /// ignored.
+    /// Discards received signals. They only interrupt the wait: children are reaped in any case, and other
+    /// signals are ignored.
     fn discard_signals(&self) {
         while let Ok(Some(_)) = self.signals.read_signal() {}
     }
@@ -263,15 +265,16 @@ impl Supervisor {
         }
     }
 
-    /// Reads the remaining output without waiting for the end of the streams, because a process outside the container
-    /// may hold a pipe open. In a pid namespace of its own, the container's other processes were killed with the first
-    /// one, so no more output follows. In a shared one, their later output is lost.
+    /// Reads the remaining output without waiting for the end of the streams, because a process outside the
+    /// container may hold a pipe open. In a pid namespace of its own, the container's other processes were
+    /// killed with the first one, so no more output follows. In a shared one, their later output is lost.
     fn copy_remaining_output(&mut self) {
         for source in &mut self.sources {
             while source.copy_once(&mut self.log, &mut self.attached, OutputPhase::Exited)
                 == CopyResult::Copied
             {}
-            let (stream, log) = (source.stream, &mut self.log);
+            let stream = source.stream;
+            let log = &mut self.log;
             source.lines.finish(|line| log.write_line(stream, line));
         }
         self.log.finish();

@@ -1,5 +1,5 @@
-//! Runs commands in running containers that have a user namespace. libcontainer would enter all namespaces of the
-//! container except the user namespace, and the command would run as the host's root.
+//! Runs commands in running containers that have a user namespace. libcontainer would enter all namespaces of
+//! the container except the user namespace, and the command would run as the host's root.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -35,8 +35,8 @@ const NAMESPACES: i32 = libc::CLONE_NEWUSER
     | libc::CLONE_NEWUTS
     | libc::CLONE_NEWCGROUP;
 
-/// Starts the process described by a file in the container and reports its pid. The started process becomes a child of
-/// this process, which must be a child subreaper.
+/// Starts the process described by a file in the container and reports its pid. The started process becomes a
+/// child of this process, which must be a child subreaper.
 pub(super) fn start(
     config: &ShimConfig,
     bundle: &Path,
@@ -134,7 +134,8 @@ fn exec_command(
     }
     let user = process.user();
     let groups: Vec<Gid> = user.additional_gids().iter().flatten().map(|gid| Gid::from_raw(*gid)).collect();
-    let (uid, gid) = (Uid::from_raw(user.uid()), Gid::from_raw(user.gid()));
+    let uid = Uid::from_raw(user.uid());
+    let gid = Gid::from_raw(user.gid());
     setgroups(&groups).context("cannot set the groups")?;
     setresgid(gid, gid, gid).with_context(|| format!("cannot become group {gid}"))?;
     // The capabilities are needed to load the system call filter, and dropped afterwards.
@@ -153,11 +154,13 @@ fn exec_command(
     Ok(())
 }
 
-/// Creates a terminal in the container, makes it the controlling terminal and sends its other side to the socket.
+/// Creates a terminal in the container, makes it the controlling terminal and sends its other side to the
+/// socket.
 fn create_terminal(console: &UnixStream) -> io::Result<()> {
     let host_side: OwnedFd = File::options().read(true).write(true).open("/dev/ptmx")?.into();
     // A new terminal is locked, and 0 unlocks it.
-    let (unlock, mut number) = (0, 0);
+    let unlock = 0;
+    let mut number = 0;
     // SAFETY: both calls read or write only the given number.
     let is_created = unsafe {
         libc::ioctl(host_side.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlock) == 0

@@ -12,8 +12,9 @@ use super::error::SpecError;
 use super::{BlockIo, DeviceRate, DeviceWeight};
 use crate::host::{HostFacts, IoWeights};
 
-/// Converts the limits to the format of the OCI spec. Returns `None` if there are none. As in Docker, weights that the
-/// kernel does not support are left out: they express only a preference, and the container works without them.
+/// Converts the limits to the format of the OCI spec. Returns `None` if there are none. As in Docker, weights
+/// that the kernel does not support are left out: they express only a preference, and the container works
+/// without them.
 pub(crate) fn build_oci_block_io(
     limits: &BlockIo,
     host: &HostFacts,

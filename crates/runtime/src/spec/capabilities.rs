@@ -24,10 +24,11 @@ pub const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// Returns the names (`CAP_...`) of the default capabilities, with those in `add` and without those in `drop`.
+/// Returns the names (`CAP_...`) of the default capabilities, with those in `add` and without those in
+/// `drop`.
 ///
-/// `ALL` in `add` adds all capabilities that this host can grant. `ALL` in `drop` removes all except those named in
-/// `add`. `ALL` in both adds all except those named in `drop`.
+/// `ALL` in `add` adds all capabilities that this host can grant. `ALL` in `drop` removes all except those
+/// named in `add`. `ALL` in both adds all except those named in `drop`.
 pub(crate) fn choose_capabilities(
     add: &[String],
     drop: &[String],

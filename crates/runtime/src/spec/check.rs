@@ -12,8 +12,8 @@ use crate::host::HostFacts;
 /// Largest length of a container id in bytes.
 const MAX_ID_LENGTH: usize = 64;
 
-/// Returns `true` if an id is valid for a container. The id is used as a directory name, as a cgroup name and as a
-/// command-line argument.
+/// Returns `true` if an id is valid for a container. The id is used as a directory name, as a cgroup name and
+/// as a command-line argument.
 pub(crate) fn is_valid_id(id: &str) -> bool {
     let is_start_valid = id.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric());
     is_start_valid

@@ -1,5 +1,5 @@
-//! Mounts and hooks that devices need, such as the libraries of a GPU's driver. They come from the container edits of a
-//! device's CDI specification.
+//! Mounts and hooks that devices need, such as the libraries of a GPU's driver. They come from the container
+//! edits of a device's CDI specification.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,8 @@ pub struct DeviceMount {
 /// Program of the host that a device needs at some point of a container's lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceHook {
-    /// Name of the point in the OCI runtime spec, such as `createContainer`. The agent accepts no other names.
+    /// Name of the point in the OCI runtime spec, such as `createContainer`. The agent accepts no other
+    /// names.
     pub point: String,
     /// Path of the program.
     pub path: PathBuf,

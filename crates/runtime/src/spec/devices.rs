@@ -38,7 +38,8 @@ pub struct Device {
     pub source: PathBuf,
     /// Absolute path in the container, below `/dev`.
     pub target: PathBuf,
-    /// Letters of `rwm`: read, write, create nodes. If empty, only access that every container has is allowed.
+    /// Letters of `rwm`: read, write, create nodes. If empty, only access that every container has is
+    /// allowed.
     pub permissions: String,
     /// Permissions and owner that differ from the host's device.
     #[serde(default)]
@@ -79,7 +80,9 @@ pub(crate) fn find_oci_devices(spec: &ContainerSpec) -> Result<Vec<GrantedDevice
         collect_devices(&device.source, &device.target, &device.permissions, 0, &mut found)?;
         for GrantedDevice { node, .. } in &mut found {
             let DeviceRights { mode, uid, gid } = device.rights;
-            let (host_mode, host_uid, host_gid) = (node.file_mode(), node.uid(), node.gid());
+            let host_mode = node.file_mode();
+            let host_uid = node.uid();
+            let host_gid = node.gid();
             node.set_file_mode(mode.or(host_mode)).set_uid(uid.or(host_uid)).set_gid(gid.or(host_gid));
         }
         if found.is_empty() && !spec.privileged {
@@ -105,8 +108,8 @@ fn check_target(target: &Path) -> Result<(), SpecError> {
     Err(SpecError::field("devices", reason))
 }
 
-/// Adds the device at `source` or, for a directory, all devices below it. `depth` is 0 for the path in the spec. As in
-/// Docker, other files in a directory are ignored.
+/// Adds the device at `source` or, for a directory, all devices below it. `depth` is 0 for the path in the
+/// spec. As in Docker, other files in a directory are ignored.
 fn collect_devices(
     source: &Path,
     target: &Path,
@@ -166,7 +169,8 @@ fn collect_devices(
     Ok(())
 }
 
-/// Returns the rules of the devices cgroup: deny everything except the granted devices and the spec's own rules.
+/// Returns the rules of the devices cgroup: deny everything except the granted devices and the spec's own
+/// rules.
 pub(crate) fn build_oci_rules(
     spec: &ContainerSpec,
     granted: &[GrantedDevice],

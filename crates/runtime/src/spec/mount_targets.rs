@@ -1,8 +1,8 @@
 //! Checks where the mounts of a container end up, when links of its image and of earlier mounts are followed.
 //!
-//! After the mounts, OCI runtimes create files in `ROOTFS/dev` as root of the node, and follow a link at this path. So `/dev`
-//! must be no link, and no mount may replace the root filesystem, with which it could bring one. Mounts in `/proc` could
-//! present other files to the runtime as those of the kernel.
+//! After the mounts, OCI runtimes create files in `ROOTFS/dev` as root of the node, and follow a link at this
+//! path. So `/dev` must be no link, and no mount may replace the root filesystem, with which it could bring
+//! one. Mounts in `/proc` could present other files to the runtime as those of the kernel.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -80,18 +80,21 @@ pub(crate) fn check_mount_targets(rootfs: &Path, mounts: &[OciMount]) -> Result<
     Ok(nested)
 }
 
-/// Mount points in a container, each with its directory on the node. A new file system has none, and no links.
+/// Mount points in a container, each with its directory on the node. A new file system has none, and no
+/// links.
 struct MountTree<'a>(Vec<(PathBuf, Option<&'a Path>)>);
 
 impl MountTree<'_> {
-    /// Follows the links in a path of the container. Returns `None` if there are too many. Adds the indexes of the bind
-    /// mounts on the way to `parents`.
+    /// Follows the links in a path of the container. Returns `None` if there are too many. Adds the indexes
+    /// of the bind mounts on the way to `parents`.
     fn resolve(&self, path: &Path, parents: &mut BTreeSet<usize>) -> Option<PathBuf> {
         let list_names = |path: &Path| -> Vec<OsString> {
             let names = path.components().filter(|component| *component != Component::CurDir);
             names.rev().map(|component| component.as_os_str().to_owned()).collect()
         };
-        let (mut resolved, mut rest, mut links) = (PathBuf::from("/"), list_names(path), 0);
+        let mut resolved = PathBuf::from("/");
+        let mut rest = list_names(path);
+        let mut links = 0;
         while let Some(name) = rest.pop() {
             if name == ".." {
                 resolved.pop();

@@ -17,7 +17,8 @@ const DEFAULT_SHM_SIZE: u64 = 64 * 1024 * 1024;
 /// Path of the init program in containers that use it.
 pub(crate) const INIT_TARGET: &str = "/dev/init";
 
-/// Returns all mounts of a container. `init` is the path of the init program on the host, for specs that use it.
+/// Returns all mounts of a container. `init` is the path of the init program on the host, for specs that use
+/// it.
 pub(crate) fn build_oci_mounts(
     spec: &ContainerSpec,
     host: &HostFacts,
@@ -60,7 +61,8 @@ fn build_default_mounts(spec: &ContainerSpec, host: &HostFacts) -> Vec<OciMount>
     // Only privileged containers may change kernel settings in `/sys`.
     let sys_access = if spec.privileged { "rw" } else { "ro" };
     let shm_size = format!("size={}", spec.shm_size.unwrap_or(DEFAULT_SHM_SIZE));
-    // A procfs can only be mounted by the owner of the pid namespace. A rootless agent does not own the host's.
+    // A procfs can only be mounted by the owner of the pid namespace. A rootless agent does not own the
+    // host's.
     let proc = if spec.host_pid && host.user_namespace.is_some() {
         new_bind_mount(Path::new("/proc"), "/proc", &["rbind", "rprivate", "nosuid", "noexec", "nodev"])
     } else {
@@ -75,8 +77,8 @@ fn build_default_mounts(spec: &ContainerSpec, host: &HostFacts) -> Vec<OciMount>
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
     ];
-    // A sysfs shows the interfaces of a network namespace, and only the owner of that namespace may mount it. Other
-    // containers get a bind mount of the host's `/sys`.
+    // A sysfs shows the interfaces of a network namespace, and only the owner of that namespace may mount it.
+    // Other containers get a bind mount of the host's `/sys`.
     let needs_bind = match spec.network {
         // The container's user namespace owns the new network namespace.
         Network::Isolated => false,

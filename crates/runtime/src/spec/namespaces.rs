@@ -52,8 +52,8 @@ pub(crate) fn choose_oci_namespaces(spec: &ContainerSpec, host: &HostFacts) -> V
             list.push(new_or_existing(LinuxNamespaceType::Network, &Some(path.clone())));
         }
     }
-    // With cgroup v1, a container gets no namespace by default, because bind mounts restrict its view to its own
-    // cgroups.
+    // With cgroup v1, a container gets no namespace by default, because bind mounts restrict its view to its
+    // own cgroups.
     let has_cgroup_namespace = match spec.cgroup_namespace {
         CgroupNamespace::Private => true,
         CgroupNamespace::Host => false,

@@ -23,8 +23,8 @@ use crate::host::{HostFacts, choose_ping_group_range};
 /// Search path of containers whose environment has none.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Converts a container spec to an OCI runtime spec. Reads devices and limits of this host, but nothing in the root
-/// filesystem. `init` is the path of the init program on the host, for specs that use it.
+/// Converts a container spec to an OCI runtime spec. Reads devices and limits of this host, but nothing in
+/// the root filesystem. `init` is the path of the init program on the host, for specs that use it.
 ///
 /// # Errors
 /// If a field is invalid, or the host lacks a feature that the spec needs.
@@ -60,7 +60,8 @@ pub fn build_oci_spec(
         .set_cwd(spec.cwd.clone())
         .set_capabilities(Some(build_oci_capabilities(&capabilities, *uid)))
         .set_rlimits(Some(build_oci_rlimits(&spec.ulimits, host)?))
-        // If the value is absent instead of false, libcontainer loads the filter before it drops capabilities.
+        // If the value is absent instead of false, libcontainer loads the filter before it drops
+        // capabilities.
         .set_no_new_privileges(spec.no_new_privileges.then_some(true))
         .set_apparmor_profile(host.apparmor.then(|| choose_apparmor_profile(spec).to_owned()))
         .set_oom_score_adj(Some(choose_oom_score(spec, host)));
@@ -102,14 +103,15 @@ pub fn build_oci_spec(
     Ok(oci)
 }
 
-/// Returns the AppArmor profile. As in Docker, a privileged container is unconfined unless a profile is given.
+/// Returns the AppArmor profile. As in Docker, a privileged container is unconfined unless a profile is
+/// given.
 fn choose_apparmor_profile(spec: &ContainerSpec) -> &str {
     spec.apparmor.as_deref().unwrap_or(if spec.privileged { APPARMOR_UNCONFINED } else { APPARMOR_DEFAULT })
 }
 
-/// Returns the OOM score adjustment, which is always set: a container that inherited the agent's score would be killed
-/// after all other processes of the host. An agent that may not lower scores uses at least its own score, as Docker
-/// does without root.
+/// Returns the OOM score adjustment, which is always set: a container that inherited the agent's score would
+/// be killed after all other processes of the host. An agent that may not lower scores uses at least its own
+/// score, as Docker does without root.
 fn choose_oom_score(spec: &ContainerSpec, host: &HostFacts) -> i32 {
     let score = spec.oom_score_adj.unwrap_or(0);
     if host.may_raise_limits() { score } else { score.max(host.oom_score_adj) }
@@ -128,7 +130,8 @@ fn build_id_mappings(range: IdRange) -> Result<Vec<LinuxIdMapping>, SpecError> {
     mapping.map(|mapping| vec![mapping]).map_err(|error| SpecError::field("users", error.to_string()))
 }
 
-/// Returns the propagation of the root mount. As in Docker, it has to permit the propagation of the bind mounts.
+/// Returns the propagation of the root mount. As in Docker, it has to permit the propagation of the bind
+/// mounts.
 fn choose_rootfs_propagation(spec: &ContainerSpec) -> Option<String> {
     let has_mount_with = |propagations: &[Propagation]| {
         let matches_propagation = |mount: &Mount| match &mount.kind {

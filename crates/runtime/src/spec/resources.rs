@@ -15,9 +15,9 @@ use crate::host::{CgroupMode, HostFacts};
 
 /// Length of a CPU bandwidth period in microseconds, which is the kernel's default.
 pub(crate) const CPU_PERIOD: u64 = 100_000;
-/// Default soft and hard limit for open files, as systemd sets them for services. select(2) does not support more
-/// descriptors than the soft limit, and some programs iterate over all numbers up to it; programs that need more
-/// descriptors raise the soft limit.
+/// Default soft and hard limit for open files, as systemd sets them for services. select(2) does not support
+/// more descriptors than the soft limit, and some programs iterate over all numbers up to it; programs that
+/// need more descriptors raise the soft limit.
 const DEFAULT_OPEN_FILES: (u64, u64) = (1024, 524_288);
 /// Range of `cpu.shares` in cgroup v1.
 const MIN_SHARES: u64 = 2;
@@ -47,8 +47,8 @@ pub struct Resources {
     pub memory: Option<u64>,
     /// Soft memory limit in bytes, which applies when memory is short.
     pub memory_reservation: Option<u64>,
-    /// Limit for memory and swap together in bytes; -1 for no limit. If absent, the container may use as much swap as
-    /// memory, as in Docker.
+    /// Limit for memory and swap together in bytes; -1 for no limit. If absent, the container may use as much
+    /// swap as memory, as in Docker.
     pub memory_swap: Option<i64>,
     /// Tendency to swap out memory, from 0 to 100.
     pub memory_swappiness: Option<u64>,
@@ -88,7 +88,8 @@ pub(crate) fn build_oci_rlimits(ulimits: &[Ulimit], host: &HostFacts) -> Result<
     ulimits.iter().chain(&open_files).map(convert).collect()
 }
 
-/// Returns the default limit for open files, or the agent's own limit if that is lower and the agent may not raise it.
+/// Returns the default limit for open files, or the agent's own limit if that is lower and the agent may not
+/// raise it.
 fn choose_open_files_limit(host: &HostFacts) -> Ulimit {
     let inherited = getrlimit(Resource::RLIMIT_NOFILE).map_or(DEFAULT_OPEN_FILES.1, |(_, hard)| hard);
     let hard =
@@ -160,8 +161,8 @@ fn list_v2_files(limits: &Resources, host: &HostFacts) -> Result<HashMap<String,
     Ok(files)
 }
 
-/// Converts shares of cgroup v1 to a weight of cgroup v2, as runc does since 1.3.2 and crun since 1.23. The defaults of
-/// both versions correspond (1024 and 100), and so do their smallest and largest values.
+/// Converts shares of cgroup v1 to a weight of cgroup v2, as runc does since 1.3.2 and crun since 1.23. The
+/// defaults of both versions correspond (1024 and 100), and so do their smallest and largest values.
 fn convert_shares_to_weight(shares: u64) -> u64 {
     if shares <= MIN_SHARES {
         return 1;
@@ -177,7 +178,8 @@ fn convert_shares_to_weight(shares: u64) -> u64 {
     weight.clamp(1, MAX_WEIGHT)
 }
 
-/// Returns the swap limit for cgroup v2. The kernel counts only swap, Docker's option counts memory and swap together.
+/// Returns the swap limit for cgroup v2. The kernel counts only swap, Docker's option counts memory and swap
+/// together.
 fn convert_swap_limit(limits: &Resources) -> Result<Option<String>, SpecError> {
     // As in Docker, 0 means not set.
     let total = limits.memory_swap.filter(|total| *total != 0);
@@ -272,8 +274,8 @@ fn convert_memory_limits(limits: &Resources, host: &HostFacts) -> Result<Option<
         tracing::warn!("ignoring mem_swappiness and oom_kill_disable of a container: they need cgroup v1");
         is_tuned = false;
     }
-    // Raspberry Pi OS turns the controller off. As in Docker, containers run nevertheless, and the agent reports that. The
-    // scheduler keeps a reservation without the kernel.
+    // Raspberry Pi OS turns the controller off. As in Docker, containers run nevertheless, and the agent
+    // reports that. The scheduler keeps a reservation without the kernel.
     let has_reservation = limits.memory_reservation.is_some() && host.has_controller("memory");
     if host.ignores_memory_limits() || !has_limit && !has_reservation && !is_tuned {
         return Ok(None);
@@ -333,7 +335,8 @@ mod tests {
             match mode {
                 CgroupMode::V2 => {
                     assert_eq!((cpu.shares(), memory.swap()), (None, None));
-                    // The conversion is not linear: half of the default shares is more than half of the default weight.
+                    // The conversion is not linear: half of the default shares is more than half of the
+                    // default weight.
                     assert_eq!(file("cpu.weight").as_deref(), Some("59"));
                     assert_eq!(file("memory.swap.max"), Some((64 << 20).to_string()));
                 }

@@ -21,8 +21,8 @@ pub(crate) fn openat2_with_retry(root: &File, path: impl AsRef<Path>, how: OpenH
     }
 }
 
-/// Opens a regular file below `rootfs`, with `rootfs` as the root for symbolic links. Returns `None` if the file does
-/// not exist.
+/// Opens a regular file below `rootfs`, with `rootfs` as the root for symbolic links. Returns `None` if the
+/// file does not exist.
 pub(super) fn open_in_root(rootfs: &Path, path: &str) -> Result<Option<File>, SpecError> {
     let file_error = |reason: String| SpecError::File {
         path: rootfs.join(path).display().to_string(),
@@ -42,7 +42,8 @@ pub(super) fn open_in_root(rootfs: &Path, path: &str) -> Result<Option<File>, Sp
     };
     let file = File::from(fd);
     let kind = file.metadata().map_err(|e| file_error(e.to_string()))?;
-    // In a running container, a link can lead to files of the kernel, which are read with the rights of the reader.
+    // In a running container, a link can lead to files of the kernel, which are read with the rights of the
+    // reader.
     let file_system = fstatfs(&file).map_err(|e| file_error(e.to_string()))?.filesystem_type();
     if !kind.is_file() || [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&file_system) {
         return Err(file_error("is not a regular file".into()));
@@ -50,8 +51,8 @@ pub(super) fn open_in_root(rootfs: &Path, path: &str) -> Result<Option<File>, Sp
     File::open(format!("/proc/self/fd/{}", file.as_raw_fd())).map(Some).map_err(|e| file_error(e.to_string()))
 }
 
-/// Creates the directory `path` and its parents below `rootfs`, with `rootfs` as the root for symbolic links. Created
-/// directories belong to `root_id`, the host id of the container's root user and group.
+/// Creates the directory `path` and its parents below `rootfs`, with `rootfs` as the root for symbolic links.
+/// Created directories belong to `root_id`, the host id of the container's root user and group.
 ///
 /// # Errors
 /// If a part of the path is not a directory or cannot be created.
@@ -64,8 +65,8 @@ pub(crate) fn make_dir_in_root(rootfs: &Path, path: &Path, root_id: u32) -> Resu
     let mut path_so_far = PathBuf::from(".");
     let mut parent = openat2_with_retry(&root, &path_so_far, how).map_err(|e| file_error(e.into()))?;
     for component in path.components() {
-        // `..` stays in the path. If the path is the container's working directory, the kernel resolves it once more, and
-        // must find the directory that is created here.
+        // `..` stays in the path. If the path is the container's working directory, the kernel resolves it
+        // once more, and must find the directory that is created here.
         if !matches!(component, Component::Normal(_) | Component::ParentDir) {
             continue;
         }
@@ -77,7 +78,8 @@ pub(crate) fn make_dir_in_root(rootfs: &Path, path: &Path, root_id: u32) -> Resu
                 mkdirat(&parent, name, Mode::from_bits_truncate(0o755)).map_err(|e| file_error(e.into()))?;
                 let created =
                     openat2_with_retry(&root, &path_so_far, how).map_err(|e| file_error(e.into()))?;
-                let (uid, gid) = (Uid::from_raw(root_id), Gid::from_raw(root_id));
+                let uid = Uid::from_raw(root_id);
+                let gid = Gid::from_raw(root_id);
                 fchownat(&created, "", Some(uid), Some(gid), AtFlags::AT_EMPTY_PATH)
                     .map_err(|e| file_error(e.into()))?;
                 created
@@ -88,9 +90,9 @@ pub(crate) fn make_dir_in_root(rootfs: &Path, path: &Path, root_id: u32) -> Resu
     Ok(())
 }
 
-/// Creates the mount point `path` below `rootfs` unless it exists: a directory, or an empty file. Symbolic links cannot
-/// lead out of `rootfs`. Created files and directories belong to `root_id`, the host id of the container's root user
-/// and group.
+/// Creates the mount point `path` below `rootfs` unless it exists: a directory, or an empty file. Symbolic
+/// links cannot lead out of `rootfs`. Created files and directories belong to `root_id`, the host id of the
+/// container's root user and group.
 ///
 /// # Errors
 /// If a part of the path is not a directory or cannot be created.
@@ -117,7 +119,8 @@ pub fn create_mount_point(
     let flags = OFlag::O_CREAT | OFlag::O_WRONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let new = how.flags(flags).mode(Mode::from_bits_truncate(0o644));
     let created = openat2_with_retry(&root, path, new).map_err(|e| file_error(e.into()))?;
-    let (uid, gid) = (Uid::from_raw(root_id), Gid::from_raw(root_id));
+    let uid = Uid::from_raw(root_id);
+    let gid = Gid::from_raw(root_id);
     fchownat(&created, "", Some(uid), Some(gid), AtFlags::AT_EMPTY_PATH).map_err(|e| file_error(e.into()))
 }
 

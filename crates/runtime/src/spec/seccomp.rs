@@ -1,5 +1,5 @@
-//! System call filters in Docker's profile format. The rules of a profile can depend on the architecture, the kernel
-//! and the container's capabilities, and are resolved for each container.
+//! System call filters in Docker's profile format. The rules of a profile can depend on the architecture, the
+//! kernel and the container's capabilities, and are resolved for each container.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -73,8 +73,8 @@ pub(crate) fn build_oci_seccomp(
     static DEFAULT: LazyLock<Profile> = LazyLock::new(build_default_profile);
     match seccomp_setting {
         Seccomp::Unconfined => Ok(None),
-        // As in Docker, the default profile is not used on kernels without seccomp. It only supports x86-64 and 64-bit
-        // ARM.
+        // As in Docker, the default profile is not used on kernels without seccomp. It only supports x86-64
+        // and 64-bit ARM.
         Seccomp::Default if !host.seccomp || host.arch == Arch::Other => Ok(None),
         Seccomp::Default => Ok(Some(resolve_profile(&DEFAULT, capabilities, host))),
         Seccomp::Profile(_) if !host.seccomp => {
@@ -135,14 +135,16 @@ fn list_architectures(profile: &Profile, host: &HostFacts) -> Option<Vec<OciArch
     }
 }
 
-/// Checks `includes` as Docker does: one of the architectures, all capabilities, and at least the kernel version.
+/// Checks `includes` as Docker does: one of the architectures, all capabilities, and at least the kernel
+/// version.
 fn meets_includes(condition: &RuleCondition, capabilities: &BTreeSet<String>, host: &HostFacts) -> bool {
     let arch = condition.arches.is_empty() || has_arch(condition, host);
     let kernel = condition.min_kernel.as_ref().is_none_or(|k| host.kernel >= parse_version(k));
     arch && kernel && condition.caps.iter().all(|c| capabilities.contains(c))
 }
 
-/// Checks `excludes` as Docker does: any of the architectures, any of the capabilities, or at least the kernel version.
+/// Checks `excludes` as Docker does: any of the architectures, any of the capabilities, or at least the
+/// kernel version.
 fn meets_excludes(condition: &RuleCondition, capabilities: &BTreeSet<String>, host: &HostFacts) -> bool {
     let kernel = condition.min_kernel.as_ref().is_some_and(|k| host.kernel >= parse_version(k));
     has_arch(condition, host) || kernel || condition.caps.iter().any(|c| capabilities.contains(c))

@@ -1,5 +1,5 @@
-//! Docker's default system call profile as tables. It allows listed system calls, some only with harmless arguments,
-//! and further ones for containers with the required capability.
+//! Docker's default system call profile as tables. It allows listed system calls, some only with harmless
+//! arguments, and further ones for containers with the required capability.
 
 use libcontainer::oci_spec::runtime::{
     Arch as OciArch, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompArgBuilder, LinuxSeccompOperator as Op,
@@ -117,7 +117,8 @@ pub(crate) fn build_default_profile() -> Profile {
     rules.push(Rule { includes: with_capability("CAP_PERFMON"), ..allow("perf_event_open") });
     let no_namespaces = compare_arg(0, Op::ScmpCmpMaskedEq, NEW_NAMESPACES, Some(0));
     rules.push(Rule { excludes: with_capability("CAP_SYS_ADMIN"), ..allow_if("clone", no_namespaces) });
-    // The filter cannot inspect the arguments of clone3. Libraries fall back to clone if it fails with ENOSYS.
+    // The filter cannot inspect the arguments of clone3. Libraries fall back to clone if it fails with
+    // ENOSYS.
     rules.push(Rule {
         action: LinuxSeccompAction::ScmpActErrno,
         errno_ret: Some(ENOSYS),
@@ -159,8 +160,8 @@ fn allow_if(name: &str, arg: LinuxSeccompArg) -> Rule {
     Rule { args: Some(vec![arg]), ..allow(name) }
 }
 
-/// Returns a condition on the argument `index` of a system call. For a masked comparison, `value` is the mask and
-/// `value_two` the expected result.
+/// Returns a condition on the argument `index` of a system call. For a masked comparison, `value` is the mask
+/// and `value_two` the expected result.
 fn compare_arg(index: usize, op: Op, value: u64, value_two: Option<u64>) -> LinuxSeccompArg {
     let mut builder = LinuxSeccompArgBuilder::default().index(index).op(op).value(value);
     if let Some(two) = value_two {

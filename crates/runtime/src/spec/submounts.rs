@@ -4,7 +4,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Submounts;
 
-/// Value in the records of prepared containers. Version 0.1 stores and reads only whether mounts below are left out.
+/// Value in the records of prepared containers. Version 0.1 stores and reads only whether mounts below are
+/// left out.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredSubmounts {

@@ -59,8 +59,8 @@ pub fn resolve_user(rootfs: &Path, text: &str) -> Result<ResolvedUser, SpecError
     Ok(ResolvedUser { uid: user.uid, gid: user.gid, additional_gids, home: user.home })
 }
 
-/// Resolves a group with the root filesystem's `/etc/group`. A numeric id need not be listed there. `field` is the name
-/// of the setting for errors.
+/// Resolves a group with the root filesystem's `/etc/group`. A numeric id need not be listed there. `field`
+/// is the name of the setting for errors.
 ///
 /// # Errors
 /// If a name is not listed, or a number is out of range.
@@ -68,15 +68,16 @@ pub(crate) fn resolve_group(rootfs: &Path, field: &'static str, name: &str) -> R
     find_group(field, &read_lines(rootfs, "etc/group")?, name)
 }
 
-/// Returns the supplementary groups of a program: its primary group, and then `additional`. A program with the setgid
-/// bit changes the primary group, and must not escape from files that deny access to that group.
+/// Returns the supplementary groups of a program: its primary group, and then `additional`. A program with
+/// the setgid bit changes the primary group, and must not escape from files that deny access to that group.
 pub(crate) fn add_primary_group(gid: u32, additional: &[u32]) -> Vec<u32> {
     let others = additional.iter().copied().filter(|other| *other != gid);
     std::iter::once(gid).chain(others).collect()
 }
 
-/// Sets `HOME` if it is missing or empty, as Docker does. Otherwise, libcontainer would ask the C library for it, inside the
-/// container and with the privileges of the node's root. The library opens the image's files and loads its NSS modules for that.
+/// Sets `HOME` if it is missing or empty, as Docker does. Otherwise, libcontainer would ask the C library for
+/// it, inside the container and with the privileges of the node's root. The library opens the image's files
+/// and loads its NSS modules for that.
 pub(crate) fn ensure_home(env: &mut Vec<String>, find_home: impl FnOnce() -> Option<String>) {
     let is_home = |entry: &String| entry.split('=').next() == Some("HOME");
     // The last entry counts.
@@ -93,8 +94,8 @@ struct PasswdEntry {
     home: Option<String>,
 }
 
-/// Finds a user in lines of the form `name:password:uid:gid:comment:home:shell`. A matching name has priority over a
-/// matching id.
+/// Finds a user in lines of the form `name:password:uid:gid:comment:home:shell`. A matching name has priority
+/// over a matching id.
 fn find_user(lines: &[String], name: &str) -> Option<PasswdEntry> {
     let parse = |line: &String| {
         let mut fields = line.split(':');

@@ -1,5 +1,5 @@
-//! AppArmor profiles. For a kernel that has AppArmor, run these tests with `cargo xtask emulate`, after mounting
-//! securityfs and installing the package `apparmor` there.
+//! AppArmor profiles. For a kernel that has AppArmor, run these tests with `cargo xtask emulate`, after
+//! mounting securityfs and installing the package `apparmor` there.
 
 use std::io::Write;
 use std::os::unix::fs::lchown;
@@ -42,7 +42,8 @@ fn the_profile_is_chosen_as_in_docker() {
         (false, false, Some("mine"), None),
     ] {
         let mut spec = ContainerSpec::new("c", "/r", vec!["true".to_owned()]);
-        (spec.privileged, spec.apparmor) = (privileged, requested.map(str::to_owned));
+        spec.privileged = privileged;
+        spec.apparmor = requested.map(str::to_owned);
         let host = HostFacts { apparmor, ..HostFacts::detect().unwrap() };
         let oci = build_oci_spec(&spec, &host, None).unwrap();
         assert_eq!(oci.process().as_ref().unwrap().apparmor_profile().as_deref(), expected, "{spec:?}");
@@ -97,7 +98,8 @@ async fn check_restrictions(node: &Node) {
     let script = "mount -t tmpfs none /tmp && echo mounts; echo 1 >/proc/sys/kernel/shm_rmid_forced && echo shm; \
         echo 1 >/proc/sys/net/ipv4/ip_forward && echo net; echo 500 >/proc/self/oom_score_adj && echo own";
     let mut spec = node.script("restricted", script);
-    (spec.cap_add, spec.unmasked) = (vec!["SYS_ADMIN".to_owned(), "NET_ADMIN".to_owned()], true);
+    spec.cap_add = vec!["SYS_ADMIN".to_owned(), "NET_ADMIN".to_owned()];
+    spec.unmasked = true;
     assert_eq!(node.run(&spec).await.stdout, "shm\nown\n");
     spec.apparmor = Some("unconfined".to_owned());
     assert_eq!(node.run(&spec).await.stdout, "mounts\nshm\nnet\nown\n");

@@ -24,8 +24,10 @@ async fn several_clients_receive_the_first_byte_and_share_the_input() {
         let node = Node::new(runtime);
         let mut spec =
             node.script("box", "echo first; while read line; do echo \"got $line\"; done; echo end");
-        // With `awaits_client`, the output is not read before a client attaches, so the client receives all of it.
-        (spec.stdin_open, spec.awaits_client) = (true, true);
+        // With `awaits_client`, the output is not read before a client attaches, so the client receives all
+        // of it.
+        spec.stdin_open = true;
+        spec.awaits_client = true;
         node.start(&spec).await.unwrap();
         // The container's input ends when an owner closes it, unless `shares_input` is set.
         let owner = AttachOptions { input: true, owner: true, ..AttachOptions::default() };

@@ -7,8 +7,8 @@ use wharf_runtime::api::{ContainerRuntime, EXEC_OUTPUT_LIMIT, ExecSpec, RuntimeE
 use wharf_runtime::spec::{Resources, User};
 
 const EXEC_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout of commands that never end. If a busy machine needs ten times as long to start and observe one, the result is
-/// `NodeOverloaded` instead.
+/// Timeout of commands that never end. If a busy machine needs ten times as long to start and observe one,
+/// the result is `NodeOverloaded` instead.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn shell(script: &str) -> ExecSpec {
@@ -45,7 +45,8 @@ async fn a_command_runs_with_the_containers_privileges() {
         assert_eq!(out, "box\nCapEff: 00000000a80425fb\nSeccomp: 2\ndenied\nsh\n", "{runtime}");
 
         let done = exec(shell("cat /proc/self/oom_score_adj; ulimit -Sn; ulimit -Hn")).await;
-        // Commands in containers do not inherit the agent's score, unless it lacks the capability to lower it.
+        // Commands in containers do not inherit the agent's score, unless it lacks the capability to lower
+        // it.
         let score = if node.host.may_raise_limits() { 0 } else { AGENT_OOM_SCORE };
         let output = String::from_utf8(done.output).unwrap();
         let [own_score, soft, hard] = output.lines().collect::<Vec<_>>()[..] else { panic!("{output}") };
@@ -158,8 +159,8 @@ async fn the_first_process_inherits_no_killed_child_of_a_check_that_times_out() 
         let node = Node::new(runtime);
         node.start(&node.script("db", FIRST_PROCESS)).await.unwrap();
         node.wait_for_output("db", "ready").await;
-        // Health checks are read-only commands. With `true`, the shell stays the parent of `sleep`, and the check has a
-        // child process to kill.
+        // Health checks are read-only commands. With `true`, the shell stays the parent of `sleep`, and the
+        // check has a child process to kill.
         let check = ExecSpec { is_read_only: true, ..shell("sleep 337; true") };
         let done = with_timeout(node.shims.exec("db", check, SHORT_TIMEOUT)).await.unwrap();
         assert_eq!(done.code, None, "{runtime}: {done:?}");

@@ -33,7 +33,8 @@ async fn limits_are_enforced_and_cannot_be_raised() {
             done.stderr
         );
 
-        // The limit leaves room for runc, which has several threads in the container before the command starts.
+        // The limit leaves room for runc, which has several threads in the container before the command
+        // starts.
         let script = "i=0; while [ $i -lt 40 ]; do sleep 1 & i=$((i+1)); done; wait; echo all";
         let mut bomb = node.script("bomb", script);
         bomb.resources.pids = Some(16);
@@ -58,8 +59,8 @@ async fn a_process_killed_by_the_oom_killer_is_reported() {
     }
 }
 
-/// Script that prints the privileges of its process, and what the process is not allowed to do. The last command shows
-/// that the system call filter allows new processes.
+/// Script that prints the privileges of its process, and what the process is not allowed to do. The last
+/// command shows that the system call filter allows new processes.
 const PRIVILEGES: &str = "grep -E '^(CapBnd|CapEff|Seccomp|NoNewPrivs):' /proc/self/status; \
     unshare -n true 2>/dev/null || echo no-unshare; mount -t tmpfs x /tmp 2>/dev/null || echo no-mount; \
     (echo forked)";
@@ -192,7 +193,8 @@ async fn users_are_found_in_the_image() {
         let node = Node::new(runtime);
         let mut spec =
             node.script("user", "id -u; id -g; id -G; echo $HOME; pwd; grep CapEff /proc/self/status");
-        // `Node::new` creates this user with the id 101, the groups 102 and 200, and the home directory `/home/web`.
+        // `Node::new` creates this user with the id 101, the groups 102 and 200, and the home directory
+        // `/home/web`.
         spec.user = User::Name("web".into());
         spec.cwd = "/srv/app".into();
         let done = node.run(&spec).await;
@@ -278,8 +280,8 @@ async fn containers_can_use_the_hosts_a_new_or_an_existing_network_namespace() {
 async fn init_reaps_orphans_and_forwards_signals() {
     for runtime in RUNTIMES {
         let node = Node::new(runtime);
-        // The first `sleep` is an orphan that exits during the loop. If the init did not reap it, the script would
-        // print the path of its status file, which contains `zombie`.
+        // The first `sleep` is an orphan that exits during the loop. If the init did not reap it, the script
+        // would print the path of its status file, which contains `zombie`.
         let script = "(sleep 0.05 &) ; trap 'echo got; exit 9' TERM; echo $$ $(cat /proc/1/comm); \
             n=0; while [ $n -lt 100 ]; do ls /proc | grep -c '^[0-9]' > /tmp/n; sleep 0.01; n=$((n+1)); done; \
             grep -l zombie /proc/[0-9]*/status; echo ready; while :; do sleep 0.05; done";

@@ -94,7 +94,8 @@ async fn an_expired_lease_ends_a_container_whose_log_driver_is_blocked() {
 #[tokio::test]
 async fn no_process_of_a_paused_container_runs_again_when_it_is_killed() {
     let node = Node::new("wharf");
-    // The end of the first process would only reach the others after a moment, in which not every attempt sees them run.
+    // The end of the first process would only reach the others after a moment, in which not every attempt
+    // sees them run.
     for attempt in 0..5 {
         let id = format!("writers-{attempt}");
         let script = "for n in 1 2 3 4; do (while :; do echo >>/dev/shm/lines; done) & done; sleep 0.1; echo ready; wait";
@@ -273,7 +274,8 @@ async fn a_restarted_agent_finds_running_and_exited_containers() {
 async fn the_container_of_a_killed_shim_is_killed() {
     for runtime in RUNTIMES {
         let mut node = Node::new(runtime);
-        // A caller waits for the first container when its shim is killed. The second one is found by the next agent.
+        // A caller waits for the first container when its shim is killed. The second one is found by the next
+        // agent.
         let waited = node.start(&node.script("waited", "sleep 1000 & sleep 1000")).await.unwrap();
         let found = node.start(&node.script("found", "sleep 1000")).await.unwrap();
         let shims = node.shims.clone();

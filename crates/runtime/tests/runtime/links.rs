@@ -16,7 +16,8 @@ use wharf_runtime::spec::{Mount, MountKind, Propagation, Submounts, resolve_user
 use crate::common::{Node, RUNTIMES, find_processes_with};
 
 fn bind(source: &Path, target: &str) -> Mount {
-    let (propagation, submounts) = (Propagation::default(), Submounts::default());
+    let propagation = Propagation::default();
+    let submounts = Submounts::default();
     let kind = MountKind::Bind { source: source.to_owned(), propagation, submounts };
     Mount { kind, target: target.into(), read_only: false }
 }

@@ -1,6 +1,6 @@
-//! Requirements (MUST) of the OCI runtime specification for containers on Linux, as far as Wharf uses them. Each
-//! requirement is a test case for the embedded runtime and runc: a name, a setting of a container, a script that runs in
-//! the container, and the expected output.
+//! Requirements (MUST) of the OCI runtime specification for containers on Linux, as far as Wharf uses them.
+//! Each requirement is a test case for the embedded runtime and runc: a name, a setting of a container, a
+//! script that runs in the container, and the expected output.
 
 use crate::common::cases::{Case, case, run_cases};
 use crate::common::{Node, RUNTIMES, is_alive, wait_until, with_timeout};
@@ -137,8 +137,8 @@ fn list_process_cases() -> Vec<Case> {
                 spec.cap_add = vec!["KILL".into(), "CHOWN".into()];
             },
             "sed -n 's/^Cap[A-Z][a-z]*:\\t//p' /proc/self/status",
-            // The inheritable, permitted, effective, bounding and ambient set. 21 is CAP_CHOWN (bit 0) and CAP_KILL
-            // (bit 5).
+            // The inheritable, permitted, effective, bounding and ambient set. 21 is CAP_CHOWN (bit 0) and
+            // CAP_KILL (bit 5).
             "0000000000000000\n0000000000000021\n0000000000000021\n0000000000000021\n0000000000000000\n",
         ),
         case(
@@ -274,8 +274,8 @@ impl Drop for SharedMount {
     }
 }
 
-/// Mounts created in the container appear on the host only if the mount is shared. Mounts created on the host appear in
-/// the container if the mount is shared or a slave.
+/// Mounts created in the container appear on the host only if the mount is shared. Mounts created on the host
+/// appear in the container if the mount is shared or a slave.
 #[tokio::test]
 async fn mounts_have_the_requested_propagation() {
     for runtime in RUNTIMES {
@@ -346,8 +346,8 @@ async fn read_only_mounts_include_the_mounts_below_them() {
     }
 }
 
-/// runtime.md: ids are unique, `kill` sends the signal, `delete` removes everything, and a failed start leaves no files
-/// or processes.
+/// runtime.md: ids are unique, `kill` sends the signal, `delete` removes everything, and a failed start
+/// leaves no files or processes.
 #[tokio::test]
 async fn the_lifecycle_of_a_container() {
     for runtime in RUNTIMES {

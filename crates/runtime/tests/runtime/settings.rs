@@ -1,6 +1,6 @@
-//! Effects of all container settings in the kernel, inspected from inside a container, with the embedded runtime and
-//! runc. A test case consists of the name of a setting, a change of the container's spec, a shell script that runs in
-//! the container, and the output that it must print.
+//! Effects of all container settings in the kernel, inspected from inside a container, with the embedded
+//! runtime and runc. A test case consists of the name of a setting, a change of the container's spec, a shell
+//! script that runs in the container, and the output that it must print.
 
 use crate::common::cases::{Case, case, run_cases};
 use crate::common::{self, AGENT_OOM_SCORE, Node, RUNTIMES};
@@ -43,8 +43,8 @@ fn list_isolation_cases() -> Vec<Case> {
             "privileged: false",
             |_| {},
             format!("{count} {seccomp} {masked} {OPEN_FUNCTIONS} r /dev/loop7"),
-            // Docker's 14 default capabilities, seccomp mode 2 (a filter), two read-only paths, and an unreadable
-            // device.
+            // Docker's 14 default capabilities, seccomp mode 2 (a filter), two read-only paths, and an
+            // unreadable device.
             "14\n2\n2\nr-\n",
         ),
         case(
@@ -134,7 +134,8 @@ fn list_isolation_cases() -> Vec<Case> {
         case(
             "device_cgroup_rules",
             |spec| spec.device_rules = vec!["b 7:* rm".into(), "c 10:1 rwm".into()],
-            // The first rule allows reading a loop device (7:6), but not writing to it. No rule allows /dev/kmsg (1:11).
+            // The first rule allows reading a loop device (7:6), but not writing to it. No rule allows
+            // /dev/kmsg (1:11).
             format!("mknod /tmp/b b 7 6; mknod /tmp/k c 1 11; {OPEN_FUNCTIONS} r /tmp/b; w /tmp/b; r /tmp/k"),
             "r+\nw-\nr-\n",
         ),
@@ -323,7 +324,8 @@ fn list_cgroup_v1_cases() -> Vec<Case> {
     ];
     // Only a real disk supports rate limits.
     if let Some(disk) = find_disk() {
-        let (major, minor) = (nix::sys::stat::major(disk), nix::sys::stat::minor(disk));
+        let major = nix::sys::stat::major(disk);
+        let minor = nix::sys::stat::minor(disk);
         cases.push(case(
             "blkio_config",
             |spec| {
@@ -380,8 +382,8 @@ async fn limits_take_effect() {
     }
 }
 
-/// Returns the value that the kernel shows for a reservation of 32 MiB. With cgroup v1, Linux 7.3 accepts a reservation, but
-/// discards it.
+/// Returns the value that the kernel shows for a reservation of 32 MiB. With cgroup v1, Linux 7.3 accepts a
+/// reservation, but discards it.
 fn find_shown_reservation() -> String {
     const RESERVED: &str = "33554432";
     let host = HostFacts::detect().unwrap();

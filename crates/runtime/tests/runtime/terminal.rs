@@ -119,15 +119,15 @@ async fn a_command_gets_all_signals_and_its_child_processes_get_interrupts() {
         streams.process.signal(libc::SIGTERM).await.unwrap();
         assert_eq!(with_timeout(streams.process.wait()).await.unwrap(), 143);
 
-        // A shell runs its trap only after the program that it waits for has exited. So it exits with 9 only if `sleep`
-        // is interrupted too. The number identifies the processes of this test.
+        // A shell runs its trap only after the program that it waits for has exited. So it exits with 9 only
+        // if `sleep` is interrupted too. The number identifies the processes of this test.
         let waits = shell("trap 'echo interrupted; exit 9' INT; echo on; sleep 4440444; echo over");
         let mut streams = node.shims.exec_interactive("box", waits, stdio).await.unwrap();
         let mut word = [0; 3];
         with_timeout(streams.output.as_mut().unwrap().read_exact(&mut word)).await.unwrap();
         let runs = || !common::find_processes_with("4440444").is_empty();
-        // The shell's child can lose the signal until it executes `sleep`. Until then it has the command line of the
-        // shell, where a space separates these words instead of NUL.
+        // The shell's child can lose the signal until it executes `sleep`. Until then it has the command line
+        // of the shell, where a space separates these words instead of NUL.
         wait_until("the program that the shell waits for", || {
             !common::find_processes_with("sleep\x004440444").is_empty()
         })

@@ -26,10 +26,8 @@ pub(crate) async fn run(client: &Client, command: GroupCommand) -> Result<()> {
             print_line(&format!("group {name} created"))
         }
         GroupCommand::Ls(args) => {
-            let (groups, accounts) = (
-                records::list(client, AccessKind::Group).await?,
-                records::list(client, AccessKind::Account).await?,
-            );
+            let groups = records::list(client, AccessKind::Group).await?;
+            let accounts = records::list(client, AccessKind::Account).await?;
             records::print(&groups, args.output, &["NAME", "ROLES", "MEMBERS"], |group| {
                 let is_member = |record: &&AccessRecord| matches!(&record.value, Some(Value::Account(account)) if account.groups.contains(&group.name));
                 let members: Vec<&str> =

@@ -1,5 +1,5 @@
-//! `wharf user add`, `wharf user reset` and `wharf auth url`: what people need for their first login. This program chooses the
-//! secrets, and the cluster gets only their hashes.
+//! `wharf user add`, `wharf user reset` and `wharf auth url`: what people need for their first login. This
+//! program chooses the secrets, and the cluster gets only their hashes.
 
 use super::{records, users::find_user};
 use crate::{

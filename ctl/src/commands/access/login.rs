@@ -118,7 +118,8 @@ async fn read_request(contexts: &Contexts, context: Option<&str>, args: &AuthLog
 /// Returns a login through a provider at the cluster of the current context. A first login has no context.
 fn find_current(contexts: &Contexts, given: Option<&str>) -> Option<Request> {
     let context = contexts.load(&contexts.select(given).ok()?).ok()?;
-    let (credentials, settings) = (context.credentials().ok()?, contexts.settings().ok()?);
+    let credentials = context.credentials().ok()?;
+    let settings = contexts.settings().ok()?;
     let provider = settings.find_login(&context.name, &credentials).and_then(|login| login.provider.clone());
     let registry = settings.registries.get(&context.name).cloned();
     let cluster = ClusterUrl { addresses: context.addresses, ca_hash: credentials.ca_hash(), registry };
@@ -173,7 +174,8 @@ async fn fetch_identity_token(
     }
 }
 
-/// Returns whether a login may use this name: it is free, or belongs to a user's context for the cluster of the login.
+/// Returns whether a login may use this name: it is free, or belongs to a user's context for the cluster of
+/// the login.
 fn can_save(contexts: &Contexts, name: &str, logged_in: Option<&LoggedIn>) -> Result<bool> {
     let known = || Some(contexts.load(name).ok()?.credentials().ok()?.identity().clone());
     let cluster = logged_in.map(|logged_in| &logged_in.credentials.identity().cluster);
@@ -185,7 +187,8 @@ fn can_save(contexts: &Contexts, name: &str, logged_in: Option<&LoggedIn>) -> Re
 /// Returns the account's name, with a number if another context has it.
 fn choose_name(contexts: &Contexts, logged_in: &LoggedIn) -> Result<String> {
     let base = name_context(&logged_in.account);
-    let (mut name, mut number) = (base.clone(), 1);
+    let mut name = base.clone();
+    let mut number = 1;
     while !can_save(contexts, &name, Some(logged_in))? {
         number += 1;
         name = format!("{base}-{number}");

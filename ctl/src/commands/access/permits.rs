@@ -37,7 +37,8 @@ pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
 }
 
 async fn change(client: &Client, record: AccessRecord, added: &[String], removed: &[String]) -> Result<()> {
-    let (stacks, mut allowed) = (record.name.clone(), get_allowed(&record).to_vec());
+    let stacks = record.name.clone();
+    let mut allowed = get_allowed(&record).to_vec();
     records::change_list(&mut allowed, "permit", added, removed)?;
     if allowed.is_empty() {
         records::remove(client, AccessKind::Permit, &stacks).await?;

@@ -77,9 +77,11 @@ async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Res
             ..Provider::default()
         }
     };
-    let (name, is_tried) = (settings.name.clone(), !settings.no_check);
+    let name = settings.name.clone();
+    let is_tried = !settings.no_check;
     let provider = apply_settings(defaults, settings)?;
-    let (url, audience) = (find_url(client).await?, provider.client_id.clone());
+    let url = find_url(client).await?;
+    let audience = provider.client_id.clone();
     store(client, AccessRecord { name: name.clone(), ..AccessRecord::default() }, provider, is_tried).await?;
     print_line(&format!("provider {name} added; next, give roles with: wharf auth rule add {name}"))?;
     if for_jobs {

@@ -70,7 +70,8 @@ pub(super) fn print(
     print_list(records, format, headers, |record| [vec![record.name.clone()], create_row(record)].concat())
 }
 
-/// Adds entries to a list and removes others. Fails for one that is not in the list, because a misspelled one would stay.
+/// Adds entries to a list and removes others. Fails for one that is not in the list, because a misspelled one
+/// would stay.
 pub(super) fn change_list(
     list: &mut Vec<String>,
     noun: &str,

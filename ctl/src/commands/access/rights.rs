@@ -54,9 +54,10 @@ pub(super) async fn print_abilities(client: &Client, args: CanI) -> Result<()> {
             let mut stacks: Vec<String> = rights.list_patterns(action).map(ToString::to_string).collect();
             stacks.sort();
             stacks.dedup();
-            let stacks = match stacks.is_empty() {
-                true => (if rights.is_admin() { "*" } else { "-" }).to_owned(),
-                false => stacks.join(", "),
+            let stacks = if stacks.is_empty() {
+                (if rights.is_admin() { "*" } else { "-" }).to_owned()
+            } else {
+                stacks.join(", ")
             };
             table.add_row(vec![
                 action.name().to_owned(),

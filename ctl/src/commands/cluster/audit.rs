@@ -53,7 +53,8 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
         loop {
             match stream.message().await {
                 Ok(Some(message)) => {
-                    (request.after, request.tail) = (message.position, None);
+                    request.after = message.position;
+                    request.tail = None;
                     if is_table {
                         print_table(message.entries, &mut layout)?;
                     } else {

@@ -62,7 +62,8 @@ pub(in crate::commands) async fn write_file(client: &Client, path: &Path) -> Res
     // The received file is verified before it replaces an older backup.
     let backup = Backup::open(file.as_file())
         .map_err(|error| Failure::failed(format!("the cluster sent an invalid backup: {error}")))?;
-    let (header, size) = (backup.header, backup.size);
+    let header = backup.header;
+    let size = backup.size;
     file.as_file().sync_all()?;
     file.persist(path)
         .map_err(|error| Failure::failed(format!("cannot write {}: {}", path.display(), error.error)))?;

@@ -22,7 +22,8 @@ use wharf_proto::v1::{
 
 /// A node can test guesses against the derived password that it gets, so the password must be long.
 const MIN_PASSWORD_CHARS: usize = 16;
-// Existing backups depend on these settings of Argon2id. The salt is fixed, because the password alone has to open them.
+// Existing backups depend on these settings of Argon2id. The salt is fixed, because the password alone has to
+// open them.
 const SALT: &[u8] = b"wharf cluster repository";
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
@@ -82,7 +83,8 @@ fn read_settings(location: &str, args: &Backup) -> Result<NewClusterRepository> 
     Ok(settings)
 }
 
-/// Derives the key of the repository from the password in a file. The password itself never leaves this machine.
+/// Derives the key of the repository from the password in a file. The password itself never leaves this
+/// machine.
 fn read_key(path: Option<&Path>) -> Result<RepositoryKey> {
     let path = path.ok_or_else(|| Failure::usage("the repository needs --password-file"))?;
     let text = fs::read_to_string(path).map_err(Failure::of_file("read", path))?;

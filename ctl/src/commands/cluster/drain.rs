@@ -1,7 +1,8 @@
-//! `wharf node drain --live` and `--volumes`: moves tasks and volumes before the drain, and refuses a drain that would leave
-//! a task without a successor.
+//! `wharf node drain --live` and `--volumes`: moves tasks and volumes before the drain, and refuses a drain
+//! that would leave a task without a successor.
 //!
-//! The node is not cordoned meanwhile. A task whose volume stays there could not start again after a failed move or a crash.
+//! The node is not cordoned meanwhile. A task whose volume stays there could not start again after a failed
+//! move or a crash.
 
 use crate::{
     client::{Client, explain_unknown_call},
@@ -56,7 +57,8 @@ impl Drain<'_> {
             Some(Fate::Stranded(reason)) => Some(format!("\n  {}: {}", task.name, sanitize(reason))),
             _ => None,
         });
-        let (stranded, node) = (stranded.collect::<Vec<_>>().concat(), self.node);
+        let stranded = stranded.collect::<Vec<_>>().concat();
+        let node = self.node;
         if stranded.is_empty() {
             return Ok(());
         }
@@ -91,9 +93,10 @@ impl Drain<'_> {
 
     fn describe_move(&self, PlannedVolumeMove { volumes, to, reason }: &PlannedVolumeMove) -> String {
         let (noun, ending) = if volumes.len() == 1 { ("volume", "s") } else { ("volumes", "") };
-        match to.is_empty() {
-            true => format!("{noun} {} stay{ending} on {}: {reason}", volumes.join(", "), self.node),
-            false => format!("{noun} {} move{ending} to {to}", volumes.join(", ")),
+        if to.is_empty() {
+            format!("{noun} {} stay{ending} on {}: {reason}", volumes.join(", "), self.node)
+        } else {
+            format!("{noun} {} move{ending} to {to}", volumes.join(", "))
         }
     }
 
@@ -109,9 +112,10 @@ impl Drain<'_> {
             Some(Fate::Stranded(reason)) => format!("stops and stays down: {reason}"),
             None => "stops".to_owned(),
         };
-        match self.live && task.can_move_live {
-            true => format!("{} moves with its memory; if that fails, it {fate}", task.name),
-            false => format!("{} {fate}", task.name),
+        if self.live && task.can_move_live {
+            format!("{} moves with its memory; if that fails, it {fate}", task.name)
+        } else {
+            format!("{} {fate}", task.name)
         }
     }
 }

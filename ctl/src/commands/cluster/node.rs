@@ -111,17 +111,20 @@ fn is_last_trusted(nodes: &[Node], name: &str) -> bool {
         && others.iter().any(|node| !node.labels.contains_key(TRUST_LABEL))
 }
 
-/// Lists the volumes and bind mounts with data on a node that will be removed, because the cluster cannot access this data afterwards.
+/// Lists the volumes and bind mounts with data on a node that will be removed, because the cluster cannot
+/// access this data afterwards.
 ///
 /// # Errors
 /// If the request fails.
 pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Volume) };
-    let (mut only_copies, mut other_copies) = (Vec::new(), Vec::new());
+    let mut only_copies = Vec::new();
+    let mut other_copies = Vec::new();
     // The data of a CSI volume is not on its node.
     for volume in into_volumes(client.get(&request).await?).into_iter().filter(|volume| volume.csi.is_none())
     {
-        // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under its name.
+        // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under
+        // its name.
         let mut locations = volume.homes.iter().chain(&volume.copies);
         // `node` is a name or an ID. A location is "gone" if its node has left the cluster.
         let is_elsewhere = locations
@@ -255,7 +258,8 @@ async fn set_labels(client: &Client, node: &str, labels: &[String]) -> Result<()
 }
 
 fn parse_labels(labels: &[String]) -> Result<(BTreeMap<String, String>, Vec<String>)> {
-    let (mut set, mut remove) = (BTreeMap::new(), Vec::new());
+    let mut set = BTreeMap::new();
+    let mut remove = Vec::new();
     for label in labels {
         match (label.split_once('='), label.strip_suffix('-')) {
             (Some((key, value)), _) if !key.is_empty() => {
@@ -268,14 +272,15 @@ fn parse_labels(labels: &[String]) -> Result<(BTreeMap<String, String>, Vec<Stri
     Ok((set, remove))
 }
 
-/// Waits until a drained node has no tasks except standalone containers, and prints the names of these containers, and how
-/// tasks return to the node.
+/// Waits until a drained node has no tasks except standalone containers, and prints the names of these
+/// containers, and how tasks return to the node.
 async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration) -> Result<()> {
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
     let mut updates = pin!(Watch::new(client, request).updates());
     let mut tasks = DrainedTasks::default();
     // The initial value differs from every number of tasks, so that the first number is reported.
-    let (mut is_listed, mut reported) = (false, usize::MAX);
+    let mut is_listed = false;
+    let mut reported = usize::MAX;
     let drained = timeout(wait_timeout, async {
         while let Some(update) = updates.next().await {
             match update? {
@@ -321,8 +326,8 @@ fn count_tasks(tasks: usize) -> String {
 struct DrainedTasks {
     /// IDs of the tasks that have to end.
     leaving: BTreeSet<String>,
-    /// Names of the standalone containers, by the ID of their task. They stay on the node until a user removes
-    /// them.
+    /// Names of the standalone containers, by the ID of their task. They stay on the node until a user
+    /// removes them.
     staying: BTreeMap<String, String>,
 }
 

@@ -63,8 +63,9 @@ fn describe_plan(plan: &NodeLossPlan, nodes: &str) -> String {
 /// If the cluster rejects the request.
 pub(super) async fn set_check(client: &Client, switch: Option<Switch>) -> Result<()> {
     let settings = set_balance(client, None, switch.map(|switch| switch == Switch::On)).await?;
-    print_line(match settings.checks_node_loss {
-        true => "the check is on: wharf status lists each node whose tasks would find no other place",
-        false => "the check is off",
+    print_line(if settings.checks_node_loss {
+        "the check is on: wharf status lists each node whose tasks would find no other place"
+    } else {
+        "the check is off"
     })
 }

@@ -72,7 +72,8 @@ async fn call<T>(
     client: &Client,
     call: impl AsyncFn(NotifyApiClient<Transport>) -> std::result::Result<Response<T>, Status>,
 ) -> Result<T> {
-    let (call, explain) = (&call, |status| explain_unknown_call(status, "sends no messages yet"));
+    let call = &call;
+    let explain = |status| explain_unknown_call(status, "sends no messages yet");
     client
         .call_service(|channel| async move { call(NotifyApiClient::new(channel)).await.map_err(explain) })
         .await

@@ -42,14 +42,10 @@ pub(crate) async fn rebalance(client: &Client, args: Rebalance, wait_timeout: Du
     }
     let tasks = count_tasks(plan.moves.len());
     confirm(&format!("Move {tasks}?"), args.yes).await?;
-    let (moved, advice) = match args.live {
-        true => {
-            (move_with_memory(client, &plan.moves).await?, "to replace the others instead: wharf rebalance")
-        }
-        false => (
-            replace(client, &plan.moves, wait_timeout).await?,
-            "to see where the others run: wharf get tasks",
-        ),
+    let (moved, advice) = if args.live {
+        (move_with_memory(client, &plan.moves).await?, "to replace the others instead: wharf rebalance")
+    } else {
+        (replace(client, &plan.moves, wait_timeout).await?, "to see where the others run: wharf get tasks")
     };
     if moved < plan.moves.len() {
         return Err(Failure::failed(format!("moved {moved} of {tasks}; {advice}")));
@@ -78,9 +74,11 @@ async fn resolve_names(client: &Client, given: &[String]) -> Result<Vec<String>>
     names::resolve(client, given).await?.into_iter().map(convert).collect()
 }
 
-/// Has the leader start each move when its turn has come, and prints the results. Returns the number of moved tasks.
+/// Has the leader start each move when its turn has come, and prints the results. Returns the number of moved
+/// tasks.
 async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duration) -> Result<usize> {
-    let (mut stages, mut last_change) = (vec![Stage::Waiting; moves.len()], Instant::now());
+    let mut stages = vec![Stage::Waiting; moves.len()];
+    let mut last_change = Instant::now();
     loop {
         let request = RebalanceRequest { request_id: request_id(), moves: moves.to_vec() };
         let response =
@@ -91,7 +89,8 @@ async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duratio
                 continue;
             }
             last_change = Instant::now();
-            let (RebalanceMove { name, to, .. }, reason) = (step, sanitize(&progress.reason));
+            let RebalanceMove { name, to, .. } = step;
+            let reason = sanitize(&progress.reason);
             match stage {
                 Stage::Waiting | Stage::Moving => {}
                 Stage::Done => print_line(&format!("task {name} is now on {to}"))?,

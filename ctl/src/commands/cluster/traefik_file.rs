@@ -1,4 +1,5 @@
-//! Reads Traefik's files for `wharf proxy set --traefik-file`, and converts their settings to the form of labels.
+//! Reads Traefik's files for `wharf proxy set --traefik-file`, and converts their settings to the form of
+//! labels.
 
 use crate::{
     failure::{Failure, Result},
@@ -22,12 +23,14 @@ const OTHER_SECTIONS: [(&str, &str); 6] = [
     ("tls.stores", "use wharf certificate add"),
 ];
 
-/// Reads files and directories, prints their problems, and returns their settings as JSON. An empty path stands for no file.
+/// Reads files and directories, prints their problems, and returns their settings as JSON. An empty path
+/// stands for no file.
 ///
 /// # Errors
 /// If a file cannot be read, or two define the same name.
 pub(super) fn read_files(paths: &[String]) -> Result<String> {
-    let (mut all, mut places) = (Labels::new(), BTreeMap::new());
+    let mut all = Labels::new();
+    let mut places = BTreeMap::new();
     for path in paths.iter().filter(|path| !path.is_empty()) {
         let mut files = Vec::new();
         list_files(Path::new(path), &mut files)?;
@@ -64,9 +67,12 @@ fn list_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     }
     let entries = path.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let entries: BTreeSet<PathBuf> = entries.map_err(Failure::of_file("read", path))?;
-    let is_wanted = |entry: &&PathBuf| match entry.is_dir() {
-        true => !entry.is_symlink(),
-        false => entry.extension().is_some_and(|end| end == "yml" || end == "yaml" || end == "toml"),
+    let is_wanted = |entry: &&PathBuf| {
+        if entry.is_dir() {
+            !entry.is_symlink()
+        } else {
+            entry.extension().is_some_and(|end| end == "yml" || end == "yaml" || end == "toml")
+        }
     };
     entries.iter().filter(is_wanted).try_for_each(|entry| list_files(entry, files))
 }
@@ -129,7 +135,8 @@ fn name_definition(key: &str) -> Option<String> {
     })
 }
 
-/// Reads a file that another one names. The path is one in Traefik's container, so a file of its name beside the other one comes first.
+/// Reads a file that another one names. The path is one in Traefik's container, so a file of its name beside
+/// the other one comes first.
 fn read_beside(other: &Path, named: &str) -> anyhow::Result<String> {
     let beside = other.with_file_name(Path::new(named).file_name().unwrap_or_default());
     std::fs::read_to_string(&beside)

@@ -9,7 +9,8 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 use wharf_proto::v1::{GetRequest, Kind};
 
-/// Longest time to wait for the cluster without `--timeout`. People and scripts expect this command to answer at once.
+/// Longest time to wait for the cluster without `--timeout`. People and scripts expect this command to answer
+/// at once.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Largest number of machines that are named for one version.
 const MAX_NAMED: usize = 5;
@@ -17,7 +18,8 @@ const MAX_NAMED: usize = 5;
 /// Prints the versions. `open_client` returns the client and creates it if necessary.
 ///
 /// # Errors
-/// If standard output cannot be written. The command also succeeds without a cluster, because scripts test the client with it.
+/// If standard output cannot be written. The command also succeeds without a cluster, because scripts test
+/// the client with it.
 pub(crate) async fn print_versions<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     given_timeout: Option<Duration>,

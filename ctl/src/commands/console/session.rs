@@ -66,7 +66,8 @@ impl Session {
         format!("http://{}/login?{}", self.address, self.code)
     }
 
-    /// Opens the link. Other users can read the arguments of a browser, so it gets a private file that leads there.
+    /// Opens the link. Other users can read the arguments of a browser, so it gets a private file that leads
+    /// there.
     pub(super) fn open_in_browser(&mut self) {
         // The browsers of Ubuntu can read neither /tmp nor hidden directories.
         let directory = std::env::home_dir().unwrap_or_else(std::env::temp_dir);
@@ -92,8 +93,10 @@ impl Session {
 
     pub(super) fn admit(&mut self, uri: &Uri, headers: &HeaderMap) -> Admission {
         if uri.path() == "/login" && is_same(uri.query().unwrap_or_default(), &self.code) {
-            (self.code, self.start_page) = (generate_secret(), None);
-            // With `Strict`, a browser would not send the cookie after a link in a terminal that is a web page. Requests for pages change nothing.
+            self.code = generate_secret();
+            self.start_page = None;
+            // With `Strict`, a browser would not send the cookie after a link in a terminal that is a web
+            // page. Requests for pages change nothing.
             let cookie = format!("{}; Path={}/; HttpOnly; SameSite=Lax", self.cookie, self.prefix);
             return Admission::LogIn { cookie, location: format!("{}/", self.prefix) };
         }
@@ -125,7 +128,8 @@ mod tests {
         let Admission::LogIn { cookie, location } = request(&link, "") else { panic!("the link is refused") };
         assert_eq!(request(&link, ""), Admission::Refuse);
         assert!(cookie.contains(&format!("Path={location};")) && !link.contains(location.trim_matches('/')));
-        let (page, cookie) = (format!("{location}stack?name=shop"), cookie.split(';').next().unwrap());
+        let page = format!("{location}stack?name=shop");
+        let cookie = cookie.split(';').next().unwrap();
         assert_eq!(
             request(&page, &format!("a=b; {cookie}")),
             Admission::Forward(Uri::from_static("/stack?name=shop"))

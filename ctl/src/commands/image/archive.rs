@@ -22,8 +22,8 @@ use wharf_image::{
 /// Credentials by registry. `None` stands for anonymous access.
 pub type CredentialsByRegistry = BTreeMap<String, Option<Credentials>>;
 
-/// Prepares a transfer of images with these names, which uses `directory` for temporary files. `label` describes the
-/// progress. `client` is `None` without a cluster.
+/// Prepares a transfer of images with these names, which uses `directory` for temporary files. `label`
+/// describes the progress. `client` is `None` without a cluster.
 ///
 /// # Errors
 /// If credentials are incomplete, or the directory cannot be used.
@@ -70,10 +70,8 @@ pub(crate) async fn save(client: Option<&Client>, args: Save) -> Result<()> {
     let all: Vec<&ImageName> = names.iter().collect();
     let (transfer, credentials) =
         prepare_transfer(client, &all, &args.registry, directory.path(), "downloading").await?;
-    let platform: Option<Platform> = match args.all_platforms {
-        true => None,
-        false => Some(parse_platform(args.platform.as_deref())?),
-    };
+    let platform: Option<Platform> =
+        if args.all_platforms { None } else { Some(parse_platform(args.platform.as_deref())?) };
     let mut images = Vec::new();
     for name in names {
         let top = transfer.fetch(registry_image(&name, &credentials), platform.as_ref()).await?;
@@ -145,8 +143,8 @@ pub(crate) async fn load(client: Option<&Client>, args: Load) -> Result<()> {
     Ok(())
 }
 
-/// Returns the file of the archive (`None` for standard input) and the new name of its image. A single argument is the
-/// file if one with this name exists, and otherwise the image name.
+/// Returns the file of the archive (`None` for standard input) and the new name of its image. A single
+/// argument is the file if one with this name exists, and otherwise the image name.
 fn parse_load_arguments(
     input: Option<PathBuf>,
     first: Option<String>,

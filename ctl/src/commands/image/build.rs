@@ -107,8 +107,8 @@ pub(crate) async fn build(client: &Client, args: BuildImage) -> Result<()> {
     }
 }
 
-/// Parses the arguments that have the same syntax as keys of `build` in a Compose file. Only these keys of the result
-/// are used. The other values, such as the context, are placeholders.
+/// Parses the arguments that have the same syntax as keys of `build` in a Compose file. Only these keys of
+/// the result are used. The other values, such as the context, are placeholders.
 fn build_definition(args: &BuildImage) -> Result<Build> {
     let ulimits =
         args.ulimit.iter().map(|limit| parse_ulimit(limit)).collect::<Result<serde_json::Map<_, _>>>()?;
@@ -166,8 +166,8 @@ fn parse_pairs(
     Ok(all)
 }
 
-/// Parses `id=NAME,src=FILE` or `id=NAME,env=VARIABLE`, and reads the secrets. `id=NAME` alone stands for the variable
-/// `NAME`.
+/// Parses `id=NAME,src=FILE` or `id=NAME,env=VARIABLE`, and reads the secrets. `id=NAME` alone stands for the
+/// variable `NAME`.
 fn parse_secrets(texts: &[String]) -> Result<BTreeMap<String, Vec<u8>>> {
     let mut all = BTreeMap::new();
     for text in texts {

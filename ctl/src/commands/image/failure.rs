@@ -1,5 +1,5 @@
-//! Converts image errors to failures. Scripts can distinguish a missing image from an unreachable registry by the exit
-//! code.
+//! Converts image errors to failures. Scripts can distinguish a missing image from an unreachable registry by
+//! the exit code.
 
 use crate::failure::{Failure, format_error};
 use wharf_image::{ImagesError, PullError, PushError, TransferError, registry::RegistryError};

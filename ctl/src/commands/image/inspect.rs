@@ -1,4 +1,5 @@
-//! `wharf image inspect`, `history` and `tag`: read the manifest and the configuration of an image in a registry.
+//! `wharf image inspect`, `history` and `tag`: read the manifest and the configuration of an image in a
+//! registry.
 
 use super::{
     archive::{prepare_transfer, registry_image},
@@ -154,7 +155,8 @@ pub(crate) async fn tag(
     target: &str,
     args: &crate::cli::RegistryArgs,
 ) -> Result<()> {
-    let (from, to) = (resolve_source(client, source).await?, resolve_target(client, target).await?);
+    let from = resolve_source(client, source).await?;
+    let to = resolve_target(client, target).await?;
     if to.digest().is_some() {
         return Err(Failure::usage(format!("the new name {target} must not have a digest")));
     }

@@ -29,8 +29,8 @@ struct ListedImage {
     platforms: Vec<String>,
 }
 
-/// Lists the images of a registry or of the local store. `client` is `None` if no cluster is configured. The caller
-/// handles a selection of nodes in `args.nodes`.
+/// Lists the images of a registry or of the local store. `client` is `None` if no cluster is configured. The
+/// caller handles a selection of nodes in `args.nodes`.
 ///
 /// # Errors
 /// If no registry is selected, or it is unreachable.
@@ -100,7 +100,8 @@ async fn list_registry(
     Ok(detailed.collect().await)
 }
 
-/// Adds the details from the image's manifest. An image that has been deleted in the meantime stays without details.
+/// Adds the details from the image's manifest. An image that has been deleted in the meantime stays without
+/// details.
 async fn add_details(connection: &RegistryConnection, mut image: ListedImage) -> ListedImage {
     let Ok(name) = format!("{}:{}", image.name, image.tag).parse::<ImageName>() else { return image };
     if let Ok(fetched) = connection.client.fetch_manifest(&name, connection.credentials.as_ref()).await {

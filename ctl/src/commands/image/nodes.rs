@@ -34,7 +34,8 @@ struct NodeImage {
     used: u64,
 }
 
-/// Sends a request to nodes, and passes each reply to `handle`. Fails at the end if a node has reported an error.
+/// Sends a request to nodes, and passes each reply to `handle`. Fails at the end if a node has reported an
+/// error.
 async fn for_each_reply(
     client: &Client,
     nodes: &[String],
@@ -167,7 +168,8 @@ pub(crate) async fn prune(
         if pruned.build_bytes > 0 {
             print_line(&format!("{node}: {} of caches of builds deleted", format_bytes(pruned.build_bytes)))?;
         }
-        let (freed, layers) = (format_bytes(pruned.bytes), pruned.layers);
+        let freed = format_bytes(pruned.bytes);
+        let layers = pruned.layers;
         print_line(&format!("{node}: {freed} of blobs and {layers} unpacked layers deleted"))
     })
     .await

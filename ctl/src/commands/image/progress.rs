@@ -20,7 +20,8 @@ struct State {
     previous_images: u64,
     /// Size of the current image.
     current_image: u64,
-    /// Transferred bytes of the current image by layer. Images can have layers in common, which count for each of them.
+    /// Transferred bytes of the current image by layer. Images can have layers in common, which count for
+    /// each of them.
     done: BTreeMap<Digest, u64>,
 }
 

@@ -17,11 +17,12 @@ use wharf_image::{
 
 /// Timeout for checking whether a registry has an image.
 const IMAGE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Environment variable with the password for `--user-name`. An argument would be visible to all users of the machine.
+/// Environment variable with the password for `--user-name`. An argument would be visible to all users of the
+/// machine.
 const PASSWORD_VARIABLE: &str = "WHARF_REGISTRY_PASSWORD";
 
-/// Returns registry options that trust the cluster's authority, and authenticate with the user's client certificate.
-/// `plain_http` is the registry that is accessed without TLS, if any.
+/// Returns registry options that trust the cluster's authority, and authenticate with the user's client
+/// certificate. `plain_http` is the registry that is accessed without TLS, if any.
 pub fn registry_options(client: Option<&Client>, plain_http: Option<&str>) -> RegistryOptions {
     let mut options = RegistryOptions::default();
     if let Some(client) = client {

@@ -38,7 +38,8 @@ pub(crate) async fn remove_local(client: Option<&Client>, name: &str) -> Result<
     if !is_removed {
         return Err(Failure::not_found(format!("the local store has no image {}", name.familiar())));
     }
-    // Deletes data that no remaining image of the store needs. The argument would name further images to keep.
+    // Deletes data that no remaining image of the store needs. The argument would name further images to
+    // keep.
     images.gc(Vec::new()).await?;
     print_line(&format!("{name} removed"))
 }

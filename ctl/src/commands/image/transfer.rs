@@ -1,8 +1,8 @@
-//! `wharf image push` and `wharf image pull`: transfer images between registries and the local store. `client` is `None` if
-//! the user has no cluster.
+//! `wharf image push` and `wharf image pull`: transfer images between registries and the local store.
+//! `client` is `None` if the user has no cluster.
 //!
-//! The registry of a name without one depends on its use: `resolve_source` is for images to read from a registry,
-//! `resolve_target` for images to write there, and `resolve_local` for images in the local store.
+//! The registry of a name without one depends on its use: `resolve_source` is for images to read from a
+//! registry, `resolve_target` for images to write there, and `resolve_local` for images in the local store.
 
 use super::{
     parse_platform, progress::ProgressDisplay, registry, resolve_local, resolve_source, resolve_target,

@@ -1,4 +1,5 @@
-//! `wharf machine add`: checks machines, installs Wharf on them, and joins them. The first one creates the cluster.
+//! `wharf machine add`: checks machines, installs Wharf on them, and joins them. The first one creates the
+//! cluster.
 
 pub(super) mod addresses;
 mod controllers;
@@ -135,7 +136,8 @@ fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
         .filter(|facts| facts.find_id(CONTROLLER).is_some());
     let mut findings = Vec::new();
     for (position, Addition { machine, address, .. }) in additions.iter().enumerate() {
-        let (name, facts) = (&machine.shell.name, &machine.facts);
+        let name = &machine.shell.name;
+        let facts = &machine.facts;
         let creates_cluster = members.is_none() && position == 0;
         let roles: &[&str] = if creates_cluster { &[CONTROLLER, AGENT, REGISTRY] } else { &[AGENT] };
         findings.extend(checks::check_system(name, facts, roles));

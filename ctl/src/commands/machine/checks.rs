@@ -151,11 +151,10 @@ pub(super) fn check_system(name: &str, facts: &Facts, roles: &[&str]) -> Vec<Fin
 pub(super) fn check_kernel(name: &str, facts: &Facts) -> Option<Finding> {
     let is_lxc = facts.get("container").starts_with("lxc");
     if facts.has("lacks", "namespaces") {
-        let remedy = match is_lxc {
-            true => {
-                "it is an LXC container: turn on nesting (nesting=1 in Proxmox), or use a virtual machine"
-            }
-            false => "use a virtual or physical machine, on which root has all rights",
+        let remedy = if is_lxc {
+            "it is an LXC container: turn on nesting (nesting=1 in Proxmox), or use a virtual machine"
+        } else {
+            "use a virtual or physical machine, on which root has all rights"
         };
         return Some(Finding::problem(
             name,
@@ -164,11 +163,10 @@ pub(super) fn check_kernel(name: &str, facts: &Facts) -> Option<Finding> {
     }
     let (parts, modules): (Vec<&str>, Vec<&str>) =
         KERNEL_PARTS.into_iter().filter(|(part, _)| facts.has("lacks", part)).unzip();
-    let remedy = match is_lxc {
-        true => "it is an LXC container, which cannot load modules; run on its host: modprobe -a",
-        false => {
-            "restart after an upgrade of the kernel, or install the package (on Ubuntu, linux-modules-extra) with the modules"
-        }
+    let remedy = if is_lxc {
+        "it is an LXC container, which cannot load modules; run on its host: modprobe -a"
+    } else {
+        "restart after an upgrade of the kernel, or install the package (on Ubuntu, linux-modules-extra) with the modules"
     };
     let text = format!(
         "its kernel lacks {} for the network of containers; {remedy} {}",
@@ -290,7 +288,8 @@ pub(super) fn check_cluster(members: &Members) -> Vec<Finding> {
     let mut versions: BTreeSet<&str> =
         members.controllers.iter().map(|controller| controller.version.as_str()).collect();
     for node in &members.nodes {
-        let (place, description) = (format!("node {}", node.name), node.description.as_ref());
+        let place = format!("node {}", node.name);
+        let description = node.description.as_ref();
         let trouble = description.map_or("", |description| &description.trouble);
         if node.state() != Some(NodeState::Ready) {
             let text = format!(

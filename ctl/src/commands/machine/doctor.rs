@@ -1,4 +1,5 @@
-//! `wharf doctor`: runs the checks of `wharf machine add` on machines or on the cluster, and writes an archive for a bug report.
+//! `wharf doctor`: runs the checks of `wharf machine add` on machines or on the cluster, and writes an
+//! archive for a bug report.
 
 use super::{
     checks::{self, Finding},
@@ -23,7 +24,8 @@ use wharf_proto::v1::{Node, ProxyDescription};
 /// Largest number of nodes whose network is tested.
 const MAX_TESTED_NODES: usize = 50;
 const ARCHIVED_LOG_LINES: &str = "2000";
-/// Least length of the words of letters and digits that the archive leaves out. Secrets of tokens and keys are longer.
+/// Least length of the words of letters and digits that the archive leaves out. Secrets of tokens and keys
+/// are longer.
 const MIN_SECRET_LENGTH: usize = 32;
 
 #[derive(Default)]
@@ -196,9 +198,10 @@ impl Report {
         findings.extend(checks::check_address(name, &facts, facts.get("address")));
         findings.extend(firewall::check_machine(name, &facts, controllers, members, self.proxy.as_ref()));
         findings.extend(checks::check_programs(name, &facts));
-        let success = match facts.is_member() {
-            true => format!("{name} runs its {}", roles.join(", ")),
-            false => format!("{name} can become a node"),
+        let success = if facts.is_member() {
+            format!("{name} runs its {}", roles.join(", "))
+        } else {
+            format!("{name} can become a node")
         };
         self.add(findings, Some(success))?;
 
@@ -235,8 +238,8 @@ impl Report {
     }
 }
 
-/// Removes what looks like a token, a key, or the password in a URL. The programs log none of these, but they quote the messages
-/// of others.
+/// Removes what looks like a token, a key, or the password in a URL. The programs log none of these, but they
+/// quote the messages of others.
 fn hide_secrets(text: &str) -> String {
     let hide_word = |word: &str| {
         // These have dashes in their secrets.

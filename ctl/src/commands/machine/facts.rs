@@ -95,7 +95,9 @@ impl Facts {
                     anyhow::anyhow!("/var/lib/wharf/{role}/identity/cert.pem is missing or damaged; restore it, or move its directory away")
                 })
             });
-            let (state, process, path) = (get("state"), get("process"), get("program"));
+            let state = get("state");
+            let process = get("process");
+            let path = get("program");
             let program = Program {
                 role,
                 identity: identity.transpose()?,
@@ -128,7 +130,8 @@ impl Facts {
         self.values.iter().filter(move |pair| pair.0 == name).map(|pair| pair.1.as_str())
     }
 
-    /// Returns the machine's IPv4 addresses, each with its link. Links to containers and virtual machines are left out.
+    /// Returns the machine's IPv4 addresses, each with its link. Links to containers and virtual machines are
+    /// left out.
     pub(super) fn list_addresses(&self) -> impl Iterator<Item = (&str, Ipv4Addr)> {
         let is_inner =
             |link: &str| ["wh", "vx", "docker", "br-", "virbr"].iter().any(|name| link.starts_with(name));
@@ -187,7 +190,8 @@ impl Machine {
         run_all(Self::inspect_each(destinations, controllers).await.into_iter().map(std::future::ready)).await
     }
 
-    /// Logs in to several machines. On a terminal, that is one after the other, because `ssh` and `sudo` may ask questions.
+    /// Logs in to several machines. On a terminal, that is one after the other, because `ssh` and `sudo` may
+    /// ask questions.
     pub(super) async fn inspect_each(destinations: &[String], controllers: &[String]) -> Vec<Result<Self>> {
         let logins = stream::iter(destinations).map(|destination| Machine::inspect(destination, controllers));
         logins.buffered(if stdin().is_terminal() { 1 } else { PARALLEL_MACHINES }).collect().await
@@ -206,8 +210,8 @@ impl Machine {
 
 #[cfg(test)]
 impl Facts {
-    /// Returns the facts of a suitable machine. Lines of `changes` come first, and so replace single values. Each of `members`
-    /// is a role and its id in the cluster `home`.
+    /// Returns the facts of a suitable machine. Lines of `changes` come first, and so replace single values.
+    /// Each of `members` is a role and its id in the cluster `home`.
     pub(super) fn example(changes: &str, members: &[(&str, &str)]) -> Self {
         let usual = "time=1000\nsystem=Linux\nkernel=6.1.0-18-amd64\nbits=64\nfree_kib=20000000\nfeature=systemd\n\
                      feature=overlay\nfeature=cgroups\nfeature=memory";

@@ -1,4 +1,5 @@
-//! Finds the rules that the firewall of a machine lacks, and adds them: for ufw, firewalld, and plain iptables.
+//! Finds the rules that the firewall of a machine lacks, and adds them: for ufw, firewalld, and plain
+//! iptables.
 
 mod firewalld;
 mod iptables;
@@ -78,8 +79,8 @@ fn find_client(facts: &Facts) -> Option<IpAddr> {
     facts.get("client").parse().ok().map(|client: IpAddr| client.to_canonical())
 }
 
-/// Warns if the firewall of a machine lacks rules for the cluster's members. `members` is `None` if this computer does not reach
-/// the cluster, which may also be for lack of a rule.
+/// Warns if the firewall of a machine lacks rules for the cluster's members. `members` is `None` if this
+/// computer does not reach the cluster, which may also be for lack of a rule.
 pub(super) fn check_machine(
     name: &str,
     facts: &Facts,
@@ -111,7 +112,8 @@ impl<'a> Gaps<'a> {
     /// Keeps the needs that the machine's firewall does not meet.
     pub(super) fn find(name: &'a str, facts: &'a Facts, address: Ipv4Addr, needs: Vec<Need>) -> Self {
         let mut gaps = Gaps { name, facts, address, needs: BTreeSet::new() };
-        let (rules4, rules6) = (Rules::parse(facts.list("rule4")), Rules::parse(facts.list("rule6")));
+        let rules4 = Rules::parse(facts.list("rule4"));
+        let rules6 = Rules::parse(facts.list("rule6"));
         let is_met = |need: &Need| match (facts.get("firewall"), gaps.create_packet(need)) {
             ("firewalld", _) if need.source == Source::Containers => Zones(facts).trusts_containers(),
             ("firewalld", packet) => Zones(facts).accepts(&packet),
@@ -231,12 +233,14 @@ impl<'a> Gaps<'a> {
     /// Returns the words of the commands that add the rules, both now and for the next start.
     fn list_commands(&self) -> Vec<Vec<String>> {
         let split = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        let (mut commands, mut zones) = (Vec::new(), BTreeMap::<&str, Vec<String>>::new());
+        let mut commands = Vec::new();
+        let mut zones = BTreeMap::<&str, Vec<String>>::new();
         for (source, ports) in self.group_by_source() {
             // ufw is slow, so a rule has all ports of one protocol.
             for ports in ports.chunk_by(|first, second| first.protocol == second.protocol) {
                 let packet = self.create_packet(&Need { source: source.clone(), port: ports[0] });
-                let (address, protocol) = (packet.source, packet.port.protocol);
+                let address = packet.source;
+                let protocol = packet.port.protocol;
                 let numbers = ports.iter().map(|port| port.number.to_string()).collect::<Vec<_>>().join(",");
                 let (ufw_sender, iptables_sender) = match source {
                     Source::Everybody => ("from any".to_owned(), String::new()),
@@ -320,7 +324,8 @@ mod tests {
     use super::*;
     use needs::{CONTROLLER_PORT, WIREGUARD_PORT};
 
-    /// Returns what `show` makes of the gaps for the machine at 10.0.0.2, which needs 7400/tcp, 7481/udp and 7482/udp.
+    /// Returns what `show` makes of the gaps for the machine at 10.0.0.2, which needs 7400/tcp, 7481/udp and
+    /// 7482/udp.
     fn examine<T>(lines: &str, show: impl Fn(&Gaps<'_>) -> T) -> T {
         let facts = Facts::example(
             &format!("{lines}\nlink=eth0 192.0.2.1\nlink=eth1 10.0.0.1\ndefault_link=eth0"),

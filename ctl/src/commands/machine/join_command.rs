@@ -25,9 +25,10 @@ pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
     }
     let controllers = Members::fetch(client).await?.list_addresses().join(",");
     let script = format!("{release}/install.sh");
-    let (download, script) = match is_url(release) {
-        true => (quote(&["curl", "-fsSL", "-o", DOWNLOADED_SCRIPT, &script])? + " && ", DOWNLOADED_SCRIPT),
-        false => (String::new(), script.as_str()),
+    let (download, script) = if is_url(release) {
+        (quote(&["curl", "-fsSL", "-o", DOWNLOADED_SCRIPT, &script])? + " && ", DOWNLOADED_SCRIPT)
+    } else {
+        (String::new(), script.as_str())
     };
     // Other users of the machine can see arguments, but not variables.
     let token = quote(&[&fetch_token(client, AGENT).await?])?;

@@ -53,7 +53,8 @@ impl Members {
             .find(|controller| self.owns(facts) && facts.find_id(CONTROLLER) == Some(&controller.id))
     }
 
-    /// Returns the destination for a word of the user: that of the node with this name, or else the word itself.
+    /// Returns the destination for a word of the user: that of the node with this name, or else the word
+    /// itself.
     pub(super) fn find_destination<'a>(&'a self, word: &'a str) -> &'a str {
         let node = self.nodes.iter().find(|node| node.name == word);
         node.and_then(|node| node.labels.get(SSH_LABEL)).map_or(word, String::as_str)
@@ -82,7 +83,8 @@ pub(super) async fn fetch_token(client: &Client, role: &str) -> Result<String> {
 
 #[cfg(test)]
 impl Members {
-    /// Returns the healthy cluster `home`. Machine `m1` has the node `n1` and the controller `c1`, which leads, and so on.
+    /// Returns the healthy cluster `home`. Machine `m1` has the node `n1` and the controller `c1`, which
+    /// leads, and so on.
     pub(super) fn example(machines: usize) -> Self {
         let create_controller = |number| Controller {
             id: format!("c{number}"),

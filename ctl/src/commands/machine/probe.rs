@@ -1,7 +1,9 @@
-//! Tries what users do, with a temporary stack: connections between containers, names, published ports, routes and builds.
+//! Tries what users do, with a temporary stack: connections between containers, names, published ports,
+//! routes and builds.
 //!
-//! The test needs no registry, and works for every processor: its image has only data and links, and the containers run the
-//! busybox of their node. Each step runs only if the steps that it builds on have passed, so a fault is reported with its cause.
+//! The test needs no registry, and works for every processor: its image has only data and links, and the
+//! containers run the busybox of their node. Each step runs only if the steps that it builds on have passed,
+//! so a fault is reported with its cause.
 
 mod connections;
 mod names;
@@ -155,7 +157,8 @@ impl Probe<'_> {
         let tasks = self.wait_for_tasks().await?;
         let request = GetRequest { stack: self.stack.to_owned(), ..list_request(Kind::Service) };
         let services = into_services(self.client.get(&request).await?);
-        let (mut outcome, mut stations) = (Outcome::default(), Vec::new());
+        let mut outcome = Outcome::default();
+        let mut stations = Vec::new();
         for node in self.nodes {
             match self.find_station(node, &tasks, &services) {
                 Ok(station) => stations.push(station),
@@ -225,7 +228,8 @@ impl Probe<'_> {
                 ))
             }
         };
-        let (server, observer) = (find_task(&name_server(node))?, find_task(&name_observer(node))?);
+        let server = find_task(&name_server(node))?;
+        let observer = find_task(&name_observer(node))?;
         let service = services.iter().find(|service| service.name == server.service);
         let container =
             service.and_then(|service| service.spec.as_ref()?.template.as_ref()?.container.as_ref());
@@ -321,7 +325,8 @@ async fn retry<T>(attempt: impl AsyncFn() -> Result<T>, is_good: impl Fn(&T) -> 
     }
 }
 
-/// Returns whether a node runs a proxy while there are routes, and this proxy needs no header of the PROXY protocol.
+/// Returns whether a node runs a proxy while there are routes, and this proxy needs no header of the PROXY
+/// protocol.
 fn accepts_plain_http(proxy: &ProxyDescription, node: &Node) -> bool {
     let read = |name: &str| proxy.settings.get(name).map_or("", String::as_str);
     let has_label = match read("node-label").split_once('=') {
@@ -356,7 +361,8 @@ async fn remove_stack(client: &Client, stack: &str) -> Result<()> {
     client.write(request, |mut api, request| async move { api.remove_stack(request).await }).await.map(drop)
 }
 
-/// Returns the positions of the nodes that connect, each with that of its target. A single node connects to itself.
+/// Returns the positions of the nodes that connect, each with that of its target. A single node connects to
+/// itself.
 fn list_pairs(nodes: usize) -> BTreeSet<(usize, usize)> {
     let ring = (0..nodes).flat_map(|from| (1..=NEIGHBOURS).map(move |step| (from, (from + step) % nodes)));
     ring.flat_map(|(from, to)| [(from, to), (to, from)])

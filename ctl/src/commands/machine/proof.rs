@@ -1,4 +1,5 @@
-//! Verifies that a machine is the member that it claims to be. Ids and certificates are no secret, so it has to sign a random text.
+//! Verifies that a machine is the member that it claims to be. Ids and certificates are no secret, so it has
+//! to sign a random text.
 //!
 //! The signature has the format of `ssh-keygen -Y sign`, which `PROTOCOL.sshsig` of OpenSSH describes.
 
@@ -45,7 +46,8 @@ fn is_signed(text: &str, signature: &str, key: &[u8]) -> bool {
 fn parse_signature(text: &str) -> Option<Vec<u8>> {
     let encoded: String = text.lines().filter(|line| !line.starts_with("-----")).collect();
     let blob = STANDARD.decode(encoded).ok()?;
-    // A version of four bytes precedes the key, the namespace, a reserved field, the hash's name and the signature.
+    // A version of four bytes precedes the key, the namespace, a reserved field, the hash's name and the
+    // signature.
     let signature = split_fields(blob.strip_prefix(MAGIC)?.get(4..)?).nth(4)?;
     let mut numbers = Vec::new();
     for number in split_fields(split_fields(signature).nth(1)?) {

@@ -26,7 +26,8 @@ pub(crate) struct RegistryMachine {
 }
 
 impl RegistryMachine {
-    /// Logs in to the machine of a trusted node, and checks it. `word` is the node's name, or a destination of `ssh`.
+    /// Logs in to the machine of a trusted node, and checks it. `word` is the node's name, or a destination
+    /// of `ssh`.
     pub(crate) async fn inspect(client: &Client, word: &str) -> Result<Self> {
         let members = Members::fetch(client).await?;
         let machine = Machine::inspect(members.find_destination(word), &members.list_addresses()).await?;
@@ -70,7 +71,8 @@ impl RegistryMachine {
         } else {
             fetch_token(client, REGISTRY).await?
         };
-        let (controllers, address) = (self.members.list_addresses().join(","), self.host.address.to_string());
+        let controllers = self.members.list_addresses().join(",");
+        let address = self.host.address.to_string();
         shell
             .call(&["join_cluster", REGISTRY, &token, &controllers, &address, primary.unwrap_or_default()])
             .await

@@ -95,8 +95,8 @@ impl Package {
     }
 }
 
-/// Compares the versions that `deploy/package` writes, such as `0.1.0-rc1`, `0.1.0` and `0.1.0+1234`. An unknown version is the
-/// lowest.
+/// Compares the versions that `deploy/package` writes, such as `0.1.0-rc1`, `0.1.0` and `0.1.0+1234`. An
+/// unknown version is the lowest.
 pub(super) fn compare_versions(first: &str, second: &str) -> Ordering {
     Version::parse(first).ok().cmp(&Version::parse(second).ok())
 }

@@ -39,7 +39,8 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     if let Some(reason) = find_refusal(&args.machine, &shell.name, facts, &members) {
         return Err(refuse(reason));
     }
-    let (node, controller) = (members.find_node(facts), members.find_controller(facts));
+    let node = members.find_node(facts);
+    let controller = members.find_controller(facts);
     for (role, _) in
         [(AGENT, node.is_some()), (CONTROLLER, controller.is_some())].iter().filter(|role| role.1)
     {
@@ -90,7 +91,8 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         if let Some(node) = node {
             drain(client, node, args, wait_timeout).await?;
         }
-        // The controller goes before the node, because the cluster can still refuse that. It must run until it is removed.
+        // The controller goes before the node, because the cluster can still refuse that. It must run until
+        // it is removed.
         if let Some(controller) = controller {
             if let Some(reason) =
                 find_refusal(&args.machine, &shell.name, facts, &Members::fetch(client).await?)
@@ -139,7 +141,8 @@ async fn has_other_replica(client: &Client, address: &String) -> Result<bool> {
     Ok(false)
 }
 
-/// Returns why the machine must stay, whatever the options are. `word` is the user's name for it, and `name` that of `ssh`.
+/// Returns why the machine must stay, whatever the options are. `word` is the user's name for it, and `name`
+/// that of `ssh`.
 fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Option<String> {
     if let Some(finding) = checks::check_cluster_id(name, facts, Some(&members.cluster)) {
         return Some(finding.text);
@@ -163,8 +166,8 @@ fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Opt
     Some(format!("the other controllers must be healthy before one leaves: {}", problem.text))
 }
 
-/// Fails if the node has standalone containers, whose files the clean-up would delete. Also fails if it may run tasks that nobody
-/// can stop: after its removal, their successors would write to the same data.
+/// Fails if the node has standalone containers, whose files the clean-up would delete. Also fails if it may
+/// run tasks that nobody can stop: after its removal, their successors would write to the same data.
 async fn check_containers(client: &Client, node: &Node) -> Result<()> {
     let request = GetRequest { node: node.id.clone(), all: true, ..list_request(Kind::Task) };
     let tasks = into_tasks(client.get(&request).await?);
@@ -266,8 +269,8 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
 
 /// Waits until the node has released its CSI volumes, which only its agent can do.
 async fn wait_for_csi_volumes(client: &Client, node: &Node, wait_timeout: Duration) -> Result<()> {
-    let (request, start) =
-        (GetRequest { node: node.id.clone(), ..list_request(Kind::Volume) }, Instant::now());
+    let request = GetRequest { node: node.id.clone(), ..list_request(Kind::Volume) };
+    let start = Instant::now();
     let is_attached =
         |volume: &Volume| volume.csi.is_some() && volume.homes.iter().any(|home| home.node_id == node.id);
     while let Some(volume) = into_volumes(client.get(&request).await?).into_iter().find(is_attached) {

@@ -1,7 +1,7 @@
 //! Runs the functions of `actions.sh` as root on a machine: through the program `ssh`, or on this one.
 //!
-//! The script and the arguments of the function go to standard input. So they pass no login shell, and no process has a token in
-//! its arguments.
+//! The script and the arguments of the function go to standard input. So they pass no login shell, and no
+//! process has a token in its arguments.
 
 use super::sudo;
 use crate::{
@@ -25,7 +25,8 @@ const SCRIPT: &str = concat!(
     include_str!("actions.sh"),
     include_str!("network.sh")
 );
-/// The user's settings for interactive logins would not fit, and a machine must not be able to use the user's keys or display.
+/// The user's settings for interactive logins would not fit, and a machine must not be able to use the user's
+/// keys or display.
 const SSH_OPTIONS: [&str; 8] = [
     "ControlMaster=auto",
     "ControlPersist=5",
@@ -48,8 +49,8 @@ pub(super) struct Shell {
     pub(super) name: String,
     /// Directory with the socket through which all calls share one login; `None` for this machine.
     sockets: Option<TempDir>,
-    /// Idle connection to that socket. ssh keeps the login while it has a client, so the login lasts as long as this value, also
-    /// if the user takes long to read a plan. It cannot outlive a process that is killed.
+    /// Idle connection to that socket. ssh keeps the login while it has a client, so the login lasts as long
+    /// as this value, also if the user takes long to read a plan. It cannot outlive a process that is killed.
     login: Cell<Option<UnixStream>>,
     /// Password that sudo has accepted.
     password: OnceCell<String>,
@@ -125,7 +126,8 @@ impl Shell {
         let script = prefix + &create_script(words)?;
         let (mut child, mut input) = self.spawn(command)?;
         if let (Ok(()), Some(output)) = (input.write_all(script.as_bytes()).await, child.stdout.take()) {
-            let (mut lines, mut is_marked) = (BufReader::new(output).lines(), false);
+            let mut lines = BufReader::new(output).lines();
+            let mut is_marked = false;
             while let Some(line) = lines.next_line().await? {
                 if is_marked {
                     return Ok(RunningAction {
@@ -243,8 +245,8 @@ impl Shell {
     }
 
     fn describe_failure(&self, output: &Output) -> Failure {
-        let (text, messages) =
-            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8_lossy(&output.stdout);
+        let messages = String::from_utf8_lossy(&output.stderr);
         // The login may have run another command. That of cloud-init for root prints which user to take.
         let has_started = text.contains(OUTPUT_MARK);
         let mut lines: Vec<&str> = text.lines().filter(|_| !has_started).chain(messages.lines()).collect();

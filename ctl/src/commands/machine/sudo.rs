@@ -1,7 +1,7 @@
 //! Becomes root with sudo, and asks for its password.
 //!
-//! The commands have no single quote, backslash or exclamation mark, so that every login shell can quote them. The password goes to
-//! standard input.
+//! The commands have no single quote, backslash or exclamation mark, so that every login shell can quote
+//! them. The password goes to standard input.
 
 use crate::{
     commands::login::{Echo, prompt},
@@ -18,8 +18,8 @@ pub(super) const MAX_ATTEMPTS: usize = 3;
 /// Tries the password alone. After a wrong one, sudo would take the lines of a script for further attempts.
 pub(super) const TRY_PASSWORD: &str = r#"sudo -k -S -p "" true || exit 77"#;
 const WITHOUT_PASSWORD: &str = r#"if [ "$(id -u)" = 0 ]; then exec bash --norc -s; fi; command -v sudo >/dev/null || exit 78; sudo -n true || exit 77; exec sudo -n bash --norc -s"#;
-/// Skips the input up to an empty line. If sudo does not read the password, for example because a hardware key suffices, the shell
-/// must not run it as a command.
+/// Skips the input up to an empty line. If sudo does not read the password, for example because a hardware
+/// key suffices, the shell must not run it as a command.
 const WITH_PASSWORD: &str = r#"exec sudo -k -S -p "" bash --norc -c "while read -ra words && [[ -v words ]]; do :; done; exec bash --norc -s""#;
 
 /// The last machine that has accepted a password, and this password.
@@ -42,7 +42,8 @@ impl Dialog {
         Dialog(PREVIOUS.lock().await)
     }
 
-    /// A machine learns the password that it gets, so it gets that of another machine only if the user says so.
+    /// A machine learns the password that it gets, so it gets that of another machine only if the user says
+    /// so.
     pub(super) async fn ask(&self, name: &str) -> Result<String> {
         let hint = self.0.as_ref().map_or_else(String::new, |(other, _)| format!(" (Enter: as for {other})"));
         let answer = prompt(&format!("Password of sudo for {name}{hint}: "), Echo::Hidden).await?;

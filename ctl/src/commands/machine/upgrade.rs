@@ -1,7 +1,8 @@
 //! `wharf upgrade`: installs a release on all machines of a cluster, one after the other.
 //!
-//! The first round installs the programs, and restarts controllers and agents. The controllers keep the feature level, so the
-//! previous version can still read all data. The second round lets the level rise, and restarts the registries.
+//! The first round installs the programs, and restarts controllers and agents. The controllers keep the
+//! feature level, so the previous version can still read all data. The second round lets the level rise, and
+//! restarts the registries.
 
 mod health;
 mod plan;
@@ -45,7 +46,8 @@ pub(crate) async fn upgrade(client: &Client, args: &Upgrade) -> Result<()> {
         machines.sort_by_key(|machine| plan::rank(&machine.facts, &members));
         let steps = run_all(machines.into_iter().map(|machine| plan_step(machine, &release))).await?;
         if let Some(other) = steps.iter().find(|step| step.package.version != steps[0].package.version) {
-            let (first, second) = (&steps[0].package.name, &other.package.name);
+            let first = &steps[0].package.name;
+            let second = &other.package.name;
             return Err(Failure::failed(format!(
                 "the release has two versions, {first} and {second}; list only one in SHA256SUMS"
             )));
@@ -125,7 +127,8 @@ async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>
 
     let mut machines: Vec<Machine> = Vec::new();
     for machine in found {
-        let (name, facts) = (&machine.shell.name, &machine.facts);
+        let name = &machine.shell.name;
+        let facts = &machine.facts;
         if let Some(finding) = checks::check_membership(name, facts, members) {
             return Err(Failure::failed(finding.text));
         }
@@ -153,7 +156,8 @@ async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>
     Ok(machines)
 }
 
-/// Keeps two upgrades from restarting controllers at the same time. All of them choose the same machine for the lock.
+/// Keeps two upgrades from restarting controllers at the same time. All of them choose the same machine for
+/// the lock.
 async fn lock_cluster(machines: &[Machine], members: &Members) -> Result<RunningAction> {
     let controllers =
         machines.iter().filter_map(|machine| Some((&members.find_controller(&machine.facts)?.id, machine)));
@@ -199,7 +203,8 @@ fn print_plan(restarting: &[&Step], finishes: bool, members: &Members, args: &Up
 }
 
 impl Step {
-    /// Fails if an earlier attempt has left an agent that runs, but does not work. The other nodes must not get its version.
+    /// Fails if an earlier attempt has left an agent that runs, but does not work. The other nodes must not
+    /// get its version.
     fn check_upgraded_node(&self, members: &Members) -> Result<()> {
         let Machine { shell, facts } = &self.machine;
         let is_upgraded = self.work.finishes && !self.work.restarts && facts.is_wanted(AGENT);

@@ -52,8 +52,8 @@ pub(crate) async fn describe(client: &Client, args: &Describe) -> Result<()> {
             let service = found.first().ok_or_else(missing)?;
             describe_service(client, service, &networks, &list_routes(client, &service.owner).await).await?
         }
-        // A task that was replaced has the same name as its successor. The newest one comes first in the response, but
-        // is printed last.
+        // A task that was replaced has the same name as its successor. The newest one comes first in the
+        // response, but is printed last.
         Kind::Task => {
             Vec::from_iter(found.iter().rev().filter_map(Object::message).map(format_details)).join("\n")
         }
@@ -157,7 +157,8 @@ async fn list_routes(client: &Client, stack: &str) -> Vec<Route> {
     super::routes::fetch_routes(client, stack).await.map(|found| found.routes).unwrap_or_default()
 }
 
-/// Returns the settings that have no line of their own. The controller has hidden the values that the user may not read.
+/// Returns the settings that have no line of their own. The controller has hidden the values that the user
+/// may not read.
 fn format_settings(service: &Service) -> String {
     let Some(settings) = list_further_settings(service) else {
         let hint = format!("For all its settings, use: wharf inspect {}", service.name);

@@ -41,8 +41,8 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
     get::print_list(&shown, args.output)
 }
 
-/// Returns whether an event is about one of the named objects, or about a part of it, see [`concerns`]. Names without a
-/// stack match in all stacks. Without names, all events match.
+/// Returns whether an event is about one of the named objects, or about a part of it, see [`concerns`]. Names
+/// without a stack match in all stacks. Without names, all events match.
 fn is_about(event: &Event, names: &[String]) -> bool {
     let without_stack = |name: &str| name.split_once('/').map(|(_, short)| short.to_owned());
     let short = without_stack(&event.name).map(|name| Event {
@@ -57,8 +57,8 @@ fn is_about(event: &Event, names: &[String]) -> bool {
             .any(|name| concerns(event, name) || short.as_ref().is_some_and(|event| concerns(event, name)))
 }
 
-/// Returns whether an event is about the object with this full name or about a part of it: a service or task of a stack, or
-/// a task of a service.
+/// Returns whether an event is about the object with this full name or about a part of it: a service or task
+/// of a stack, or a task of a service.
 pub(super) fn concerns(event: &Event, name: &str) -> bool {
     // Containers that belong to a stack by a label have their names in the stack `run`.
     if !event.stack.is_empty()
@@ -71,7 +71,8 @@ pub(super) fn concerns(event: &Event, name: &str) -> bool {
     rest.is_empty()
         || rest.starts_with('/')
         || event.service == name
-        // Controllers of version 0.1.0 do not send the service. `shop/my.app.1` may then belong to `shop/my` or not.
+        // Controllers of version 0.1.0 do not send the service. `shop/my.app.1` may then belong to `shop/my`
+        // or not.
         || (event.service.is_empty() && event.kind() == Some(Kind::Task) && rest.starts_with('.'))
 }
 

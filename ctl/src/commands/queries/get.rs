@@ -39,7 +39,8 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
         }
         return crate::commands::image::list_context_registry(client, args.output).await;
     }
-    let (kind, lists_jobs) = (args.kind.kind, *args.kind == JOBS);
+    let kind = args.kind.kind;
+    let lists_jobs = *args.kind == JOBS;
     let mut base = GetRequest {
         node: args.node.unwrap_or_default(),
         stale: args.stale,
@@ -67,9 +68,10 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
         }
         (Kind::Service | Kind::Stack, false) if shows_states => {
             let objects = fetch(client, &requests).await?;
-            return match objects.is_empty() {
-                true => print_list(&objects, args.output),
-                false => states::print_with_states(client, kind, &objects, args.output == Format::Wide).await,
+            return if objects.is_empty() {
+                print_list(&objects, args.output)
+            } else {
+                states::print_with_states(client, kind, &objects, args.output == Format::Wide).await
             };
         }
         (Kind::Volume, false) if !args.stale && args.output != Format::Name => {
@@ -87,8 +89,8 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
     }
 }
 
-/// Returns the requests for the objects that the names refer to, including the services of a stack and the tasks of a
-/// service.
+/// Returns the requests for the objects that the names refer to, including the services of a stack and the
+/// tasks of a service.
 async fn build_requests(
     client: &Client,
     kind: Kind,
@@ -98,7 +100,8 @@ async fn build_requests(
     if !matches!(kind, Kind::Task | Kind::Service) {
         return Ok(vec![GetRequest { names: names.to_vec(), ..base.clone() }]);
     }
-    let (mut names_of_kind, mut requests) = (Vec::new(), Vec::new());
+    let mut names_of_kind = Vec::new();
+    let mut requests = Vec::new();
     for name in names::resolve(client, names).await? {
         match name {
             ResolvedName::Stack(stack) => {
@@ -111,7 +114,8 @@ async fn build_requests(
             ResolvedName::Service(name) | ResolvedName::Task(name) => names_of_kind.push(name),
         }
     }
-    // Named objects come before the parts of stacks and services. Without names, this request selects all objects.
+    // Named objects come before the parts of stacks and services. Without names, this request selects all
+    // objects.
     if !names_of_kind.is_empty() || requests.is_empty() {
         requests.insert(0, GetRequest { names: names_of_kind, ..base.clone() });
     }
@@ -129,8 +133,8 @@ async fn fetch(client: &Client, requests: &[GetRequest]) -> Result<Vec<Object>> 
     Ok(found)
 }
 
-/// Returns the id or name that distinguishes an object from others of its kind. Tasks need their id, because the tasks
-/// of a slot have the same name.
+/// Returns the id or name that distinguishes an object from others of its kind. Tasks need their id, because
+/// the tasks of a slot have the same name.
 fn object_id(object: &Object) -> String {
     match &object.object {
         Some(object::Object::Task(task)) => task.id.clone(),

@@ -45,7 +45,8 @@ pub(crate) async fn inspect(client: &Client, args: &Inspect) -> Result<()> {
     output::print_value(&found, args.output)
 }
 
-/// Splits `KIND/NAME`, where the name may contain slashes. Returns `None` if the text does not start with a kind.
+/// Splits `KIND/NAME`, where the name may contain slashes. Returns `None` if the text does not start with a
+/// kind.
 fn parse_target(target: &str) -> Option<(&'static Description, &str)> {
     let (kind, name) = target.split_once('/').filter(|(_, name)| !name.is_empty())?;
     Some((Description::parse(kind)?, name))
@@ -55,7 +56,8 @@ async fn fetch(client: &Client, kind: Kind, name: String) -> Result<Vec<Object>>
     client.get(&GetRequest { names: vec![name], all: true, ..list_request(kind) }).await
 }
 
-/// Returns the stack, service or task of this name. If there is none, returns the first object of another kind.
+/// Returns the stack, service or task of this name. If there is none, returns the first object of another
+/// kind.
 async fn find_by_name(client: &Client, target: &str) -> Result<Vec<Object>> {
     let named = names::resolve_object(client, target).await;
     let not_found = match named {

@@ -67,13 +67,14 @@ fn print_list(list: &Problems, args: &Status) -> Result<()> {
                 let shown =
                     if is_wide { consequences.len() } else { consequences.len().min(MAX_CONSEQUENCES) };
                 for consequence in &consequences[..shown] {
-                    print_line(&match is_wide {
-                        true => format_problem(consequence, "    ", ""),
-                        false => Style::detect().wrap(
+                    print_line(&if is_wide {
+                        format_problem(consequence, "    ", "")
+                    } else {
+                        Style::detect().wrap(
                             "    causes: ",
                             6,
                             &[(Ink::Plain, &sanitize(&consequence.title))],
-                        ),
+                        )
                     })?;
                 }
                 if shown < consequences.len() {
@@ -148,9 +149,10 @@ fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
     for remedy in &problem.remedies {
         let command = sanitize(&remedy.command);
         // A command stays on one line, so that it can be copied.
-        let gap = match style.fits(&format!("{inner}{} {command}", remedy.text)) {
-            true => " ".to_owned(),
-            false => format!("\n{inner}  "),
+        let gap = if style.fits(&format!("{inner}{} {command}", remedy.text)) {
+            " ".to_owned()
+        } else {
+            format!("\n{inner}  ")
         };
         lines.push(format!("{}{gap}{}", wrap(Ink::Plain, &remedy.text), style.paint(Ink::Cyan, &command)));
     }

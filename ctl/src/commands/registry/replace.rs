@@ -75,7 +75,8 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
         }
         print_line(&format!("registry {new} replaces {lost}"))?;
         if client.has_stored_context() && client.registry.as_deref() == Some(lost.as_str()) {
-            let (context, host) = (client.context.clone(), new.clone());
+            let context = client.context.clone();
+            let host = new.clone();
             Contexts::open()?.update_settings(|settings| drop(settings.registries.insert(context, host)))?;
             print_line(&format!("context {} uses it", client.context))?;
         }
@@ -145,7 +146,8 @@ async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
     Ok(failures)
 }
 
-/// Returns the changes of the settings. Each is complete in itself, so a second run continues after any of them.
+/// Returns the changes of the settings. Each is complete in itself, so a second run continues after any of
+/// them.
 fn plan_settings(registries: &Registries, lost: &str, new: &str) -> Vec<SetRegistryRequest> {
     let change = |host: &str| SetRegistryRequest {
         request_id: request_id(),
@@ -158,7 +160,8 @@ fn plan_settings(registries: &Registries, lost: &str, new: &str) -> Vec<SetRegis
     for registry in registries.list() {
         if registry.host == lost && (registry.default || registry.cache) {
             // The cluster takes these roles from the registry that has them.
-            let (default, cache) = (registry.default.then_some(true), registry.cache.then_some(true));
+            let default = registry.default.then_some(true);
+            let cache = registry.cache.then_some(true);
             requests.push(SetRegistryRequest { default, cache, ..change(new) });
         } else if registry.mirrors.iter().any(|mirror| mirror == lost) {
             let others =

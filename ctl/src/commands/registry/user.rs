@@ -1,4 +1,5 @@
-//! `wharf registry user` and `password`: accounts in a registry of the cluster, and passwords for the cluster's users.
+//! `wharf registry user` and `password`: accounts in a registry of the cluster, and passwords for the
+//! cluster's users.
 
 use crate::{
     cli::{Format, GrantArgs, RegistryUserCommand},
@@ -148,8 +149,8 @@ impl Registry {
         Ok(Registry { client: connection, host: parse_host(&registry)? })
     }
 
-    /// Sends a request for the account `name`, or for all accounts if `name` is empty. `document` is the body of the
-    /// request. Returns the body of the response.
+    /// Sends a request for the account `name`, or for all accounts if `name` is empty. `document` is the body
+    /// of the request. Returns the body of the response.
     async fn request(&self, method: Method, name: &str, document: Option<&Value>) -> Result<Vec<u8>> {
         // These characters would lead to another path. The registry checks the rest of the name.
         if name.contains(['/', '?', '#', '%']) || matches!(name, "." | "..") {

@@ -64,7 +64,8 @@ fn parse_values(arguments: &[String]) -> Result<Values> {
 async fn follow_run(client: &Client, name: &str, number: u64) -> Result<()> {
     let request = GetRequest { names: vec![name.to_owned()], ..list_request(Kind::Service) };
     let mut updates = pin!(Watch::new(client, request).updates());
-    let (mut printed, mut job_id) = (String::new(), None);
+    let mut printed = String::new();
+    let mut job_id = None;
     while let Some(update) = updates.next().await {
         let (found, is_removed) = match update? {
             Update::Set(found) => (found, false),

@@ -18,13 +18,14 @@ use wharf_proto::v1::{
     interaction::What,
 };
 
-/// Replaces single tasks, and the tasks of services one after another. Waits until the new tasks run. A standalone
-/// container is stopped and started again by its node.
+/// Replaces single tasks, and the tasks of services one after another. Waits until the new tasks run. A
+/// standalone container is stopped and started again by its node.
 ///
 /// # Errors
 /// If a task or service does not exist, or a new task does not run.
 pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Duration) -> Result<()> {
-    let (mut single_tasks, mut services) = (Vec::new(), Vec::new());
+    let mut single_tasks = Vec::new();
+    let mut services = Vec::new();
     // The restart of a stack must not start its nightly jobs.
     let is_restarted = |service: &Service| !service.has_runs();
     for named in names::resolve_services_and_tasks(client, &args.targets, is_restarted).await? {

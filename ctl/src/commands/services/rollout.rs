@@ -76,7 +76,8 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
     }
 }
 
-/// Names the other services that the rollback of a service has taken along, because they were to change with it.
+/// Names the other services that the rollback of a service has taken along, because they were to change with
+/// it.
 async fn print_joint_rollbacks(client: &Client, name: &str) -> Result<()> {
     let Some((stack, _)) = name.split_once('/') else { return Ok(()) };
     let services = follow::list_stack_services(client, stack).await?;
@@ -125,7 +126,8 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
         Some(state) if state.is_active() && !now => {}
         _ => return Ok(()),
     }
-    // The rollout has started before this command. With an empty earlier state, its previous failures count as well.
+    // The rollout has started before this command. With an empty earlier state, its previous failures count
+    // as well.
     let before = StateBeforeChange::default().for_rollback(is_requested_rollback(rollout));
     follow::wait_until_running(client, &Scope::Services(vec![name]), &before, wait_timeout).await
 }

@@ -22,7 +22,8 @@ use wharf_proto::v1::{
     ApplyStackRequest, ContainerSpec, GetRequest, Kind, PlanStackRequest, PlanStackResponse, StackSpec,
 };
 
-/// Shows the plan for a changed service, asks for confirmation, applies the change, and waits until the new tasks run.
+/// Shows the plan for a changed service, asks for confirmation, applies the change, and waits until the new
+/// tasks run.
 ///
 /// # Errors
 /// If the service does not exist, the stack was changed in the meantime, or tasks fail.

@@ -15,9 +15,8 @@ pub(super) fn create_request(
     current: v1::SourceSettings,
     given: SourceSettings,
 ) -> Result<SetSourceRequest> {
-    let choose_list = |given: Vec<String>, current: Vec<String>| match given.is_empty() {
-        true => current,
-        false => given.into_iter().filter(|item| !item.is_empty()).collect(),
+    let choose_list = |given: Vec<String>, current: Vec<String>| {
+        if given.is_empty() { current } else { given.into_iter().filter(|item| !item.is_empty()).collect() }
     };
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     // A source follows either a branch or tags.

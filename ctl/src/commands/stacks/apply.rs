@@ -53,7 +53,8 @@ pub(crate) async fn apply<'a>(
     }
     directories::upload_data(client, &spec, &planned.uploads, args.yes).await?;
     let has_directories = spec.project.as_ref().is_some_and(|project| !project.mounts.is_empty());
-    let (stack, scope) = (spec.name.clone(), Scope::for_stack(&spec));
+    let stack = spec.name.clone();
+    let scope = Scope::for_stack(&spec);
     let before = follow::record_state(client, &[&stack]).await?;
     client.apply_stack(spec, planned.version).await?;
     if args.detach {

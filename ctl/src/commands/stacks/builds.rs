@@ -1,5 +1,5 @@
-//! Builds of the images that the Compose file of a stack defines, for `wharf apply --build`. Also parses the build
-//! options that Compose files and `wharf image build` share.
+//! Builds of the images that the Compose file of a stack defines, for `wharf apply --build`. Also parses the
+//! build options that Compose files and `wharf image build` share.
 
 use crate::commands::image::{
     self,
@@ -26,8 +26,8 @@ use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert};
 use wharf_image::{ImageName, Platform};
 use wharf_proto::v1::StackSpec;
 
-/// Builds and pushes the images of a stack, one after another. Images that other builds depend on come first. Services
-/// whose image was built get its digest, so that no registry has to be asked for it.
+/// Builds and pushes the images of a stack, one after another. Images that other builds depend on come first.
+/// Services whose image was built get its digest, so that no registry has to be asked for it.
 ///
 /// # Errors
 /// If a build fails.
@@ -211,8 +211,8 @@ mod tests {
 
     #[test]
     fn secrets_that_only_builds_use_are_not_stored_in_the_cluster() {
-        // Only a build uses `one`. A build and the tasks of `web` use `two`. The content of `far` is in the cluster,
-        // where builds cannot read it.
+        // Only a build uses `one`. A build and the tasks of `web` use `two`. The content of `far` is in the
+        // cluster, where builds cannot read it.
         let text = "name: a\nsecrets: {one: {content: '1'}, two: {content: '2'}, far: {external: true}}\nservices:\n  \
                     web: {build: {context: ., secrets: [one, {source: two, target: other}]}, secrets: [two]}\n  \
                     bad: {build: {context: ., secrets: [far]}}\n";

@@ -8,8 +8,8 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Removes stacks, or the stack of the Compose file, and with `--volumes` their volumes. `wait_timeout` applies to each
-/// removal. `open_client` returns the client and creates it if necessary.
+/// Removes stacks, or the stack of the Compose file, and with `--volumes` their volumes. `wait_timeout`
+/// applies to each removal. `open_client` returns the client and creates it if necessary.
 ///
 /// # Errors
 /// If the Compose file is invalid, or the cluster rejects the removal.
@@ -18,9 +18,10 @@ pub(crate) async fn remove_stacks<'a>(
     args: Down,
     wait_timeout: Duration,
 ) -> Result<()> {
-    let stacks = match args.stacks.is_empty() {
-        true => vec![project::load_project(&args.files)?.project.name],
-        false => args.stacks,
+    let stacks = if args.stacks.is_empty() {
+        vec![project::load_project(&args.files)?.project.name]
+    } else {
+        args.stacks
     };
     // `rm` accepts a kind before the names.
     let names = std::iter::once("stack".to_owned()).chain(stacks).collect();

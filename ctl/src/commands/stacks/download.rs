@@ -18,11 +18,12 @@ pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
     let stack = &args.stack;
     let Some(mut project) = client.read_project(stack).await? else {
         let stacks: Vec<v1::Stack> = client.list(&list_request(Kind::Stack)).await?;
-        return Err(match stacks.iter().any(|known| known.name == *stack) {
-            true => Failure::not_found(format!(
+        return Err(if stacks.iter().any(|known| known.name == *stack) {
+            Failure::not_found(format!(
                 "the cluster has no project of stack {stack}; the next wharf apply stores it"
-            )),
-            false => Failure::missing("stack", stack),
+            ))
+        } else {
+            Failure::missing("stack", stack)
         });
     };
     let directory = args.directory.as_deref().unwrap_or(Path::new(stack));

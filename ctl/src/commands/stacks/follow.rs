@@ -33,8 +33,8 @@ pub(crate) async fn record_state_of_services(
 /// Waits as [`rollout::wait_until_running`] does.
 ///
 /// # Errors
-/// If the tasks do not run. The message contains the reasons, the last log lines of the failed tasks, what still runs, and
-/// commands that help.
+/// If the tasks do not run. The message contains the reasons, the last log lines of the failed tasks, what
+/// still runs, and commands that help.
 pub(crate) async fn wait_until_running(
     client: &Client,
     scope: &Scope,

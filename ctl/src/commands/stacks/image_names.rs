@@ -18,10 +18,11 @@ use wharf_client::images::{
 use wharf_compose::Project;
 use wharf_proto::v1::StackSpec;
 
-/// Replaces the stack's image names by full names. The client's context, which contains its settings for a cluster, can
-/// name a registry. An image name without a registry refers to this one if the stack builds the image, if one of the
-/// stack's services already uses it from there, or if that registry has it. Otherwise, it refers to the cluster's default
-/// registry. Returns the services whose image moves to another registry by that.
+/// Replaces the stack's image names by full names. The client's context, which contains its settings for a
+/// cluster, can name a registry. An image name without a registry refers to this one if the stack builds the
+/// image, if one of the stack's services already uses it from there, or if that registry has it. Otherwise,
+/// it refers to the cluster's default registry. Returns the services whose image moves to another registry by
+/// that.
 ///
 /// # Errors
 /// If an image name is invalid, or a request fails.

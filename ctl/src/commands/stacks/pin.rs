@@ -52,9 +52,9 @@ pub fn reject_missing(missing: &[MissingImage], project: &Project) -> Result<()>
     Err(Failure::failed(format!("{}\nnothing was changed", lines.join("\n"))))
 }
 
-/// Pins the images of a stack's services, and returns those that have no digest. If an image cannot be resolved, its services
-/// keep their current digest, or stay unpinned. `resolve_image` selects the images to resolve: all, those whose name
-/// has changed, or none.
+/// Pins the images of a stack's services, and returns those that have no digest. If an image cannot be
+/// resolved, its services keep their current digest, or stay unpinned. `resolve_image` selects the images to
+/// resolve: all, those whose name has changed, or none.
 ///
 /// # Errors
 /// If the current images cannot be requested from the cluster.
@@ -81,7 +81,8 @@ pub(crate) async fn pin_images(
     for problem in images::pin_images(images, &current, &LocalResolver { client, registries }).await {
         problems_by_image.entry(problem.image.clone()).or_default().push(problem);
     }
-    let (mut missing, mut notes) = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut notes = Vec::new();
     for (image, problems) in problems_by_image {
         let Some(ImageProblem { cause, .. }) = problems.first() else { continue };
         let errors = problems.iter().filter(|problem| problem.is_error);
@@ -137,7 +138,8 @@ impl Resolver for LocalResolver<'_> {
         };
         match resolved {
             Ok(digest) => Ok(digest.to_string()),
-            // Nodes may have other credentials than this client, trust other certificates, and reach other networks.
+            // Nodes may have other credentials than this client, trust other certificates, and reach other
+            // networks.
             Err(
                 error @ (RegistryError::Unauthorized { .. }
                 | RegistryError::Tls { .. }

@@ -23,8 +23,8 @@ const MAX_TASKS: usize = 12;
 /// Maximum length of a difference, in characters.
 const MAX_DIFFERENCE_LENGTH: usize = 200;
 
-/// Shows the changes that `wharf apply` would make. Calls `open_client` only if the Compose files are valid, so that errors
-/// in them are reported even without a cluster.
+/// Shows the changes that `wharf apply` would make. Calls `open_client` only if the Compose files are valid,
+/// so that errors in them are reported even without a cluster.
 ///
 /// # Errors
 /// If the Compose files are invalid, or a request fails.
@@ -52,8 +52,9 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     }
 }
 
-/// Requests the plan for a stack, and adds notes about its files. For `completing_services`, see [`Stack`]. Warns
-/// about new volumes whose names look misspelled. `spec` gets the node of existing data that can be used in place.
+/// Requests the plan for a stack, and adds notes about its files. For `completing_services`, see [`Stack`].
+/// Warns about new volumes whose names look misspelled. `spec` gets the node of existing data that can be
+/// used in place.
 ///
 /// # Errors
 /// If the request fails.
@@ -131,10 +132,12 @@ fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
     for failure in &plan.unplaced {
         // 0 means that no node is suitable for a global service, which has a task on each suitable node.
         let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count_tasks(failure.tasks) };
-        let (service, reason) = (&failure.service, &failure.reason);
-        text += &match failure.is_wait() {
-            true => remark(Ink::Plain, &format!("Not started yet: {tasks} of {service},"), reason),
-            false => remark(Ink::Red, &format!("No node for {tasks} of {service}:"), reason),
+        let service = &failure.service;
+        let reason = &failure.reason;
+        text += &if failure.is_wait() {
+            remark(Ink::Plain, &format!("Not started yet: {tasks} of {service},"), reason)
+        } else {
+            remark(Ink::Red, &format!("No node for {tasks} of {service}:"), reason)
         };
     }
     // Notes with the same text are shown once, for all their services.

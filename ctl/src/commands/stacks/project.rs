@@ -72,7 +72,8 @@ fn find_default_files(loader: &Loader<'_>, input: &mut LoadInput) -> Result<()> 
     if !found.ignored_files.is_empty() {
         eprintln!("warning: ignoring {}; use -f to select other files", join_names(&found.ignored_files));
     }
-    (input.files, input.env_files) = (found.files, found.env_files);
+    input.files = found.files;
+    input.env_files = found.env_files;
     Ok(())
 }
 

@@ -68,7 +68,8 @@ fn reject_taken_ports(services: &[Service], nodes: &[Node]) -> Result<()> {
             };
             let names: Vec<&str> = nodes.iter().filter(keeps_port).map(|node| node.name.as_str()).collect();
             if !names.is_empty() {
-                let (service, names) = (&service.name, names.join(", "));
+                let service = &service.name;
+                let names = names.join(", ");
                 lines.push(format!(
                     "service {service}: another program has port {port} on {names}, and keeps it"
                 ));
@@ -99,7 +100,8 @@ fn format_ports(services: &[Service], tasks: &[Task], nodes: &[Node]) -> Vec<Str
     let mut lines = Vec::new();
     for service in services {
         for port in published_ports(service) {
-            // Ports in the mode `ingress` are published on every node, and all others only on the nodes of the tasks.
+            // Ports in the mode `ingress` are published on every node, and all others only on the nodes of
+            // the tasks.
             let mut endpoints: Vec<(&Node, u32)> = if port.mode == PortMode::Ingress.keyword() {
                 let ready = nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
                 ready.filter_map(|node| Some((node, port.published?))).collect()
@@ -137,15 +139,17 @@ fn format_ports(services: &[Service], tasks: &[Task], nodes: &[Node]) -> Vec<Str
                 more => format!(" and {more} more"),
             };
             let protocol = if port.protocol == "udp" { "/udp" } else { "" };
-            let (name, target) = (&service.name, port.target);
+            let name = &service.name;
+            let target = port.target;
             lines.push(format!("  {name:width$}  {}{more} -> {target}{protocol}", addresses.join(" ")));
         }
     }
     lines
 }
 
-/// Returns the numbers that a port has on the node of a task. Without a published number, these can include the numbers of
-/// other ports with the same target, because tasks do not report which port of the service a number belongs to.
+/// Returns the numbers that a port has on the node of a task. Without a published number, these can include
+/// the numbers of other ports with the same target, because tasks do not report which port of the service a
+/// number belongs to.
 fn find_numbers(task: &Task, port: &Port) -> BTreeSet<u32> {
     let may_have_number = |number: u32| match (port.published, &port.among) {
         (Some(published), _) => number == published,

@@ -18,8 +18,8 @@ use wharf_proto::{
 /// Maximum number of volumes that are named after the removal of a stack.
 const MAX_NAMED_VOLUMES: usize = 5;
 
-/// Removes stacks, services or nodes, and waits until their tasks have stopped. With `--volumes`, removes the volumes of the
-/// stacks afterwards. `wait_timeout` applies to each removal.
+/// Removes stacks, services or nodes, and waits until their tasks have stopped. With `--volumes`, removes the
+/// volumes of the stacks afterwards. `wait_timeout` applies to each removal.
 ///
 /// # Errors
 /// If the cluster rejects the removal, or tasks do not stop in time.
@@ -86,8 +86,8 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     volume::run(client, command, wait_timeout).await
 }
 
-/// Returns the names of the volumes that belong to a stack. External volumes do not, even if the stack was the first to use
-/// them. Fails for a stack that no file declares, which the cluster cannot remove.
+/// Returns the names of the volumes that belong to a stack. External volumes do not, even if the stack was
+/// the first to use them. Fails for a stack that no file declares, which the cluster cannot remove.
 async fn list_own_volumes(client: &Client, stack: &str) -> Result<Vec<String>> {
     let request = |kind| GetRequest { stack: stack.to_owned(), ..list_request(kind) };
     let declared = client::into_stacks(client.get(&request(Kind::Stack)).await?);
@@ -127,8 +127,8 @@ fn stacks_with_several_targets(targets: &[RemovalTarget]) -> BTreeSet<String> {
     stacks.filter(|stack| !seen.insert(stack.clone())).collect()
 }
 
-/// Sorts the targets so that each service is removed before the services that it depends on. The cluster stops a
-/// service only after the services that depend on it.
+/// Sorts the targets so that each service is removed before the services that it depends on. The cluster
+/// stops a service only after the services that depend on it.
 fn sort_dependents_first(mut targets: Vec<RemovalTarget>, services: &[Service]) -> Vec<RemovalTarget> {
     let depends_on = |dependent: &RemovalTarget, dependency: &RemovalTarget| {
         let (Some(dependent), Some(dependency)) =
@@ -148,7 +148,8 @@ fn sort_dependents_first(mut targets: Vec<RemovalTarget>, services: &[Service]) 
     while !targets.is_empty() {
         let has_no_dependents =
             |index: &usize| !targets.iter().any(|target| depends_on(target, &targets[*index]));
-        // If all remaining targets have dependents, their dependencies form a cycle, and any order is possible.
+        // If all remaining targets have dependents, their dependencies form a cycle, and any order is
+        // possible.
         let next = (0..targets.len()).find(has_no_dependents).unwrap_or(0);
         sorted.push(targets.remove(next));
     }

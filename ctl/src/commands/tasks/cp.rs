@@ -39,8 +39,8 @@ enum Endpoint {
 }
 
 impl Endpoint {
-    /// Parses an argument. An argument that starts with `/` or `.` is a local path. In any other argument, a colon
-    /// separates the task from the path.
+    /// Parses an argument. An argument that starts with `/` or `.` is a local path. In any other argument, a
+    /// colon separates the task from the path.
     fn parse(text: &OsStr) -> Result<Self> {
         let bytes = text.as_bytes();
         if bytes == b"-" {
@@ -51,7 +51,8 @@ impl Endpoint {
             .position(|byte| *byte == b':')
             .filter(|index| *index > 0 && !matches!(bytes[0], b'/' | b'.'));
         let Some(colon) = colon else { return Ok(Endpoint::Local(text.into())) };
-        let (task, path) = (&bytes[..colon], &bytes[colon + 1..]);
+        let task = &bytes[..colon];
+        let path = &bytes[colon + 1..];
         if path.is_empty() {
             return Err(Failure::usage(format!("{} has no path: use TASK:/PATH", text.display())));
         }
@@ -132,7 +133,8 @@ async fn copy_out(client: &Client, args: &Cp, task: &str, path: &[u8], to: PathB
                 return Ok(());
             }
         }
-        // `None` marks the end of the archive. This only fails if unpacking has failed, which returns the reason below.
+        // `None` marks the end of the archive. This only fails if unpacking has failed, which returns the
+        // reason below.
         let _ = sender.send(None).await;
         Ok(())
     };
@@ -143,7 +145,8 @@ async fn copy_out(client: &Client, args: &Cp, task: &str, path: &[u8], to: PathB
     received.and(unpacked)
 }
 
-/// Returns the local directory that files are copied into, and the mapping from names in the archive to names there.
+/// Returns the local directory that files are copied into, and the mapping from names in the archive to names
+/// there.
 fn resolve_destination(
     to: &Path,
     source: &CopySource,
@@ -192,8 +195,8 @@ async fn copy_in(client: &Client, args: &Cp, from: &Path, task: &str, path: &[u8
     if must_be_directory && !is_directory {
         return Err(Failure::usage(format!("{} is not a directory", from.display())));
     }
-    // A path that ends with `..` does not contain the directory's name, so it is resolved first. `/` has no name, and
-    // is copied as `root`.
+    // A path that ends with `..` does not contain the directory's name, so it is resolved first. `/` has no
+    // name, and is copied as `root`.
     let name: OsString = match copy_path.split() {
         Some((_, name)) => OsStr::from_bytes(name).to_owned(),
         None => from.canonicalize().map_err(failure_at)?.file_name().unwrap_or(OsStr::new("root")).to_owned(),
@@ -214,8 +217,8 @@ async fn copy_in(client: &Client, args: &Cp, from: &Path, task: &str, path: &[u8
     send_archive(session, pieces, packed).await
 }
 
-/// Opens a session that unpacks an archive at a path in a task. `source` describes the copied file, and is `None` for
-/// an archive from standard input.
+/// Opens a session that unpacks an archive at a path in a task. `source` describes the copied file, and is
+/// `None` for an archive from standard input.
 async fn open_copy_in(
     client: &Client,
     task: &str,
@@ -228,8 +231,8 @@ async fn open_copy_in(
     open_session(client, Interaction { target, what: Some(what) }).await
 }
 
-/// Sends the chunks of an archive, and waits until the session ends. `packed` returns an error if the archive could not
-/// be created completely. In this case, the end of the archive is not sent.
+/// Sends the chunks of an archive, and waits until the session ends. `packed` returns an error if the archive
+/// could not be created completely. In this case, the end of the archive is not sent.
 async fn send_archive(
     mut session: Session,
     mut chunks: mpsc::Receiver<Bytes>,

@@ -10,8 +10,8 @@ use crate::{
 };
 use wharf_proto::v1::{self, Interaction, interaction::What};
 
-/// Runs a command in a task's container, and exits with its exit code. The command keeps running if this process exits
-/// first.
+/// Runs a command in a task's container, and exits with its exit code. The command keeps running if this
+/// process exits first.
 ///
 /// # Errors
 /// If the task does not exist or cannot be reached, or the command fails.

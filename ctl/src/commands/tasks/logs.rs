@@ -32,7 +32,8 @@ const MAX_STREAMS: usize = 64;
 pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     let parse_time =
         |text: &Option<String>| text.as_deref().map_or(Ok(0), time::parse_time).map_err(Failure::usage);
-    let (since, until) = (parse_time(&args.since)?, parse_time(&args.until)?);
+    let since = parse_time(&args.since)?;
+    let until = parse_time(&args.until)?;
     let mut targets = names::resolve_services_and_tasks(client, &args.targets, |_| true).await?;
     let all = args.all || args.since.is_some() || args.until.is_some();
     if all {
@@ -44,7 +45,8 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
             "cannot read the logs of {found} services at the same time; select up to {MAX_STREAMS}"
         )));
     }
-    // Only a single task or service is worth waiting for. In a stack, it would hold back the lines of the others.
+    // Only a single task or service is worth waiting for. In a stack, it would hold back the lines of the
+    // others.
     let (waits, is_single_task) = match (&targets[..], &args.targets[..]) {
         ([ResolvedName::Task(_)], _) => (true, true),
         ([ResolvedName::Service(full)], [given]) => {
@@ -55,7 +57,8 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     let source = |target: ResolvedName| {
         let (ResolvedName::Stack(target) | ResolvedName::Service(target) | ResolvedName::Task(target)) =
             target;
-        let (tail, no_wait) = (args.tail, !waits || args.follow);
+        let tail = args.tail;
+        let no_wait = !waits || args.follow;
         let request = LogsRequest {
             target,
             tail,
@@ -85,7 +88,8 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
         None => merge(&mut sources, |entry| printer.print(&entry)).await?,
     }
     if !args.follow {
-        // A service may keep tasks on lost nodes for a long time, so only a task that the user has named counts.
+        // A service may keep tasks on lost nodes for a long time, so only a task that the user has named
+        // counts.
         if is_single_task && sources.iter().any(LogSource::is_incomplete) {
             return Err(Failure::failed("the log is incomplete"));
         }
@@ -99,14 +103,16 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     Ok(())
 }
 
-/// Adds the services that have left the stacks among `names`, the latest first, as far as there are streams for them.
+/// Adds the services that have left the stacks among `names`, the latest first, as far as there are streams
+/// for them.
 async fn add_removed_services(
     client: &Client,
     names: &[String],
     targets: &mut Vec<ResolvedName>,
 ) -> Result<()> {
     for name in names {
-        // The controller itself finds the logs of a stack that is gone. A service has precedence over a stack of its name.
+        // The controller itself finds the logs of a stack that is gone. A service has precedence over a stack
+        // of its name.
         let is_named = |target: &ResolvedName| match target {
             ResolvedName::Service(full) => full.split_once('/').is_some_and(|(_, short)| short == name),
             ResolvedName::Stack(given) | ResolvedName::Task(given) => given == name,
@@ -209,7 +215,8 @@ impl Printer {
         let mut line = line.into_bytes();
         line.extend_from_slice(&entry.line);
         line.push(b'\n');
-        // Like docker compose, print both output streams of a container to standard output, for filters such as grep.
+        // Like docker compose, print both output streams of a container to standard output, for filters such
+        // as grep.
         Ok(stdout().lock().write_all(&line)?)
     }
 }

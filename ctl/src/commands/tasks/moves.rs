@@ -24,7 +24,8 @@ use wharf_proto::v1::{GetRequest, Kind, MoveTaskRequest, Task, service_spec::Mod
 /// If the task was not moved.
 pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duration) -> Result<()> {
     let task = find_task(client, &args.target).await?;
-    let (name, to) = (&task.name, args.to.unwrap_or_default());
+    let name = &task.name;
+    let to = args.to.unwrap_or_default();
     if !args.restart {
         let refusal = match request_move(client, &task, &to, false).await? {
             Ok(()) => return print_new_node(client, &task).await,
@@ -47,7 +48,8 @@ pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duratio
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
 }
 
-/// Moves the running tasks of a node one after the other, and says why the others stay. Tasks of global services are left out.
+/// Moves the running tasks of a node one after the other, and says why the others stay. Tasks of global
+/// services are left out.
 ///
 /// # Errors
 /// If the cluster cannot be reached.

@@ -9,8 +9,8 @@ use crate::{
 };
 use wharf_proto::v1::{self, Interaction, interaction::What};
 
-/// Pauses or resumes tasks. After a failure, continues with the remaining tasks. Returns the last failure, and prints
-/// all previous ones.
+/// Pauses or resumes tasks. After a failure, continues with the remaining tasks. Returns the last failure,
+/// and prints all previous ones.
 ///
 /// # Errors
 /// If a task does not exist, or cannot be paused.

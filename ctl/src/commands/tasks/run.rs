@@ -76,8 +76,9 @@ pub(crate) async fn run(client: &Client, args: Run) -> Result<()> {
     session.run(options).await
 }
 
-/// Chooses when the node pulls the image if the user does not: it checks whether the tag refers to another image now,
-/// unless the registry does not have the image or does not respond. Then the node uses the image that it has.
+/// Chooses when the node pulls the image if the user does not: it checks whether the tag refers to another
+/// image now, unless the registry does not have the image or does not respond. Then the node uses the image
+/// that it has.
 async fn choose_pull_policy(client: &Client, image: &str) -> PullPolicy {
     // The cluster rejects invalid names. An image with a digest never changes.
     let Some(name) = image.parse::<ImageName>().ok().filter(|name| name.digest().is_none()) else {

@@ -7,8 +7,8 @@ use crate::{
 };
 use wharf_proto::v1::{GetRequest, Kind, Task};
 
-/// Returns the names of the running tasks of a stack or service. The name of a task is returned even if the task is not
-/// running.
+/// Returns the names of the running tasks of a stack or service. The name of a task is returned even if the
+/// task is not running.
 ///
 /// # Errors
 /// If the service does not exist, or none of its tasks is running.

@@ -1,4 +1,5 @@
-//! Commands of `wharf volume` for snapshots and backups. The leader runs each as a job, and sends its progress.
+//! Commands of `wharf volume` for snapshots and backups. The leader runs each as a job, and sends its
+//! progress.
 
 use super::super::{
     confirm,
@@ -194,7 +195,8 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     )
     .await?;
     let before = follow::record_state_of_services(client, &services).await?;
-    let (source, node) = (args.of.unwrap_or_default(), args.node.unwrap_or_default());
+    let source = args.of.unwrap_or_default();
+    let node = args.node.unwrap_or_default();
     run_job(client, VolumeJobRequest { source, node, ..request }).await?;
     print_line(&format!("restored {names} from {origin}"))?;
     if args.detach || services.is_empty() {
@@ -203,7 +205,8 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
 }
 
-/// Returns `names` without the directories that lack a snapshot, as they do if they were first written after it.
+/// Returns `names` without the directories that lack a snapshot, as they do if they were first written after
+/// it.
 async fn omit_later_directories(
     client: &Client,
     volumes: &[Volume],

@@ -22,9 +22,11 @@ pub(super) fn print_messages(volumes: Vec<Object>) {
     }
 }
 
-/// Waits until drivers have deleted removed volumes, so that their names can be used again. Reports each one when it is gone.
+/// Waits until drivers have deleted removed volumes, so that their names can be used again. Reports each one
+/// when it is gone.
 pub(super) async fn wait_until_deleted(client: &Client, mut names: Vec<&str>) -> Result<()> {
-    let (deadline, mut shown) = (Instant::now() + DELETE_TIMEOUT, String::new());
+    let deadline = Instant::now() + DELETE_TIMEOUT;
+    let mut shown = String::new();
     while !names.is_empty() {
         let mut volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
         volumes.retain(|volume| volume.removing && names.contains(&volume.name.as_str()));

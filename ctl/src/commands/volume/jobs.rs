@@ -39,8 +39,9 @@ pub(super) async fn list(client: &Client, format: Format) -> Result<()> {
         Format::Table | Format::Wide => {
             let mut table = Table::new(&["ID", "KIND", "VOLUMES", "AGE", "PROGRESS", "IDLE", "STEP"]);
             for job in jobs {
-                let (age, progress, idle) =
-                    (format_age(job.started), describe_progress(&job), format_age(job.advanced));
+                let age = format_age(job.started);
+                let progress = describe_progress(&job);
+                let idle = format_age(job.advanced);
                 table.add_row(vec![job.id, job.kind, job.volumes.join(","), age, progress, idle, job.step]);
             }
             print_line(table.render().trim_end())
@@ -62,7 +63,8 @@ pub(super) async fn print_hints(client: &Client, names: &[String]) {
     // The list of volumes is also useful without a leader, and with one that cannot list jobs.
     let Ok(Ok(jobs)) = tokio::time::timeout(HINT_TIMEOUT, read_jobs(client)).await else { return };
     for job in jobs.iter().filter(|job| job.volumes.iter().any(|name| names.contains(name))) {
-        let (volumes, age) = (job.volumes.join(", "), format_age(job.started));
+        let volumes = job.volumes.join(", ");
+        let age = format_age(job.started);
         eprintln!(
             "{}",
             sanitize(&format!("{volumes}: {} {} began {age} ago (wharf volume jobs)", job.kind, job.id))

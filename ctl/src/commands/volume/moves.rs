@@ -62,7 +62,8 @@ pub(super) async fn move_volume(
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
 }
 
-/// Moves all volumes of a set. After a failure, the moved volumes return, because a task needs all of them on one node.
+/// Moves all volumes of a set. After a failure, the moved volumes return, because a task needs all of them on
+/// one node.
 pub(crate) async fn move_together(client: &Client, names: &[String], from: &str, to: &str) -> Result<()> {
     for (index, name) in names.iter().enumerate() {
         let Err(failure) = request_move(client, name, &names[index + 1..], to).await else { continue };

@@ -271,7 +271,8 @@ fn no_output_contains_the_password_of_a_volume() {
 #[test]
 fn long_messages_are_wrapped_between_words() {
     let message = "3 of 3 nodes: constraint node.labels.disk==ssd";
-    let (name, message_text) = ("shop/web.1".to_owned(), message.to_owned());
+    let name = "shop/web.1".to_owned();
+    let message_text = message.to_owned();
     let event = Event { at: 1000, name, message: message_text, ..Event::default() };
     let objects = [Object { object: Some(object::Object::Event(event)) }];
     let text = build_table(&objects, false, Some(60)).render();

@@ -1,4 +1,5 @@
-//! Fake controllers that answer by a common [`Script`], and a configuration directory with a context for them.
+//! Fake controllers that answer by a common [`Script`], and a configuration directory with a context for
+//! them.
 
 use super::{Script, service::FakeControl};
 use std::{
@@ -58,7 +59,8 @@ impl Cluster {
         ClientContext::load(&self.directory.path().join("contexts/test.json")).unwrap()
     }
 
-    /// Replaces the certificate of the context `test` by one that was issued earlier. It is valid for an hour.
+    /// Replaces the certificate of the context `test` by one that was issued earlier. It is valid for an
+    /// hour.
     pub(crate) fn age_certificate(&self, age: Duration) {
         let credentials = issue(&self.authority, Role::Admin, SystemTime::now() - age);
         let context = ClientContext::new("test", self.context().addresses, &credentials);

@@ -7,8 +7,8 @@ use std::{
     process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Stdio},
 };
 
-/// Value of `--timeout` for commands that are meant to time out. It also limits each call, so it must be enough for a
-/// connection and an answer on a busy machine.
+/// Value of `--timeout` for commands that are meant to time out. It also limits each call, so it must be
+/// enough for a connection and an answer on a busy machine.
 pub(crate) const SHORT_TIMEOUT: &str = "4s";
 
 /// Result of a completed run.
@@ -77,7 +77,8 @@ impl Cluster {
     /// Starts `wharf` in the background.
     pub(crate) fn background(&self, args: &[&str]) -> Background {
         let mut child = command(self.directory.path(), args).spawn().unwrap();
-        let (out, err) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
+        let out = child.stdout.take().unwrap();
+        let err = child.stderr.take().unwrap();
         Background { child, out: BufReader::new(out), err }
     }
 
@@ -110,7 +111,8 @@ impl Background {
 
     /// Waits until the process exits.
     pub(crate) fn finish(mut self) -> Outcome {
-        let (mut out, mut err) = (String::new(), String::new());
+        let mut out = String::new();
+        let mut err = String::new();
         self.out.read_to_string(&mut out).unwrap();
         self.err.read_to_string(&mut err).unwrap();
         Outcome { code: self.child.wait().unwrap().code().unwrap_or(-1), out, err }

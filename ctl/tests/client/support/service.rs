@@ -49,7 +49,8 @@ pub(crate) struct Script {
     pub(crate) log_requests: Mutex<Vec<LogsRequest>>,
     /// Change of the objects after the next successful write.
     pub(crate) on_write: Mutex<Option<OnWrite>>,
-    /// Objects that replace the current ones once a watch has listed the tasks, so that its client sees both states.
+    /// Objects that replace the current ones once a watch has listed the tasks, so that its client sees both
+    /// states.
     pub(crate) after_task_list: Mutex<Option<Objects>>,
     /// While this is set, writes are received but get no response.
     pub(crate) withholds_responses: watch::Sender<bool>,
@@ -106,7 +107,8 @@ impl Script {
         self.write_errors.lock().unwrap().pop_front().map_or(Ok(()), Err)
     }
 
-    /// Records a write, and answers it as the test has defined. `kind` is the name of the write in `Script::writes`.
+    /// Records a write, and answers it as the test has defined. `kind` is the name of the write in
+    /// `Script::writes`.
     async fn write(&self, kind: &'static str, id: &[u8]) -> Reply<WriteResponse> {
         self.writes.lock().unwrap().push((kind, id.to_vec()));
         let mut withholds_responses = self.withholds_responses.subscribe();
@@ -127,11 +129,12 @@ type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 pub(crate) struct FakeControl(pub(crate) Arc<Script>);
 
-/// Returns the objects that a request selects, by key: their ID, their name if they have no ID, or the sequence number
-/// of an event.
+/// Returns the objects that a request selects, by key: their ID, their name if they have no ID, or the
+/// sequence number of an event.
 fn select_objects(all: &Objects, request: &GetRequest) -> BTreeMap<String, Object> {
     let key = |object: &Object| {
-        // For objects without a stack or service, the last two values are an ID or name. No test selects by them.
+        // For objects without a stack or service, the last two values are an ID or name. No test selects by
+        // them.
         let (kind, name, id, stack, service) = match object.object.as_ref()? {
             object::Object::Service(found) => {
                 (Kind::Service, &found.name, &found.id, &found.stack, &found.name)
@@ -167,7 +170,8 @@ fn select_objects(all: &Objects, request: &GetRequest) -> BTreeMap<String, Objec
     all.iter().filter_map(|object| Some((key(object)?, object.clone()))).collect()
 }
 
-/// Sends the selected objects and then every change, like a controller. Ends when the client has disconnected.
+/// Sends the selected objects and then every change, like a controller. Ends when the client has
+/// disconnected.
 async fn send_updates(
     script: Arc<Script>,
     request: GetRequest,

@@ -1,5 +1,5 @@
-//! Finds the tags of attachments: signatures, bills of materials and others that belong to an image. They live as long as
-//! the image.
+//! Finds the tags of attachments: signatures, bills of materials and others that belong to an image. They
+//! live as long as the image.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +30,8 @@ impl Contents {
 
     /// Returns the image to which a tag belongs, or `None` if it is not an attachment.
     fn find_subject(&self, name: &str, tag: &TagEntry) -> Option<Attachment<'_>> {
-        // The tag can refer to a manifest that names its image. An index that contains the image keeps it, so the index
-        // is an image itself.
+        // The tag can refer to a manifest that names its image. An index that contains the image keeps it, so
+        // the index is an image itself.
         let manifest = self.manifests.get(&tag.digest);
         let subject = manifest.and_then(|manifest| {
             let subject = manifest.subject.as_ref()?;
@@ -58,8 +58,8 @@ impl Contents {
         if ENDINGS.contains(&ending) {
             return Some(Attachment { image });
         }
-        // Without an ending, the tag can be a list of manifests that name the image, which clients keep for registries
-        // that do not support this themselves. It can also be an ordinary image.
+        // Without an ending, the tag can be a list of manifests that name the image, which clients keep for
+        // registries that do not support this themselves. It can also be an ordinary image.
         let is_list = ending.is_empty()
             && manifest?.dependencies.iter().all(|dependency| {
                 let subject = self.manifests.get(dependency).and_then(|listed| listed.subject.as_ref());

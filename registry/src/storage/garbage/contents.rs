@@ -22,8 +22,8 @@ pub(in crate::storage) struct Contents {
     pub(in crate::storage) manifests: BTreeMap<Digest, ManifestEntry>,
     /// Times when the blobs were pushed or mounted.
     pub(super) blobs: BTreeMap<Digest, SystemTime>,
-    /// Times when clients last relied on a blob or manifest. They may be about to push an image with it, or still pull an
-    /// image that has lost its tag.
+    /// Times when clients last relied on a blob or manifest. They may be about to push an image with it, or
+    /// still pull an image that has lost its tag.
     pub(super) uses: BTreeMap<Digest, SystemTime>,
 }
 
@@ -54,16 +54,16 @@ pub(in crate::storage) struct ManifestEntry {
 }
 
 impl Storage {
-    /// Reads the contents of a repository. The content of unchanged tags and manifests is taken from `previous`, but
-    /// not the time: for an S3 server, an object that was replaced by the same content has the same version. Fails if a
-    /// manifest is damaged, because what it refers to is unknown.
+    /// Reads the contents of a repository. The content of unchanged tags and manifests is taken from
+    /// `previous`, but not the time: for an S3 server, an object that was replaced by the same content has
+    /// the same version. Fails if a manifest is damaged, because what it refers to is unknown.
     pub(in crate::storage) async fn read_contents(
         &self,
         repo: &RepoName,
         previous: &Contents,
     ) -> Result<Contents, StorageError> {
-        // A push writes in the opposite order: it records the last use of the previous image, and moves the tag last.
-        // So each tag has its manifest here, and an image that has lost its tag has its last use.
+        // A push writes in the opposite order: it records the last use of the previous image, and moves the
+        // tag last. So each tag has its manifest here, and an image that has lost its tag has its last use.
         let tags = self.read_tags(repo, previous).await?;
         let (manifests, blobs) =
             tokio::try_join!(self.read_manifests(repo, previous), self.list_times(layout::blob_links(repo)))?;
@@ -160,11 +160,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let location = Location::Directory(dir.path().to_owned());
         let storage = Storage::open(&location, Limits::default()).await.unwrap();
-        let (repo, tag) = ("app".parse().unwrap(), "v1".parse().unwrap());
+        let repo = "app".parse().unwrap();
+        let tag = "v1".parse().unwrap();
         let media_type = "application/vnd.oci.image.index.v1+json";
         let content = r#"{"schemaVersion": 2, "manifests": []}"#;
-        let (manifest, digest) =
-            (Manifest::parse(content.as_bytes(), Some(media_type)).unwrap(), Digest::of(content.as_bytes()));
+        let manifest = Manifest::parse(content.as_bytes(), Some(media_type)).unwrap();
+        let digest = Digest::of(content.as_bytes());
         storage.put_manifest(&repo, &manifest, content.into(), &digest, &[tag]).await.unwrap();
         let mut earlier = storage.read_contents(&repo, &Contents::default()).await.unwrap();
         // An S3 server would give the same version to an older object with the same content.

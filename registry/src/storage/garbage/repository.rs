@@ -12,9 +12,9 @@ use crate::storage::{Storage, StorageError, layout};
 const DELETED_BETWEEN_CHECKS: usize = 1000;
 
 impl Storage {
-    /// Deletes what is no longer needed in a repository. With `dry_run`, deletes nothing, and returns the paths of the
-    /// links and manifests that would be deleted. Without `dry_run`, returns no paths, because a client may have pushed
-    /// the same links and manifests again.
+    /// Deletes what is no longer needed in a repository. With `dry_run`, deletes nothing, and returns the
+    /// paths of the links and manifests that would be deleted. Without `dry_run`, returns no paths, because a
+    /// client may have pushed the same links and manifests again.
     pub(super) async fn sweep_repository(
         &self,
         repo: &RepoName,
@@ -32,8 +32,8 @@ impl Storage {
             return Ok(list_links_and_manifests(repo, &garbage).collect());
         }
         let sweep = self.start_sweep(repo).await?;
-        // Until the sweep ends, requests that write to the repository wait. Earlier requests may have changed it. Manifests
-        // that are still the same are taken from `before`.
+        // Until the sweep ends, requests that write to the repository wait. Earlier requests may have changed
+        // it. Manifests that are still the same are taken from `before`.
         let result = async {
             let contents = self.read_contents(repo, &before).await?;
             let garbage = contents.find_garbage(policy);

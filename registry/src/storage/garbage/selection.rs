@@ -17,8 +17,8 @@ pub(super) struct Policy<'a> {
     pub(super) now: SystemTime,
     /// Time after its last use until a blob or an untagged manifest is deleted.
     pub(super) grace: Duration,
-    /// Time when the store was upgraded from the version that kept untagged images. Grace periods start at this time or
-    /// later, so that operators have time to react.
+    /// Time when the store was upgraded from the version that kept untagged images. Grace periods start at
+    /// this time or later, so that operators have time to react.
     pub(super) upgraded: Option<SystemTime>,
     /// Rules of this repository. Without rules, all tags are kept.
     pub(super) keep: Vec<Keep>,
@@ -48,7 +48,8 @@ pub(super) struct Garbage {
 }
 
 impl Contents {
-    /// Returns the manifests that belong to images: the given ones, those that they refer to, and their attachments.
+    /// Returns the manifests that belong to images: the given ones, those that they refer to, and their
+    /// attachments.
     pub(in crate::storage) fn find_images(&self, roots: impl Iterator<Item = Digest>) -> HashSet<Digest> {
         let mut referrers: HashMap<&Digest, Vec<&Digest>> = HashMap::new();
         for (digest, manifest) in &self.manifests {
@@ -61,7 +62,8 @@ impl Contents {
                 referrers.entry(image).or_default().push(&tag.digest);
             }
         }
-        let (mut found, mut next) = (HashSet::new(), roots.collect::<Vec<_>>());
+        let mut found = HashSet::new();
+        let mut next = roots.collect::<Vec<_>>();
         while let Some(digest) = next.pop() {
             let Some(manifest) = self.manifests.get(&digest) else { continue };
             if found.insert(digest) {
@@ -75,8 +77,8 @@ impl Contents {
     /// Returns what garbage collection deletes.
     pub(super) fn find_garbage(&self, policy: &Policy<'_>) -> Garbage {
         let is_expired = |digest: &Digest, written: SystemTime| {
-            // The grace period starts when the object was written or last used, or when the store was upgraded,
-            // whichever was last.
+            // The grace period starts when the object was written or last used, or when the store was
+            // upgraded, whichever was last.
             let last_use = self.uses.get(digest).copied().max(policy.upgraded);
             age(last_use.map_or(written, |last_use| written.max(last_use)), policy.now) >= policy.grace
         };
@@ -298,7 +300,8 @@ mod tests {
         }
         // A list of referrers for registries that do not have one, and an artifact with a tag of its own.
         for image in ["new", "old"] {
-            let (list, report) = (format!("{image} list"), format!("{image} report"));
+            let list = format!("{image} list");
+            let report = format!("{image} report");
             repository = repository
                 .manifest(&report, 4, &["config"], Some(image))
                 .tag(&report, &report, 4)

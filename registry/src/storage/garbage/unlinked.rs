@@ -1,5 +1,5 @@
-//! Deletes the content of blobs that no repository contains, which means that no repository has a link to it. `links.rs`
-//! describes how this is coordinated with requests that link content at the same time.
+//! Deletes the content of blobs that no repository contains, which means that no repository has a link to it.
+//! `links.rs` describes how this is coordinated with requests that link content at the same time.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,16 +15,16 @@ use crate::storage::{PARALLEL_REQUESTS, Storage, StorageError, UploadId, layout}
 type Sizes = HashMap<Path, u64>;
 
 impl Storage {
-    /// Deletes content without a link, and adds it to `stats`. With `dry_run`, only counts the content that has no link
-    /// except those in `ignored`, which garbage collection would have deleted before.
+    /// Deletes content without a link, and adds it to `stats`. With `dry_run`, only counts the content that
+    /// has no link except those in `ignored`, which garbage collection would have deleted before.
     pub(super) async fn delete_unlinked_content(
         &self,
         ignored: &HashSet<Path>,
         dry_run: bool,
         stats: &mut GarbageStats,
     ) -> Result<(), StorageError> {
-        // A mark condemns content: no request links it any more. The mark is written after its content. Marks are listed
-        // first, so the content of each listed mark is either listed below or already deleted.
+        // A mark condemns content: no request links it any more. The mark is written after its content. Marks
+        // are listed first, so the content of each listed mark is either listed below or already deleted.
         let marks = self.objects.list(&layout::condemned_marks()).map_ok(|mark| mark.location);
         let marks: Vec<_> = marks.try_collect().await?;
         let mut unlinked = Sizes::new();
@@ -54,8 +54,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Removes from `content` what is still needed: content with a link that is not in `ignored`, and the content of
-    /// unfinished uploads.
+    /// Removes from `content` what is still needed: content with a link that is not in `ignored`, and the
+    /// content of unfinished uploads.
     async fn remove_linked(&self, content: &mut Sizes, ignored: &HashSet<Path>) -> Result<(), StorageError> {
         // An upload is deleted after its content was linked. The links therefore have to be listed last.
         let uploads = self.list_uploads().await?;
@@ -109,8 +109,8 @@ impl Storage {
         marked.try_collect().await
     }
 
-    /// Deletes the known links to deleted content. A known link leads from a digest to content that further pushes of the
-    /// same blob can use.
+    /// Deletes the known links to deleted content. A known link leads from a digest to content that further
+    /// pushes of the same blob can use.
     async fn forget_content(&self, deleted: &Sizes) -> Result<(), StorageError> {
         let known = self.objects.list(&layout::known_links()).map_ok(|link| self.follow_link(link));
         let known = known.try_buffer_unordered(PARALLEL_REQUESTS);

@@ -32,8 +32,8 @@ async fn the_cluster_enables_the_cache_and_provides_the_credentials() {
     let upstream = Upstream::start().await;
     let image = upstream.publish(REPOSITORY, "latest", 1);
     upstream.require_password("ann", "secret");
-    // Linux connects this address to the same machine, but it does not count as a loopback address. For those, the cache
-    // would use plain HTTP without the cluster's setting.
+    // Linux connects this address to the same machine, but it does not count as a loopback address. For
+    // those, the cache would use plain HTTP without the cluster's setting.
     let host = format!("0.0.0.0:{}", upstream.addr.port());
     let login =
         RegistryLogin { registry: host.clone(), user: "ann".to_owned(), password: b"secret".to_vec().into() };
@@ -126,7 +126,8 @@ async fn the_cluster_reports_which_images_are_in_use() {
 #[tokio::test]
 async fn nodes_get_private_images_only_if_they_have_the_login() {
     let upstream = Upstream::start().await;
-    let (public, private) = (upstream.publish("public", "1", 1), upstream.publish("private", "1", 2));
+    let public = upstream.publish("public", "1", 1);
+    let private = upstream.publish("private", "1", 2);
     let host = upstream.addr.to_string();
     let login =
         RegistryLogin { registry: host.clone(), user: "ann".to_owned(), password: b"secret".to_vec().into() };
@@ -143,7 +144,8 @@ async fn nodes_get_private_images_only_if_they_have_the_login() {
         ["manifests/1".to_owned(), format!("blobs/{layer}")]
             .map(|item| format!("{repository}/{item}?ns={host}"))
     };
-    let (public_paths, private_paths) = (paths("public", &public.layer), paths("private", &private.layer));
+    let public_paths = paths("public", &public.layer);
+    let private_paths = paths("private", &private.layer);
     for path in &public_paths {
         assert_eq!(get(path, None).await, StatusCode::OK, "{path}");
     }

@@ -176,7 +176,8 @@ fn send_blob(content: &Content, blob: &Bytes, range: Option<&str>) -> Response {
     let start = range.map_or(0, |range| {
         range.strip_prefix("bytes=").and_then(|range| range.strip_suffix('-')).unwrap().parse().unwrap()
     });
-    let (size, middle) = (blob.len(), start.max(blob.len() / 2));
+    let size = blob.len();
+    let middle = start.max(blob.len() / 2);
     let first = blob.slice(start..middle);
     let second = blob.slice(middle..);
     let fault = content.fault.lock().unwrap().clone();

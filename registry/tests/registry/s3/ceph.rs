@@ -1,5 +1,5 @@
-//! Starts a real S3 server: Ceph's gateway, with one monitor, and one storage daemon that keeps all objects in memory.
-//! The tests on clusters include this file, too, so it uses nothing else of this crate.
+//! Starts a real S3 server: Ceph's gateway, with one monitor, and one storage daemon that keeps all objects
+//! in memory. The tests on clusters include this file, too, so it uses nothing else of this crate.
 
 use std::fs::File;
 use std::net::{TcpListener, TcpStream};
@@ -36,7 +36,8 @@ impl S3Server {
     /// Starts the server with further options of its web server, such as `ssl_endpoint`.
     pub fn start_with(options: &str) -> Self {
         let directory = TempDir::new().unwrap();
-        let (monitor_port, port) = (free_port(), free_port());
+        let monitor_port = free_port();
+        let port = free_port();
         let root = directory.path().to_str().unwrap();
         let cluster = create_uuid();
         let monitor_address = format!("[v2:127.0.0.1:{monitor_port}/0]");
@@ -98,8 +99,8 @@ rgw frontends = beast endpoint=127.0.0.1:{port} {options}
         let credentials = format!("{ACCESS_KEY}:{SECRET_KEY}");
         let bucket = format!("{}/{BUCKET}", server.url());
         let signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &credentials];
-        // S3 servers need the digest of the request's body. Some versions of curl, such as 7.88, do not send it
-        // themselves.
+        // S3 servers need the digest of the request's body. Some versions of curl, such as 7.88, do not send
+        // it themselves.
         let digest = format!("x-amz-content-sha256: {}", hex::encode(Sha256::digest(b"")));
         let request = ["--silent", "--show-error", "--fail", "--noproxy", "*", "--request", "PUT", &bucket];
         run_in(&server, "curl", &[&signature[..], &["--header", &digest], &request].concat());

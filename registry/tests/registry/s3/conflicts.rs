@@ -1,5 +1,5 @@
-//! Proxy in front of an S3 server that rejects conditional writes with status 409, as AWS does while another request changes
-//! the same object.
+//! Proxy in front of an S3 server that rejects conditional writes with status 409, as AWS does while another
+//! request changes the same object.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,15 +22,18 @@ pub struct ConflictProxy {
 }
 
 impl ConflictProxy {
-    /// Starts the proxy for the server at `url`. It rejects the first two conditional writes of objects whose path contains
-    /// `path`.
+    /// Starts the proxy for the server at `url`. It rejects the first two conditional writes of objects whose
+    /// path contains `path`.
     pub async fn start(url: String, path: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let writes = Arc::new(AtomicUsize::new(0));
-        let (client, counter) = (Client::builder().no_proxy().build().unwrap(), writes.clone());
+        let client = Client::builder().no_proxy().build().unwrap();
+        let counter = writes.clone();
         let forward = move |request: Request| {
-            let (client, url, counter) = (client.clone(), url.clone(), counter.clone());
+            let client = client.clone();
+            let url = url.clone();
+            let counter = counter.clone();
             async move {
                 let (parts, body) = request.into_parts();
                 let is_conditional = parts.headers.contains_key("if-none-match");
@@ -47,9 +50,11 @@ impl ConflictProxy {
                 let request =
                     client.request(parts.method, format!("{url}{}", parts.uri)).headers(parts.headers);
                 let received = request.body(body).send().await.unwrap();
-                let (status, headers) = (received.status(), received.headers().clone());
+                let status = received.status();
+                let headers = received.headers().clone();
                 let mut response = Response::new(Body::from(received.bytes().await.unwrap()));
-                (*response.status_mut(), *response.headers_mut()) = (status, headers);
+                *response.status_mut() = status;
+                *response.headers_mut() = headers;
                 response
             }
         };

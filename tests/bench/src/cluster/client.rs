@@ -68,7 +68,8 @@ impl Wharf {
             link.map(|link| link.trim().to_owned()).with_context(|| output.clone())
         })
         .await?;
-        let (mut curl, started) = (Command::new("curl"), Instant::now());
+        let mut curl = Command::new("curl");
+        let started = Instant::now();
         // The empty name of a file makes curl keep cookies.
         curl.args(["--silent", "--show-error", "--location", "--noproxy", "*", "--cookie", "", &link]);
         let page = read_output(curl).await?;

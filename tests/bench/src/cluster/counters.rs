@@ -89,7 +89,8 @@ impl Counters {
             }
             _ => return,
         };
-        let (bytes, mut traffic) = (received.encoded_len() as u64, lock(&self.traffic));
+        let bytes = received.encoded_len() as u64;
+        let mut traffic = lock(&self.traffic);
         if is_full {
             traffic.full_messages += 1;
             traffic.full_bytes += bytes;

@@ -1,5 +1,5 @@
-//! Node that has the session of an agent, but starts no containers. It reports a task as preparing, and as running once that
-//! report is stored. It reads and confirms the changes of networks, and configures nothing.
+//! Node that has the session of an agent, but starts no containers. It reports a task as preparing, and as
+//! running once that report is stored. It reads and confirms the changes of networks, and configures nothing.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -122,11 +122,13 @@ impl Node {
             volumes: Some(VolumesHeld::default()),
             takes_peer_changes: true,
         };
-        let (mut client, reports) = (create_client(channel), self.reports.clone());
+        let mut client = create_client(channel);
+        let reports = self.reports.clone();
         let mut exchange = Exchange::open(&mut client, hello, &reports).await?;
         backoff.reset();
         self.counters.term.fetch_max(exchange.welcome.term, Relaxed);
-        let (mut assigned, mut next_usage) = (None, Instant::now() + USAGE_INTERVAL);
+        let mut assigned = None;
+        let mut next_usage = Instant::now() + USAGE_INTERVAL;
         loop {
             let next_stop = self.stopping.front().map(|(at, _)| *at);
             let outgoing = tokio::select! {
@@ -243,7 +245,8 @@ impl Node {
             TaskState::Running => {
                 self.counters.running.fetch_add(1, Relaxed);
                 self.counters.started.fetch_add(1, Relaxed);
-                (status.pid, status.addresses) = (Some(1000), task.addresses.clone());
+                status.pid = Some(1000);
+                status.addresses = task.addresses.clone();
             }
             TaskState::Failed => status.exit = Some(Exit { code: 1, oom_killed: false, signal: None }),
             _ => {}

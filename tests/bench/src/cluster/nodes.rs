@@ -1,4 +1,5 @@
-//! Joins the nodes to the cluster, and runs each as a task of this process, with its own certificate and connection.
+//! Joins the nodes to the cluster, and runs each as a task of this process, with its own certificate and
+//! connection.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -77,7 +78,8 @@ async fn start_node(
     let joined =
         join_with_retries(addresses, token, &details, &identity).await.context("a node cannot join")?;
     let dialer = Dialer::new(addresses.to_vec(), CredentialsCell::new(joined.credentials));
-    let ((incidents, receiver), reports) = (mpsc::unbounded_channel(), Arc::new(Reports::default()));
+    let (incidents, receiver) = mpsc::unbounded_channel();
+    let reports = Arc::new(Reports::default());
     let node = Node::new(description, counters.clone(), reports.clone(), receiver);
     Ok(RunningNode { incidents, reports, task: tokio::spawn(node.run(dialer)) })
 }

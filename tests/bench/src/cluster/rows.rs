@@ -63,7 +63,8 @@ impl Bench<'_> {
     }
 
     async fn start_tasks(&mut self) -> anyhow::Result<()> {
-        let (tasks, size) = (self.args.tasks.unwrap_or(200 * self.args.nodes), self.args.service_size);
+        let tasks = self.args.tasks.unwrap_or(200 * self.args.nodes);
+        let size = self.args.service_size;
         self.wanted_tasks = tasks.into();
         let sizes: Vec<u32> =
             (0..tasks.div_ceil(size)).map(|number| size.min(tasks - number * size)).collect();
@@ -86,12 +87,15 @@ impl Bench<'_> {
     }
 
     async fn stay_idle(&mut self) -> anyhow::Result<()> {
-        let (leader, pids) = (self.controllers.leader().await?, self.controllers.pids());
+        let leader = self.controllers.leader().await?;
+        let pids = self.controllers.pids();
         let read =
             || (cpu_time(&pids[leader..=leader]), cpu_time(&pids), self.counters.heartbeats.load(Relaxed));
-        let (before, started) = (read(), Instant::now());
+        let before = read();
+        let started = Instant::now();
         sleep(Duration::from_secs(self.args.idle_seconds)).await;
-        let (after, seconds) = (read(), started.elapsed().as_secs_f64());
+        let after = read();
+        let seconds = started.elapsed().as_secs_f64();
         let [of_leader, of_all] = [after.0.saturating_sub(before.0), after.1.saturating_sub(before.1)]
             .map(|time| 100.0 * time.as_secs_f64() / seconds);
         self.figures.extend([
@@ -103,7 +107,8 @@ impl Bench<'_> {
     }
 
     async fn read(&mut self) -> anyhow::Result<()> {
-        let (mut lists, mut pages) = (Vec::new(), Vec::new());
+        let mut lists = Vec::new();
+        let mut pages = Vec::new();
         for _ in 0..READS {
             lists.push(self.wharf.run(&["get", "services"]).await?);
             pages.push(self.wharf.load_console().await?);
@@ -117,7 +122,8 @@ impl Bench<'_> {
     }
 
     async fn kill_leader(&mut self) -> anyhow::Result<()> {
-        let (before, term) = (self.wait_for_nodes(|_| true).await, self.counters.term.load(Relaxed));
+        let before = self.wait_for_nodes(|_| true).await;
+        let term = self.counters.term.load(Relaxed);
         let leader = self.controllers.leader().await?;
         self.controllers.kill(leader);
         self.started = Instant::now();
@@ -152,7 +158,8 @@ impl Bench<'_> {
     }
 
     async fn apply_network_service(&mut self, version: u32) -> anyhow::Result<()> {
-        let (replicas, started) = (self.count_network_tasks(), self.counters.started.load(Relaxed));
+        let replicas = self.count_network_tasks();
+        let started = self.counters.started.load(Relaxed);
         let update = format!("{{parallelism: {}, monitor: 100ms}}", replicas.div_ceil(10));
         let service = self.wharf.describe_service(&format!(
             "environment: [VERSION={version}], deploy: {{replicas: {replicas}, restart_policy: {{delay: 0s}}, update_config: {update}}}"
@@ -168,15 +175,17 @@ impl Bench<'_> {
     }
 
     async fn run_short_services(&mut self) -> anyhow::Result<()> {
-        let (count, rounds) = (self.args.short_services.unwrap_or(1), self.args.rounds);
+        let count = self.args.short_services.unwrap_or(1);
+        let rounds = self.args.rounds;
         let leader = self.controllers.leader().await?;
-        let (client, pid) = (self.controllers.client(leader).await?, self.controllers.pids()[leader]);
+        let client = self.controllers.client(leader).await?;
+        let pid = self.controllers.pids()[leader];
         let service = self.wharf.describe_service("network_mode: none");
         let mut quarters =
             ["MiB after a quarter", "after half", "after three quarters", "at the end"].into_iter();
         for round in 1..=rounds {
-            let (started, running) =
-                (self.counters.started.load(Relaxed), self.counters.running.load(Relaxed));
+            let started = self.counters.started.load(Relaxed);
+            let running = self.counters.running.load(Relaxed);
             let services = (0..count).map(|number| format!("  s{number}: {service}\n"));
             self.wharf
                 .apply(&format!("name: short{round}\nservices:\n{}", String::from_iter(services)))

@@ -27,7 +27,8 @@ fn format_address(cluster: &Cluster, candidate: &Candidate, is_tls: bool) -> Str
     format!("{}:{}", cluster.agent_host(0).address, candidate.ports[usize::from(is_tls)])
 }
 
-/// Sends requests on 64 connections. They go to the first route, which is the best case for a proxy that tries one after the other.
+/// Sends requests on 64 connections. They go to the first route, which is the best case for a proxy that
+/// tries one after the other.
 pub fn count_requests(
     cluster: &Cluster,
     candidate: &Candidate,
@@ -71,17 +72,15 @@ pub fn count_handshakes(
     candidate: &Candidate,
     seconds: u32,
 ) -> anyhow::Result<Measurement> {
-    let (start, args) = (
-        Instant::now(),
-        [
-            "s_time",
-            "-new",
-            "-time",
-            &seconds.to_string(),
-            "-connect",
-            &format_address(cluster, candidate, true),
-        ],
-    );
+    let start = Instant::now();
+    let args = [
+        "s_time",
+        "-new",
+        "-time",
+        &seconds.to_string(),
+        "-connect",
+        &format_address(cluster, candidate, true),
+    ];
     let clients = (0..HANDSHAKE_CLIENTS).map(|_| {
         cluster
             .client_host()

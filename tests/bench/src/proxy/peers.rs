@@ -30,7 +30,8 @@ impl Peers {
                 .output()
                 .with_context(|| format!("cannot run {program}; install the package {program}"))?;
         }
-        let (pem, directory) = (cluster.path("site.pem"), cluster.path(""));
+        let pem = cluster.path("site.pem");
+        let directory = cluster.path("");
         let mut openssl = Command::new("openssl");
         openssl.args("req -x509 -nodes -subj /CN=site -newkey ec -pkeyopt ec_paramgen_curve:P-256 -addext subjectAltName=DNS:*.site.test".split(' '));
         ensure!(

@@ -9,8 +9,8 @@ use wharf_cluster::{ids::TaskId, model::TaskState};
 use wharf_proto::v1::{AssignedTask, Generation};
 use wharf_testkit::{ENOSPC, FailurePoint, Fault, LossyFile, SurvivingChanges};
 
-/// Returns which changes survive a power failure if they were written but not synced. Each of them is tested. The two
-/// random choices have different seeds.
+/// Returns which changes survive a power failure if they were written but not synced. Each of them is tested.
+/// The two random choices have different seeds.
 fn surviving_changes(operation: u64) -> [SurvivingChanges; 6] {
     let random = SurvivingChanges::Random;
     [
@@ -178,8 +178,8 @@ async fn the_database_survives_a_power_failure_at_each_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[should_panic(expected = "is none of")]
 async fn ineffective_syncs_are_detected() {
-    // The disk reports syncs as successful but can still lose the data. This operation is long after the first
-    // acknowledged change.
+    // The disk reports syncs as successful but can still lose the data. This operation is long after the
+    // first acknowledged change.
     fail_at(60, &LossyFile::with_ineffective_syncs(), open).await;
 }
 

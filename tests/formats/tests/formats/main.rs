@@ -1,5 +1,5 @@
-//! Tests of stored data and of the directories of projects. They use the libraries of the controller and the agent, unlike the
-//! tests on clusters.
+//! Tests of stored data and of the directories of projects. They use the libraries of the controller and the
+//! agent, unlike the tests on clusters.
 
 mod agent_store;
 mod one_directory;

@@ -1,5 +1,6 @@
-//! Compares a stack's relative paths with one directory on one machine. The client's loader, the controller's staging, the state
-//! machine with its orchestrator and scheduler, and the agent's merge are the real code. Only containers and the network are missing.
+//! Compares a stack's relative paths with one directory on one machine. The client's loader, the controller's
+//! staging, the state machine with its orchestrator and scheduler, and the agent's merge are the real code.
+//! Only containers and the network are missing.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -29,7 +30,8 @@ use model::{Files, Model};
 
 const NAMES: [&str; 4] = ["app", "db", "web", "worker"];
 const SOURCES: [&str; 3] = ["./a", "./a/in", "./b"];
-/// Files in each source. The project always has the first, adds and removes the second, and never has the third.
+/// Files in each source. The project always has the first, adds and removes the second, and never has the
+/// third.
 const FILES: [&str; 3] = ["code", "extra", "rows"];
 
 /// End of a mount in the short syntax. `:rw` is a sign of data, so that the directory gets its node at once.
@@ -55,8 +57,8 @@ enum Step {
     /// Adds, removes and changes services.
     Declare(Services),
     Rename,
-    /// Applies new `code` in a source, with a job of this image that mounts it and that all services wait for. Then applies the
-    /// project without the job, and after a failure with the previous code.
+    /// Applies new `code` in a source, with a job of this image that mounts it and that all services wait
+    /// for. Then applies the project without the job, and after a failure with the previous code.
     Migrate(&'static str, &'static str),
     /// Undoes the last apply.
     RollBack,
@@ -164,7 +166,8 @@ impl Trial {
             };
             loader.load_stack(&input).unwrap().spec
         };
-        let (checkout, relocated) = (Directory(root.clone()), default_root(STACK));
+        let checkout = Directory(root.clone());
+        let relocated = default_root(STACK);
         self.cluster.apply(match self.place {
             Place::Here => load(Loader::local(), &root),
             Place::Git => load(Loader::confined(&checkout, &relocated), &relocated),
@@ -195,7 +198,8 @@ impl Trial {
         self.apply();
     }
 
-    /// Rolls all services back. One directory cannot have several versions, so an unfinished update is not undone.
+    /// Rolls all services back. One directory cannot have several versions, so an unfinished update is not
+    /// undone.
     fn roll_back(&mut self) {
         let Some(before) = self.previous.take().filter(|_| self.is_complete()) else { return };
         for (name, version) in before.versions {

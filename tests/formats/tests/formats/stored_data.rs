@@ -1,5 +1,5 @@
-//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 6: a log, an agent's
-//! database and a client's contexts.
+//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 6: a
+//! log, an agent's database and a client's contexts.
 
 use std::{
     fs,
@@ -147,7 +147,8 @@ fn snapshots_and_backups_of_released_versions_can_be_restored() {
         assert!(status.expect("run tar").success());
     }
     cluster.run_ok(&["secret", "create", "password", &cluster.write_file("password", "fixture")]);
-    let (file, repository) = (volumes.join("shop_data/_data/file"), cluster.path("repository"));
+    let file = volumes.join("shop_data/_data/file");
+    let repository = cluster.path("repository");
     let backup = ["--backup", "latest", "--repository", &repository, "--secret", "password=password"];
     for source in [&["--snapshot", "one"][..], &backup] {
         fs::write(&file, "changed").expect("write a file");

@@ -1,6 +1,6 @@
-//! Checks of containers and agents: each slot has one running container, containers stop only when this was ordered,
-//! and agents never apply older assignments. A slot is a position of a service, such as its second replica. The tasks
-//! of a slot replace one another.
+//! Checks of containers and agents: each slot has one running container, containers stop only when this was
+//! ordered, and agents never apply older assignments. A slot is a position of a service, such as its second
+//! replica. The tasks of a slot replace one another.
 
 use super::{Check, Checked, ExpectedHistory, ensure};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
-//! Check that the data of a bind mount is never replaced by an empty directory: the containers of a slot that use the same
-//! directory run on one machine.
+//! Check that the data of a bind mount is never replaced by an empty directory: the containers of a slot that
+//! use the same directory run on one machine.
 
 use super::{Check, Checked, ensure};
 use std::collections::BTreeMap;

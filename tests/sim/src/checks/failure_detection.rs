@@ -58,8 +58,8 @@ impl FailureDetection {
         now.saturating_sub(since.unwrap_or_default())
     }
 
-    /// Checks a command that the leader of a term proposes, based on `state`. `last_packet` returns when the leader's
-    /// machine last got a packet of a node's session.
+    /// Checks a command that the leader of a term proposes, based on `state`. `last_packet` returns when the
+    /// leader's machine last got a packet of a node's session.
     ///
     /// # Errors
     /// If it declares nodes down too soon.

@@ -1,5 +1,5 @@
-//! Expected history of a simulated cluster. Each command of the Raft log is executed once here, and every replica is
-//! compared with the result.
+//! Expected history of a simulated cluster. Each command of the Raft log is executed once here, and every
+//! replica is compared with the result.
 
 use super::{Check, Checked, ensure};
 use std::{
@@ -89,8 +89,8 @@ impl ExpectedHistory {
         ensure(known == id, Check::TwoLeaders, || format!("controllers {known} and {id} lead term {term}"))
     }
 
-    /// Checks a command that the replica of the controller `by` applied. For the first replica that applies it,
-    /// executes the command and returns its events.
+    /// Checks a command that the replica of the controller `by` applied. For the first replica that applies
+    /// it, executes the command and returns its events.
     ///
     /// # Errors
     /// If another replica applied a different command or got a different result.

@@ -1,5 +1,5 @@
-//! Check of the simulation: no task is displaced in vain. The scheduler also keeps room for tasks that its commands do not
-//! name, so the check counts every task that could have such a claim on a node.
+//! Check of the simulation: no task is displaced in vain. The scheduler also keeps room for tasks that its
+//! commands do not name, so the check counts every task that could have such a claim on a node.
 
 use super::{Check, Checked, ensure};
 use wharf_cluster::{
@@ -35,7 +35,8 @@ pub fn check_preemptions(state: &State, commands: &[Command]) -> Checked {
 
 impl Proposal<'_> {
     fn check(&self, preemption: &Preemption) -> Checked {
-        let (state, node) = (self.state, preemption.node);
+        let state = self.state;
+        let node = preemption.node;
         let expect = |holds: bool, fault: &str| {
             ensure(holds, Check::PreemptedInVain, || format!("{preemption:?}: {fault}"))
         };
@@ -47,7 +48,8 @@ impl Proposal<'_> {
         self.remove_tasks(&mut emptiest, |task| {
             is_victim(task) || is_replaced(task) || task.desired > DesiredState::Running
         });
-        // A task of a global service can bring a volume to the node, before or after the scheduler has looked for room.
+        // A task of a global service can bring a volume to the node, before or after the scheduler has looked
+        // for room.
         let before = Locations::new(state);
         let is_enough = fit(&before, state, &preemption.tasks, node, emptiest.clone())
             || fit(&self.predict_locations(), state, &preemption.tasks, node, emptiest);
@@ -112,7 +114,8 @@ impl Proposal<'_> {
         load
     }
 
-    /// Returns whether a service that can sleep has no task on a node, and could wake on no other node than `node`.
+    /// Returns whether a service that can sleep has no task on a node, and could wake on no other node than
+    /// `node`.
     fn may_keep_room(&self, service: &Service, node: NodeId) -> bool {
         let state = self.state;
         let candidate =

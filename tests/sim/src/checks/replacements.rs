@@ -1,5 +1,5 @@
-//! Check of the simulation: a running task is stopped only if a node can run its successor, the next task of the same
-//! slot.
+//! Check of the simulation: a running task is stopped only if a node can run its successor, the next task of
+//! the same slot.
 
 use super::{Check, Checked, ensure};
 use std::collections::BTreeSet;
@@ -42,9 +42,9 @@ pub fn check_replacements(state: &State, commands: &[Command]) -> Checked {
 }
 
 /// Returns whether a task must stop even if no node can run its successor: it has no node, or its node is not
-/// ready, is drained, shuts down or no longer meets the requirements of the task. In clusters from feature level 4, most
-/// tasks stay on a node that no longer meets their requirements until another node can run them. Only tasks
-/// of paused services and tasks with a fixed node must stop.
+/// ready, is drained, shuts down or no longer meets the requirements of the task. In clusters from feature
+/// level 4, most tasks stay on a node that no longer meets their requirements until another node can run
+/// them. Only tasks of paused services and tasks with a fixed node must stop.
 fn must_move(state: &State, task: &Task) -> bool {
     let Some(node) = task.node.and_then(|node| state.node(node)) else { return true };
     let misplaced = state.template_of(task).is_some_and(|template| {
@@ -65,8 +65,8 @@ fn must_move(state: &State, task: &Task) -> bool {
         || misplaced && (state.level() < Level::FOURTH || is_paused || matches!(task.slot, Slot::Node(_)))
 }
 
-/// Returns the template versions of the successors of `task`, including those that `commands` create. Returns none if a
-/// successor already has a node.
+/// Returns the template versions of the successors of `task`, including those that `commands` create. Returns
+/// none if a successor already has a node.
 fn successor_templates(
     state: &State,
     task: &Task,
@@ -94,7 +94,8 @@ fn successor_templates(
         .collect()
 }
 
-/// Returns whether a node can run a successor of `previous` with this template version, once `previous` has stopped.
+/// Returns whether a node can run a successor of `previous` with this template version, once `previous` has
+/// stopped.
 fn can_place(state: &State, previous: &Task, version: u64) -> bool {
     // Without the service or the template, there is nothing to check.
     let Some(service) = state.service(previous.service) else { return true };

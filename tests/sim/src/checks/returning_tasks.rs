@@ -1,5 +1,5 @@
-//! Check that a returning node keeps its healthy tasks. A node returns when its agent connects again after the node
-//! was declared down.
+//! Check that a returning node keeps its healthy tasks. A node returns when its agent connects again after
+//! the node was declared down.
 
 use super::{Check, Checked, ensure};
 use wharf_cluster::{

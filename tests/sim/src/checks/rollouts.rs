@@ -1,5 +1,5 @@
-//! Checks of updates: a batch waits for the monitoring time of the previous one, and a version whose update has failed does
-//! not come back by itself.
+//! Checks of updates: a batch waits for the monitoring time of the previous one, and a version whose update
+//! has failed does not come back by itself.
 
 use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,8 @@ pub struct Rollouts {
 }
 
 impl Rollouts {
-    /// Checks the events of a command, which led to `state`. Simulated clients undo updates without naming a version.
+    /// Checks the events of a command, which led to `state`. Simulated clients undo updates without naming a
+    /// version.
     ///
     /// # Errors
     /// If a client undid an update, and the version that had failed came back.
@@ -57,7 +58,8 @@ impl Rollouts {
 /// Checks commands that a leader proposes together at the time `now`, based on `state`.
 ///
 /// # Errors
-/// If an update starts a batch although too many new tasks have not run for the monitoring time that a user has chosen.
+/// If an update starts a batch although too many new tasks have not run for the monitoring time that a user
+/// has chosen.
 pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Checked {
     let created = commands.iter().filter_map(|command| match command {
         Command::CreateTasks { tasks } => Some(tasks),

@@ -1,6 +1,6 @@
-//! Checks of jobs with a schedule: each due time starts one run or is reported as skipped, and without a restart policy, the
-//! program of a run starts at most once in each slot. The due times are calculated without the code under test.
-//! For a job without a schedule, each version of the service counts as one run.
+//! Checks of jobs with a schedule: each due time starts one run or is reported as skipped, and without a
+//! restart policy, the program of a run starts at most once in each slot. The due times are calculated
+//! without the code under test. For a job without a schedule, each version of the service counts as one run.
 
 use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,8 @@ struct Progress {
     interval: u64,
     /// Last due time that has a run, or else the time at which the job got its schedule.
     handled: Timestamp,
-    /// True if the run of that time was skipped. Such a run also stands for the times that were missed with it.
+    /// True if the run of that time was skipped. Such a run also stands for the times that were missed with
+    /// it.
     was_skipped: bool,
 }
 
@@ -49,7 +50,8 @@ pub struct Runs {
     pub count: u64,
 }
 
-/// Returns the milliseconds between the due times of a job. All simulated schedules have the form `@every 10s`.
+/// Returns the milliseconds between the due times of a job. All simulated schedules have the form
+/// `@every 10s`.
 fn find_interval(service: &Service) -> Option<u64> {
     let seconds = service.spec.active_schedule()?.cron.strip_prefix("@every ")?.strip_suffix('s')?;
     seconds.parse::<u64>().ok().map(|seconds| seconds * 1_000)
@@ -87,7 +89,8 @@ impl Runs {
                             && run.slot.is_none_or(|own| *slot == Slot::Replica(own))
                     };
                     let run = match job.executions.iter().find(is_own) {
-                        // The numbers of runs begin again with a new schedule, so the first task identifies the run.
+                        // The numbers of runs begin again with a new schedule, so the first task identifies
+                        // the run.
                         Some(run) => Run::Scheduled(run.first_task.unwrap_or(*id)),
                         None if is_plain_job => Run::OfVersion(job.version),
                         None => continue,
@@ -121,7 +124,8 @@ impl Runs {
         ensure(due <= job.find_next() || is_skipped || job.was_skipped, Check::RunLost, || {
             format!("job {id} has no run for {:?}, but gets {run:?}", job.find_next())
         })?;
-        (job.handled, job.was_skipped) = (due, is_skipped);
+        job.handled = due;
+        job.was_skipped = is_skipped;
         self.count += u64::from(!is_skipped);
         Ok(())
     }

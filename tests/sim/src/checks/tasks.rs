@@ -1,5 +1,5 @@
-//! Checks of tasks after each command that the simulated cluster applies: their states only move forward, and they are
-//! only assigned to nodes with enough resources.
+//! Checks of tasks after each command that the simulated cluster applies: their states only move forward, and
+//! they are only assigned to nodes with enough resources.
 
 use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,8 +69,8 @@ impl Tasks {
                 _ => None,
             })
             .collect();
-        // Each placement must be possible with the tasks that were placed before it. `state` has all placements of the
-        // command already, so the later ones must not count.
+        // Each placement must be possible with the tasks that were placed before it. `state` has all
+        // placements of the command already, so the later ones must not count.
         for (index, (id, node)) in placed.iter().enumerate() {
             let later = placed[index + 1..].iter().map(|(id, _)| *id).collect();
             check_placement(state, *id, *node, &later)?;

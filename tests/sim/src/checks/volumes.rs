@@ -1,5 +1,5 @@
-//! Checks of volumes that move between nodes: containers only use the latest data, never on two machines at the same time, and
-//! that data is never deleted. Each container writes when it starts and when it ends.
+//! Checks of volumes that move between nodes: containers only use the latest data, never on two machines at
+//! the same time, and that data is never deleted. Each container writes when it starts and when it ends.
 
 use super::{Check, Checked, ensure};
 use crate::{volumes::VolumeCopy, workload::is_moved_volume};
@@ -77,8 +77,8 @@ impl Volumes {
 
     fn write(&mut self, machine: usize, task: TaskId, copies: &mut BTreeMap<String, VolumeCopy>) -> Checked {
         let Some(name) = self.users.get(&task) else { return Ok(()) };
-        let (copy, latest) =
-            (copies.entry(name.clone()).or_default(), self.writes.entry(name.clone()).or_default());
+        let copy = copies.entry(name.clone()).or_default();
+        let latest = self.writes.entry(name.clone()).or_default();
         ensure(copy.writes == *latest, Check::DataLost, || {
             format!("task {task} finds {} of {latest} writes to {name} on machine {machine}", copy.writes)
         })?;
@@ -93,7 +93,8 @@ impl Volumes {
         copy.writes == self.writes.get(name).copied().unwrap_or(0)
     }
 
-    /// Records a copy that a move has stored. It brings the data back if an operator has deleted the original meanwhile.
+    /// Records a copy that a move has stored. It brings the data back if an operator has deleted the original
+    /// meanwhile.
     pub fn record_copy(&mut self, name: &str, writes: u64) {
         self.writes.entry(name.to_owned()).or_insert(writes);
     }

@@ -1,6 +1,6 @@
-//! Check that a slot has one writer: two containers of a slot that write data never run at the same time, nor do
-//! containers of a removed service and its successor of the same name. A slot is a position of a service, such as its
-//! second replica. The tasks of a slot replace one another.
+//! Check that a slot has one writer: two containers of a slot that write data never run at the same time, nor
+//! do containers of a removed service and its successor of the same name. A slot is a position of a service,
+//! such as its second replica. The tasks of a slot replace one another.
 
 use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +79,8 @@ impl Writers {
         running.insert(task, machine);
         let may_conflict = |other: TaskId, other_machine: usize| {
             let Some(other_writer) = self.writers.get(&other) else { return false };
-            // A service with the same name and another id is the successor of a removed service, and uses its data.
+            // A service with the same name and another id is the successor of a removed service, and uses its
+            // data.
             let same_data = other_writer.service != writer.service || other_writer.slot == writer.slot;
             let is_presumed_ended =
                 self.presumed_ended.contains(&other) || self.presumed_ended.contains(&task);

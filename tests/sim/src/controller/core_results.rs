@@ -1,4 +1,5 @@
-//! Results that the Raft core reports through callbacks. They are queued, and handled after the core has returned.
+//! Results that the Raft core reports through callbacks. They are queued, and handled after the core has
+//! returned.
 
 use crate::world::World;
 use std::{
@@ -11,8 +12,8 @@ use wharf_controller::{
     raft::{Applied, ChangeError, Members, ProposeError, ReadError, TransferError},
 };
 
-/// Part of the leader that proposed a command. Each contains the number of the leadership, because results are ignored
-/// if the controller has lost or restarted its leadership meanwhile.
+/// Part of the leader that proposed a command. Each contains the number of the leadership, because results
+/// are ignored if the controller has lost or restarted its leadership meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposer {
     /// Orchestrators.

@@ -1,5 +1,5 @@
-//! Effects of an event at a controller: messages, disk writes, snapshots, changes of the leadership and what the
-//! replica has applied. [`World`] is the simulated cluster.
+//! Effects of an event at a controller: messages, disk writes, snapshots, changes of the leadership and what
+//! the replica has applied. [`World`] is the simulated cluster.
 
 use super::ControllerEvent;
 use crate::{
@@ -16,8 +16,8 @@ use wharf_controller::raft::{COMMIT_BROADCAST_DELAY, Effects, RaftStatus, Role, 
 const MAX_WRITES_PER_TRANSACTION: usize = 256;
 
 impl World {
-    /// Processes all effects of the last event at a controller. These can have further effects, so this is repeated
-    /// until nothing more happens.
+    /// Processes all effects of the last event at a controller. These can have further effects, so this is
+    /// repeated until nothing more happens.
     pub fn process_effects(&mut self, controller: usize) {
         loop {
             let Some(process) = self.controllers[controller].process.as_mut() else { return };
@@ -30,7 +30,8 @@ impl World {
                     );
                 }
             };
-            let (replica_events, results) = (process.replica_events.take(), process.results.take());
+            let replica_events = process.replica_events.take();
+            let results = process.results.take();
             let status = process.core.status();
             for event in replica_events {
                 self.check_replica_event(controller, event);
@@ -48,8 +49,9 @@ impl World {
         }
     }
 
-    /// Schedules a broadcast of the commit index. Cancels it if messages with new entries have already carried the
-    /// index. The event of a cancelled broadcast still occurs, and is ignored because of its number.
+    /// Schedules a broadcast of the commit index. Cancels it if messages with new entries have already
+    /// carried the index. The event of a cancelled broadcast still occurs, and is ignored because of its
+    /// number.
     fn schedule_commit_broadcast(&mut self, controller: usize) {
         let number = self.next_number();
         let Some(process) = self.controllers[controller].process.as_mut() else { return };

@@ -1,4 +1,5 @@
-//! Events and packets of simulated controllers: passes them to the real Raft core, or to the module that handles them.
+//! Events and packets of simulated controllers: passes them to the real Raft core, or to the module that
+//! handles them.
 
 use super::ControllerEvent;
 use crate::{
@@ -33,8 +34,8 @@ impl World {
                 let last = writes.last().map_or(0, |write| write.id);
                 let batches: Vec<_> = writes.into_iter().map(|write| write.batch).collect();
                 let term = |batch: &Batch| batch.hard_state.term;
-                // A greater term than the stored one usually comes with a vote. Some simulated faults crash the controller
-                // just after a vote.
+                // A greater term than the stored one usually comes with a vote. Some simulated faults crash
+                // the controller just after a vote.
                 let has_new_vote = batches.last().map(term) > Some(disk.term());
                 // A disk in memory does not fail.
                 let _ = disk.persist(&batches);

@@ -106,7 +106,8 @@ impl World {
         machine.incarnation += 1;
         machine.paused_events = None;
         let disk = machine.disk.clone();
-        // This also drops the callbacks of pending requests, which never get a reply, as after the end of a real process.
+        // This also drops the callbacks of pending requests, which never get a reply, as after the end of a
+        // real process.
         drop(process.core);
         if let Some(writes) = process.current_writes {
             let is_written = self.rng.chance(0.5);

@@ -21,8 +21,8 @@ impl World {
         self.schedule_controller_event(controller, delay, ControllerEvent::Start);
     }
 
-    /// Handles a vote that a controller has stored. While `Faults::voters_crash` is set, the controller may crash. It
-    /// restarts almost at once, which would reveal a lost vote.
+    /// Handles a vote that a controller has stored. While `Faults::voters_crash` is set, the controller may
+    /// crash. It restarts almost at once, which would reveal a lost vote.
     pub fn handle_durable_vote(&mut self, controller: usize) {
         if self.faults.voters_crash && self.rng.chance(0.5) {
             self.stats.count_fault("voter crashed");
@@ -43,8 +43,8 @@ impl World {
         self.schedule_node_event(node, delay, NodeEvent::Start);
     }
 
-    /// Shuts down the machine of an agent. The agent reports that, and starts no more containers. The machine is switched
-    /// off some seconds later, with the containers that still run, and starts again.
+    /// Shuts down the machine of an agent. The agent reports that, and starts no more containers. The machine
+    /// is switched off some seconds later, with the containers that still run, and starts again.
     pub(super) fn shut_down_machine(&mut self, node: usize) {
         let machine = &mut self.nodes[node];
         if machine.agent.is_none() || machine.description.shutting_down {

@@ -17,8 +17,8 @@ impl World {
         controllers.chain(nodes).chain(clients).collect()
     }
 
-    /// Disconnects links, each with sender and receiver, for a random time. `kind` is the name of the fault in the
-    /// statistics.
+    /// Disconnects links, each with sender and receiver, for a random time. `kind` is the name of the fault
+    /// in the statistics.
     pub(super) fn disconnect_links(&mut self, links: Vec<(Machine, Machine)>, kind: &'static str) {
         let duration = self.draw_duration();
         self.disconnect_links_for(links, kind, duration);
@@ -60,7 +60,8 @@ impl World {
     /// Divides all machines into two random groups that cannot reach each other.
     pub(super) fn partition(&mut self) {
         let machines = self.machines();
-        let (mut first_group, mut second_group) = (Vec::new(), Vec::new());
+        let mut first_group = Vec::new();
+        let mut second_group = Vec::new();
         for machine in machines {
             if self.rng.chance(0.5) { first_group.push(machine) } else { second_group.push(machine) }
         }
@@ -73,8 +74,8 @@ impl World {
         self.disconnect_links(links, "partition");
     }
 
-    /// Disconnects more than a third of the nodes or turns them off, all at the same moment. The leader treats this as a
-    /// mass failure, and waits longer before it declares these nodes down.
+    /// Disconnects more than a third of the nodes or turns them off, all at the same moment. The leader
+    /// treats this as a mass failure, and waits longer before it declares these nodes down.
     pub(super) fn fail_many_nodes(&mut self) {
         let count = self.nodes.len();
         let mut remaining: Vec<usize> = (0..count).collect();
@@ -85,7 +86,8 @@ impl World {
         if self.rng.chance(0.5) {
             let all = self.machines();
             let links_of = |node: usize| {
-                let (machine, all) = (Machine::Node(node), all.clone());
+                let machine = Machine::Node(node);
+                let all = all.clone();
                 all.into_iter().flat_map(move |other| [(machine, other), (other, machine)])
             };
             let links = failed.into_iter().flat_map(links_of).collect();

@@ -1,5 +1,5 @@
-//! Loops of a leader beside orchestrators and scheduler. The real code makes all decisions, and these functions call it as the
-//! controller does. Registries, repositories and copies of volumes only take time.
+//! Loops of a leader beside orchestrators and scheduler. The real code makes all decisions, and these
+//! functions call it as the controller does. Registries, repositories and copies of volumes only take time.
 
 use super::{
     platform::LeaderView,
@@ -81,7 +81,8 @@ impl Loops {
         projects: &[Project],
         visitors: &Visitors,
     ) -> Vec<Command> {
-        let (state, now) = (&*view.state, view.now);
+        let state = &*view.state;
+        let now = view.now;
         self.find_problems(view, visitors);
         let loads = Loads {
             leases: std::mem::take(&mut self.leases),
@@ -108,7 +109,8 @@ impl Loops {
     }
 
     fn find_problems(&mut self, view: &LeaderView, visitors: &Visitors) {
-        let (state, mut has_new_routes) = (&view.state, false);
+        let state = &view.state;
+        let mut has_new_routes = false;
         for change in &view.changes {
             self.examiner.observe(state, change);
             has_new_routes |= match change {
@@ -196,8 +198,8 @@ impl Round<'_> {
                 continue;
             }
             for name in &backup.volumes {
-                let (id, message) =
-                    (obstacle.is_none().then(|| "id".into()), obstacle.unwrap_or_default().into());
+                let id = obstacle.is_none().then(|| "id".into());
+                let message = obstacle.unwrap_or_default().into();
                 self.loops.commands.push(Command::RecordBackup {
                     name: name.to_string(),
                     due: Some(backup.due),
@@ -209,7 +211,8 @@ impl Round<'_> {
     }
 
     fn update_images(&mut self, projects: &[Project]) {
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         for project in projects.iter().filter(|project| project.blueprint.image_policy.is_some()) {
             let due = state
                 .services_of(project.blueprint.project)

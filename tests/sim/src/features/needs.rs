@@ -5,12 +5,14 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Returns the services without which a service cannot work: its required dependencies and neighbours, and its hosts.
+/// Returns the services without which a service cannot work: its required dependencies and neighbours, and
+/// its hosts.
 pub(super) fn list_direct_needs<'a>(
     state: &'a State,
     service: &'a Service,
 ) -> impl Iterator<Item = &'a Service> {
-    let (spec, container) = (&service.spec, &service.spec.template.container);
+    let spec = &service.spec;
+    let container = &service.spec.template.container;
     let dependencies = spec.depends_on.iter().filter(|(_, dependency)| dependency.required);
     let neighbours = spec.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
     let names = (dependencies.map(|(name, _)| name.as_str()))
@@ -27,7 +29,8 @@ pub(super) fn list_needs<'a>(state: &'a State, service: &'a Service) -> Vec<&'a 
     collect(service, |next| list_direct_needs(state, next).collect())
 }
 
-/// Like [`list_needs`], with the optional dependencies. A service waits for these, too, until they have failed.
+/// Like [`list_needs`], with the optional dependencies. A service waits for these, too, until they have
+/// failed.
 pub(super) fn list_awaited<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
     collect(service, |next| {
         let names = next.spec.depends_on.keys().map(|name| ServiceName::new(&next.name.stack, name));
@@ -37,7 +40,8 @@ pub(super) fn list_awaited<'a>(state: &'a State, service: &'a Service) -> Vec<&'
 }
 
 fn collect<'a>(first: &'a Service, list_next: impl Fn(&'a Service) -> Vec<&'a Service>) -> Vec<&'a Service> {
-    let (mut found, mut position) = (vec![first], 0);
+    let mut found = vec![first];
+    let mut position = 0;
     while let Some(service) = found.get(position).copied() {
         for other in list_next(service) {
             if found.iter().all(|known| known.id != other.id) {

@@ -108,7 +108,8 @@ impl Observer {
         self.dropped_runs.retain(|job, _| problems.iter().all(|problem| problem.service != *job));
     }
 
-    /// Checks that a job does not go back to a release that it has completed. Users never apply an earlier release.
+    /// Checks that a job does not go back to a release that it has completed. Users never apply an earlier
+    /// release.
     fn record_release(&mut self, service: &Service, task: &Task, number: u32, findings: &mut Findings) {
         let (highest, first) = *self.reached.entry(service.id).or_insert((number, task.id));
         if number > highest {
@@ -180,7 +181,8 @@ impl Observer {
         project: &Project,
         task: &Task,
     ) -> Option<&'a Arc<Service>> {
-        let (service, number) = (state.service(task.service)?, Release::of_task(state, task)?.number);
+        let service = state.service(task.service)?;
+        let number = Release::of_task(state, task)?.number;
         let mut companions = self.list_companions(state, project, service, number).into_iter();
         let has_returned = |other: &Service| {
             Release::of(&other.spec.template.container).is_some_and(|release| release.number < number)
@@ -216,7 +218,8 @@ impl Observer {
         }
     }
 
-    /// Checks that a preview displaces no other stack, and that no task loses its required neighbour to a less important one.
+    /// Checks that a preview displaces no other stack, and that no task loses its required neighbour to a
+    /// less important one.
     fn check_preemption(&self, state: &State, victim: &Task, by: ServiceId, findings: &mut Findings) {
         let Some((service, by)) = state.service(victim.service).zip(state.service(by)) else { return };
         let detail = format!("{} displaces {}", by.name, state.task_name(victim));

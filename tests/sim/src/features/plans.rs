@@ -19,16 +19,18 @@ use wharf_cluster::{
 const TIMEOUT: u64 = 150;
 
 impl Scenario {
-    /// Plans a change, makes it, and compares the effects. In a crowded cluster, tasks that come and go change the result.
+    /// Plans a change, makes it, and compares the effects. In a crowded cluster, tasks that come and go
+    /// change the result.
     pub(super) fn check_plans(&mut self) -> Checked {
         if self.climate == Climate::Crowded || !self.problems().is_empty() {
             return Ok(());
         }
         let index = self.rng.index(self.projects.len());
         let blueprint = &self.projects[index].blueprint;
-        match blueprint.source.is_none() && blueprint.image_policy.is_none() && self.rng.chance(0.7) {
-            true => self.check_apply(index),
-            false => self.check_node_removal(),
+        if blueprint.source.is_none() && blueprint.image_policy.is_none() && self.rng.chance(0.7) {
+            self.check_apply(index)
+        } else {
+            self.check_node_removal()
         }
     }
 
@@ -36,12 +38,14 @@ impl Scenario {
         list_working_tasks(&*self.platform, &self.state, service).map(|task| task.id).collect()
     }
 
-    /// Applies a release for some services. Planned tasks have to run it, and unchanged services have to keep their tasks.
+    /// Applies a release for some services. Planned tasks have to run it, and unchanged services have to keep
+    /// their tasks.
     fn check_apply(&mut self, index: usize) -> Checked {
-        let (before, project) = (self.state.clone(), &mut self.projects[index]);
+        let before = self.state.clone();
+        let project = &mut self.projects[index];
         project.release(Defect::None, |_| self.rng.chance(0.6));
-        let (stack, spec) =
-            (project.blueprint.project, project.blueprint.create_spec(&before, project.blueprint.project));
+        let stack = project.blueprint.project;
+        let spec = project.blueprint.create_spec(&before, project.blueprint.project);
         let Ok(plan) = preview(&before, &spec) else { return Ok(()) };
         let has_fixed_tasks =
             |service: &&Arc<Service>| service.spec.scale.is_none() && !service.spec.mode.is_job();
@@ -79,7 +83,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Drains or loses a node while services sleep. Each site of which the plan says nothing has to answer afterwards.
+    /// Drains or loses a node while services sleep. Each site of which the plan says nothing has to answer
+    /// afterwards.
     fn check_node_removal(&mut self) -> Checked {
         self.wait_for_rest()?;
         let before = self.state.clone();
@@ -112,8 +117,8 @@ impl Scenario {
         self.send_visitors();
         self.step()?;
         self.expect(TIMEOUT, |scenario| {
-            // A task that wakes before the loss is noticed may start on the lost node. If it writes data or must not
-            // run twice, it gets no successor.
+            // A task that wakes before the loss is noticed may start on the lost node. If it writes data or
+            // must not run twice, it gets no successor.
             let state = &*scenario.state;
             let late = state.tasks().filter(|task| task.node == Some(node) && before.task(task.id).is_none());
             let is_unique = |template: &TaskTemplate| {

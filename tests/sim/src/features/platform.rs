@@ -1,4 +1,5 @@
-//! Clusters on which the features run: one with Raft, sessions and agents, and a quick one for many seeds and long times.
+//! Clusters on which the features run: one with Raft, sessions and agents, and a quick one for many seeds and
+//! long times.
 
 mod full;
 mod quick;

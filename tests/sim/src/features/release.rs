@@ -1,4 +1,5 @@
-//! Releases of a project's image. The digest contains the number and the defect, so each container tells what it does.
+//! Releases of a project's image. The digest contains the number and the defect, so each container tells what
+//! it does.
 
 use super::stacks::Role;
 use wharf_cluster::{
@@ -61,7 +62,8 @@ impl Release {
     /// Returns the pinned name of the image, with a version as its tag or with `latest`.
     #[must_use]
     pub fn name_image(self, project: &str, has_versions: bool) -> String {
-        let (number, tag) = (self.number, format!("1.0.{}", self.number));
+        let number = self.number;
+        let tag = format!("1.0.{}", self.number);
         let defect = DEFECTS.iter().position(|defect| *defect == self.defect).unwrap_or(0);
         let tag = if has_versions { &tag } else { "latest" };
         format!("registry.test/{project}:{tag}@sha256:{number:08}{defect}{:055}", 0)

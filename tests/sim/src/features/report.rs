@@ -8,7 +8,8 @@ use wharf_cluster::{model::Service, state::State};
 /// Results of a run. It goes on after most violations, so that one fault hides no other.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// First violation of each rule. The first line of its detail says what is wrong, and the others describe the stack.
+    /// First violation of each rule. The first line of its detail says what is wrong, and the others describe
+    /// the stack.
     pub violations: Vec<Violation>,
     /// Numbers of the things that have happened, by kind.
     pub counts: BTreeMap<&'static str, u64>,
@@ -36,7 +37,8 @@ impl Findings {
 }
 
 fn describe_service(state: &State, service: &Service) -> String {
-    let (spec, template) = (&service.spec, &service.spec.template);
+    let spec = &service.spec;
+    let template = &service.spec.template;
     let mut text = format!(
         "\n  {} v{} {:?} {:?}",
         service.name, service.template_version, spec.mode, template.restart.condition

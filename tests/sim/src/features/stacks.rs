@@ -1,5 +1,5 @@
-//! Generates stacks. A blueprint has the services of a project and their dependencies, which stay for a whole run. The other
-//! settings of each service follow from a seed, which a change can replace.
+//! Generates stacks. A blueprint has the services of a project and their dependencies, which stay for a whole
+//! run. The other settings of each service follow from a seed, which a change can replace.
 
 mod objects;
 mod settings;

@@ -80,7 +80,8 @@ fn has_given_up(state: &State, service: &Service) -> bool {
 impl Scenario {
     /// Returns all that does not work. Runs and backups have to succeed after `since`.
     pub(super) fn list_troubles(&self, since: Timestamp) -> Vec<Trouble> {
-        let (state, mut troubles) = (&*self.state, Vec::new());
+        let state = &*self.state;
+        let mut troubles = Vec::new();
         for service in state.services().filter(|service| !service.removing && !is_stopped(service)) {
             let of_service = self.judge_needs(service).or_else(|| {
                 let (check, detail) = self.judge_service(service, since)?;
@@ -101,7 +102,8 @@ impl Scenario {
 
     /// Returns whether something that only a person can mend keeps a service from working.
     fn has_excuse(&self, service: &Service) -> bool {
-        let (state, awaited) = (&*self.state, list_awaited(&self.state, service));
+        let state = &*self.state;
+        let awaited = list_awaited(&self.state, service);
         // A server that has worked keeps its last good version while an update is held up.
         let is_first_start = |other: &&Service| !self.observer.have_worked.contains(&other.id);
         // A user may have stopped the old version for the update, so it does not start again.
@@ -147,7 +149,8 @@ impl Scenario {
     }
 
     fn judge_service(&self, service: &Service, since: Timestamp) -> Option<(Check, String)> {
-        let (state, spec) = (&*self.state, &service.spec);
+        let state = &*self.state;
+        let spec = &service.spec;
         if spec.has_runs() {
             let is_due = spec.active_schedule().is_some() || !spec.parameters.is_empty();
             let mut runs = service.executions.iter().rev().filter(|run| run.started >= since);
@@ -180,7 +183,8 @@ impl Scenario {
     }
 
     fn judge_backups(&self, volume: &Volume, since: Timestamp) -> Option<Trouble> {
-        let (state, history) = (&*self.state, &volume.backups);
+        let state = &*self.state;
+        let history = &volume.backups;
         state.active_backup_policy(volume)?.schedule.as_ref()?;
         let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
         if !has_data || history.last_good.as_ref().is_some_and(|good| good.at >= since) {

@@ -52,7 +52,8 @@ impl Scenario {
 
     /// Makes a random change.
     pub(super) fn act(&mut self) {
-        let (state, index) = (self.state.clone(), self.rng.index(self.projects.len()));
+        let state = self.state.clone();
+        let index = self.rng.index(self.projects.len());
         let services = Vec::from_iter(state.services().filter(|service| !service.removing));
         let Some(service) = self.rng.choose(&services).copied() else { return };
         let is_healthy = self.climate == Climate::Healthy;
@@ -122,7 +123,8 @@ impl Scenario {
         }
     }
 
-    /// Drains a node, or ends the drain. In a healthy cluster, users first make sure that nothing depends on the node.
+    /// Drains a node, or ends the drain. In a healthy cluster, users first make sure that nothing depends on
+    /// the node.
     fn change_availability(&mut self) {
         let state = self.state.clone();
         if state.nodes().any(|node| node.availability != Availability::Active) {
@@ -142,7 +144,8 @@ impl Scenario {
         }
     }
 
-    /// Lets a container make the first write to each directory that has no node yet, and its agent report that.
+    /// Lets a container make the first write to each directory that has no node yet, and its agent report
+    /// that.
     fn write_to_directories(&mut self) {
         let state = &*self.state;
         for volume in state.volumes().filter(|volume| volume.is_unwritten_directory()) {

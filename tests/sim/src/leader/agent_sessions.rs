@@ -1,5 +1,5 @@
-//! Sessions of agents at a controller of the simulated cluster. A leader accepts or refuses them, and other controllers
-//! redirect the agents to the leader.
+//! Sessions of agents at a controller of the simulated cluster. A leader accepts or refuses them, and other
+//! controllers redirect the agents to the leader.
 
 use crate::{
     controller::{ControllerEvent, CoreResult},
@@ -40,8 +40,8 @@ impl World {
         self.process_effects(controller);
     }
 
-    /// Handles the first message on an agent's stream: opens a session, redirects the agent to the leader, or waits
-    /// until there is a leader.
+    /// Handles the first message on an agent's stream: opens a session, redirects the agent to the leader, or
+    /// waits until there is a leader.
     pub(super) fn handle_first_message(&mut self, controller: usize, stream: u64, bytes: Vec<u8>) {
         let local_time = self.controllers[controller].clock.local_time(self.now);
         let Some(agent_stream) = self.streams.get(&stream) else { return };
@@ -51,8 +51,8 @@ impl World {
         let is_follower = process.leadership.leader.is_some_and(|leader| leader != own_id);
         let Some(leader_state) = process.leader_state.as_mut() else {
             if is_follower {
-                // Agents that followers redirect again and again cannot reach the leader. If a follower reaches more
-                // agents than the leader, the leader transfers leadership to it.
+                // Agents that followers redirect again and again cannot reach the leader. If a follower
+                // reaches more agents than the leader, the leader transfers leadership to it.
                 process.peer_statuses.record_redirect(node, self.epoch + Duration::from_micros(self.now));
                 return self.end_agent_stream(controller, stream, EndReason::Deposed);
             }
@@ -73,8 +73,8 @@ impl World {
                 let term = leader_state.term;
                 self.checks.failure_detection.record_message(term, node, self.now);
             }
-            // The node is unknown here. If this leader was replaced without noticing it, the node may have joined through
-            // the new leader, so a linearizable read has to confirm that the node was removed.
+            // The node is unknown here. If this leader was replaced without noticing it, the node may have
+            // joined through the new leader, so a linearizable read has to confirm that the node was removed.
             Err(refusal) if refusal.needs_confirmation() => {
                 let results = process.results.clone();
                 let reply = move |result| results.push(CoreResult::RefusalConfirmed(stream, refusal, result));
@@ -99,7 +99,8 @@ impl World {
         }
     }
 
-    /// Refuses a session after a linearizable read. Only a successful read confirms that the node was removed.
+    /// Refuses a session after a linearizable read. Only a successful read confirms that the node was
+    /// removed.
     pub fn complete_refusal(
         &mut self,
         controller: usize,
@@ -147,8 +148,8 @@ impl World {
         }
     }
 
-    /// Ends an agent's stream and sends the reason. With `Deposed`, the agent is redirected to the leader, also if
-    /// this controller has never been the leader.
+    /// Ends an agent's stream and sends the reason. With `Deposed`, the agent is redirected to the leader,
+    /// also if this controller has never been the leader.
     pub(super) fn end_agent_stream(&mut self, controller: usize, stream: u64, reason: EndReason) {
         let end = match reason {
             EndReason::Removed => StreamEnd::Removed,

@@ -1,5 +1,5 @@
-//! Runs the orchestrators, the scheduler and the dispatcher (which handles the agents' sessions) of a leader whenever one
-//! of them has something to do. [`World`] is the simulated cluster.
+//! Runs the orchestrators, the scheduler and the dispatcher (which handles the agents' sessions) of a leader
+//! whenever one of them has something to do. [`World`] is the simulated cluster.
 
 use super::LeaderState;
 use crate::{
@@ -37,11 +37,13 @@ impl LeaderState {
     }
 }
 
-/// Counts the nodes that a leader's command declares down although their agent runs and the network connects them.
+/// Counts the nodes that a leader's command declares down although their agent runs and the network connects
+/// them.
 fn count_false_alarms(command: &Command, machines: &[NodeMachine], net: &Net, leader: usize) -> u64 {
     let Command::SetNodeStates { nodes } = command else { return 0 };
     let is_false_alarm = |(index, machine): &(usize, &NodeMachine)| {
-        let (node, leader) = (Machine::Node(*index), Machine::Controller(leader));
+        let node = Machine::Node(*index);
+        let leader = Machine::Controller(leader);
         nodes.iter().any(|(id, state, _)| machine.id == Some(*id) && *state == NodeState::Down)
             && machine.agent.is_some()
             && !net.is_disconnected(node, leader)
@@ -51,8 +53,8 @@ fn count_false_alarms(command: &Command, machines: &[NodeMachine], net: &Net, le
 }
 
 impl World {
-    /// Handles a scheduled run of the leader's loops. They run after this event, and then schedule the next run.
-    /// Ignores runs of earlier leaderships.
+    /// Handles a scheduled run of the leader's loops. They run after this event, and then schedule the next
+    /// run. Ignores runs of earlier leaderships.
     pub fn wake_leader(&mut self, controller: usize, leadership: u64) {
         if let Some(leader_state) = self.leader_state(controller)
             && leader_state.number == leadership
@@ -64,16 +66,18 @@ impl World {
 
     /// Runs the leader's loops. Returns whether one of them has made a decision.
     pub fn run_leader(&mut self, controller: usize) -> bool {
-        // `wall_time` is the time of proposals. `local_time` is the machine's monotonic clock, and measures durations.
-        let (wall_time, local_time) =
-            (self.proposal_time(controller), self.controllers[controller].clock.local_time(self.now));
+        // `wall_time` is the time of proposals. `local_time` is the machine's monotonic clock, and measures
+        // durations.
+        let wall_time = self.proposal_time(controller);
+        let local_time = self.controllers[controller].clock.local_time(self.now);
         let Some(process) = self.controllers[controller].process.as_mut() else { return false };
         let Process { published, leader_state, .. } = process;
         let Some(leader_state) = leader_state.as_mut() else { return false };
         leader_state.observe_changes(published);
         let state = published.state();
-        let (number, term, elapsed) =
-            (leader_state.number, leader_state.term, leader_state.elapsed(local_time));
+        let number = leader_state.number;
+        let term = leader_state.term;
+        let elapsed = leader_state.elapsed(local_time);
         let mut proposals: Vec<(Proposer, Vec<Command>)> = Vec::new();
         let mut checked = Ok(());
         // Orchestrators and scheduler decide again only after their previous commands were applied.
@@ -175,7 +179,8 @@ impl World {
 
     /// Schedules the next run of the loops, for the earliest of their deadlines.
     fn schedule_next_run(&mut self, controller: usize, wall_time: Timestamp) {
-        let (now, clock) = (self.now, self.controllers[controller].clock);
+        let now = self.now;
+        let clock = self.controllers[controller].clock;
         let Some(leader_state) = self.leader_state(controller) else { return };
         let deadline = u64::try_from(leader_state.dispatcher.next_deadline().as_micros()).unwrap_or(u64::MAX);
         let dispatcher_time = clock.real_duration(leader_state.started.saturating_add(deadline));

@@ -1,5 +1,5 @@
-//! Simulates the leader's loop that makes the members of the Raft group match the replicated table of controllers. The
-//! real decisions (`next_change`) run on simulated controllers.
+//! Simulates the leader's loop that makes the members of the Raft group match the replicated table of
+//! controllers. The real decisions (`next_change`) run on simulated controllers.
 
 use crate::{
     controller::{CoreResult, Process, Proposer},
@@ -36,15 +36,16 @@ impl World {
             GroupChange::Demote(id) => MembershipRequest::Demote { id: id.0 },
             GroupChange::Remove(id) => MembershipRequest::Remove { id: id.0 },
         };
-        let (results, proposer) = (results.clone(), Proposer::Membership(leader_state.number));
+        let results = results.clone();
+        let proposer = Proposer::Membership(leader_state.number);
         core.change_members(
             request,
             Box::new(move |result| results.push(CoreResult::MembersChanged(proposer, result))),
         );
     }
 
-    /// Handles the result of a membership change. `proposer` contains the number of the leadership that proposed it.
-    /// Results of earlier leaderships are ignored.
+    /// Handles the result of a membership change. `proposer` contains the number of the leadership that
+    /// proposed it. Results of earlier leaderships are ignored.
     pub fn complete_member_change(
         &mut self,
         controller: usize,
@@ -61,8 +62,8 @@ impl World {
         };
         leader_state.is_changing_members = false;
         leader_state.next_member_change = now + MEMBER_CHANGE_INTERVAL;
-        // Every `ProposeError` except `Overloaded` means that this controller no longer leads. After other errors, the next
-        // call of `change_members` tries again.
+        // Every `ProposeError` except `Overloaded` means that this controller no longer leads. After other
+        // errors, the next call of `change_members` tries again.
         if let Err(ChangeError::Propose(error)) = result
             && error != ProposeError::Overloaded
         {

@@ -16,7 +16,8 @@ use wharf_controller::raft::{Applied, ProposeError, ProposeReply};
 const OVERLOAD_DELAY: Micros = 50 * MILLI;
 
 impl World {
-    /// Proposes commands of the leader's loops in this order, unless the leadership of the proposer has ended.
+    /// Proposes commands of the leader's loops in this order, unless the leadership of the proposer has
+    /// ended.
     pub fn propose_commands(&mut self, controller: usize, proposer: Proposer, commands: Vec<Command>) {
         let at = self.proposal_time(controller);
         let current = self.leader_state(controller).map(|leader_state| leader_state.number);

@@ -42,8 +42,8 @@ impl World {
         let machine = &mut self.nodes[node];
         let Some(agent) = machine.agent.as_mut() else { return };
         let Some((covered, purpose)) = agent.flushes.remove(&number) else { return };
-        // A periodic flush starts at the end of its delay, so it covers all writes until now. Other flushes start at once, and
-        // their delay is the time that the disk needs, so they cover only earlier writes.
+        // A periodic flush starts at the end of its delay, so it covers all writes until now. Other flushes
+        // start at once, and their delay is the time that the disk needs, so they cover only earlier writes.
         let covered =
             if matches!(purpose, FlushPurpose::Periodic) { machine.disk.write_count() } else { covered };
         machine.disk.mark_flushed(covered);

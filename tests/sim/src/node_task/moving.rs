@@ -33,8 +33,8 @@ impl World {
         true
     }
 
-    /// Restores a container on its new node, where it stands still. Returns false if the move has ended there, or if the node
-    /// has remains of the task.
+    /// Restores a container on its new node, where it stands still. Returns false if the move has ended
+    /// there, or if the node has remains of the task.
     pub fn restore(&mut self, node: usize, task: TaskId, number: u64) -> bool {
         let is_possible =
             self.knows_move(node, task, number) && !self.nodes[node].containers.contains_key(&task);
@@ -42,8 +42,9 @@ impl World {
         let node_task =
             node_task.filter(|task| is_possible && task.work.is_none() && task.observed.state.is_none());
         let Some(observed) = node_task.map(|task| &mut task.observed) else { return false };
-        (observed.container, observed.is_prepared, observed.has_leftovers) =
-            (ObservedContainer::Running, true, true);
+        observed.container = ObservedContainer::Running;
+        observed.is_prepared = true;
+        observed.has_leftovers = true;
         self.record_single_start(node, task);
         let container =
             Container { number: self.next_number(), exit_code: None, standstill: Some(Standstill::Arrived) };
@@ -53,7 +54,8 @@ impl World {
         true
     }
 
-    /// Continues or kills a container whose move has ended. Returns false if the task takes no steps, because it is arriving.
+    /// Continues or kills a container whose move has ended. Returns false if the task takes no steps, because
+    /// it is arriving.
     pub(super) fn follow_move(&mut self, node: usize, task: TaskId) -> bool {
         let standstill = self.nodes[node].containers.get(&task).and_then(|container| container.standstill);
         let Some(node_task) = self.node_task(node, task) else { return false };

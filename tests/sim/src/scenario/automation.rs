@@ -1,5 +1,5 @@
-//! The cluster scales, rebalances and displaces by itself, while random faults happen and the load changes. Afterwards it has to come
-//! to rest. The real code makes all decisions; only the measurements are made up.
+//! The cluster scales, rebalances and displaces by itself, while random faults happen and the load changes.
+//! Afterwards it has to come to rest. The real code makes all decisions; only the measurements are made up.
 
 use crate::{
     checks::{Check, Checked, Violation, ensure},
@@ -103,15 +103,17 @@ fn create_stack(automation: Automation) -> StackSpec {
     let create = |replicas, order, memory| {
         let mut spec = ServiceSpec { mode: Mode::Replicated { replicas }, ..ServiceSpec::default() };
         "web:1".clone_into(&mut spec.template.container.image);
-        (spec.update.order, spec.template.restart.delay, spec.template.resources.reservations.memory) =
-            (order, 0, memory);
+        spec.update.order = order;
+        spec.template.restart.delay = 0;
+        spec.template.resources.reservations.memory = memory;
         spec
     };
     let mount = |name: &str| {
         let kind = MountKind::Volume { name: Some(format!("{STACK}_{name}")), nocopy: false, subpath: None };
         vec![Mount { kind, target: "/data".to_owned(), read_only: false }]
     };
-    let (mut web, mut api) = (create(3, Order::StartFirst, 200), create(5, Order::StopFirst, 0));
+    let mut web = create(3, Order::StartFirst, 200);
+    let mut api = create(5, Order::StopFirst, 0);
     api.update.parallelism = 2;
     web.scale = automation.scales.then(|| {
         Box::new(ScalePolicy {
@@ -122,13 +124,17 @@ fn create_stack(automation: Automation) -> StackSpec {
         })
     });
     // Start-first must not apply to these writers.
-    let (mut files, mut db) = (create(4, Order::StartFirst, 0), create(2, Order::StartFirst, 0));
-    (files.template.container.mounts, db.template.container.mounts) = (mount(SHARED_VOLUME), mount("data"));
+    let mut files = create(4, Order::StartFirst, 0);
+    let mut db = create(2, Order::StartFirst, 0);
+    files.template.container.mounts = mount(SHARED_VOLUME);
+    db.template.container.mounts = mount("data");
     let mut services =
         vec![("api", api), ("files", files), ("db", db), ("cache", create(3, Order::StopFirst, 0))];
     if automation.displaces {
-        let (mut urgent, mut batch) = (create(3, Order::StopFirst, 300), create(16, Order::StopFirst, 300));
-        (web.template.placement.priority, urgent.template.placement.priority) = (10, 20);
+        let mut urgent = create(3, Order::StopFirst, 300);
+        let mut batch = create(16, Order::StopFirst, 300);
+        web.template.placement.priority = 10;
+        urgent.template.placement.priority = 20;
         batch.template.placement.priority = -10;
         services.extend([("urgent", urgent), ("batch", batch)]);
     }
@@ -232,11 +238,12 @@ impl Scenario {
 
     /// Returns what a controller proposes now, if it leads.
     fn decide(&mut self, controller: usize) -> Option<Vec<Command>> {
-        let (leadership, machine) =
-            (self.world.find_leadership(controller)?, &self.world.controllers[controller]);
+        let leadership = self.world.find_leadership(controller)?;
+        let machine = &self.world.controllers[controller];
         let state = machine.process.as_ref().filter(|_| machine.paused_events.is_none())?.published.state();
-        let (now, memory, (_, running)) =
-            (self.world.proposal_time(controller), self.measure_memory(&state), read_web(&state)?);
+        let now = self.world.proposal_time(controller);
+        let memory = self.measure_memory(&state);
+        let (_, running) = read_web(&state)?;
         let load =
             TaskLoad { nano_cpus: self.nano_cpus / running.len().max(1) as u64, ..TaskLoad::default() };
         let loads =
@@ -366,8 +373,8 @@ pub fn run_automation_scenario(seed: u64, automation: Automation) -> Result<Chan
     scenario.last_change = scenario.world.now;
     let deadline = scenario.world.now + scenario.world.options.recovery_time / 2;
     loop {
-        let (is_late, is_resting) =
-            (scenario.world.now >= deadline, scenario.world.now >= scenario.last_change + REST_TIME);
+        let is_late = scenario.world.now >= deadline;
+        let is_resting = scenario.world.now >= scenario.last_change + REST_TIME;
         ensure(is_resting || !is_late, Check::NoRest, || format!("after {:?}", scenario.changes))?;
         match is_resting.then(|| scenario.world.check_converged()) {
             Some(Ok(())) => break,

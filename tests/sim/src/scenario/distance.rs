@@ -34,7 +34,8 @@ impl DistantCluster {
         DistantCluster(world)
     }
 
-    /// Returns how long a read takes at the leader or at a follower, while an earlier read is under way there.
+    /// Returns how long a read takes at the leader or at a follower, while an earlier read is under way
+    /// there.
     ///
     /// # Panics
     /// If there is no leader, or the read fails.
@@ -47,7 +48,8 @@ impl DistantCluster {
         self.measure("a read", |_| has_succeeded.load(Ordering::Relaxed))
     }
 
-    /// Ends the process of the leader, and returns the time until another controller leads. Then starts the process again.
+    /// Ends the process of the leader, and returns the time until another controller leads. Then starts the
+    /// process again.
     ///
     /// # Panics
     /// If no leader is elected.

@@ -1,5 +1,5 @@
-//! Tests how soon a lost node is declared down, and how often a node that is not lost. The comparison is a cluster that
-//! only waits for five heartbeats, and whose retransmissions slow down at once.
+//! Tests how soon a lost node is declared down, and how often a node that is not lost. The comparison is a
+//! cluster that only waits for five heartbeats, and whose retransmissions slow down at once.
 
 use super::{
     run_for, start_cluster, start_cluster_with,
@@ -30,13 +30,14 @@ fn pause_agent(world: &mut World, node: usize, duration: Micros) {
     world.pause_for(Machine::Node(node), "agent paused", |_| duration);
 }
 
-/// Returns the false alarms in some seconds, with the comparison's timings and with the real ones. `disturb` runs once a second,
-/// with the same random numbers in both runs.
+/// Returns the false alarms in some seconds, with the comparison's timings and with the real ones. `disturb`
+/// runs once a second, with the same random numbers in both runs.
 fn count_false_alarms(seconds: u64, disturb: impl Fn(&mut World, &mut Rng)) -> [u64; 2] {
     let real = Options::choose(&mut Rng::new(1));
     let counts =
         [Options { missed_if_unreachable: 5, linear_retries: 0, ..real.clone() }, real].map(|options| {
-            let (mut world, mut rng) = (start_cluster_with(NODES, &options), Rng::new(2));
+            let mut world = start_cluster_with(NODES, &options);
+            let mut rng = Rng::new(2);
             for _ in 0..seconds {
                 disturb(&mut world, &mut rng);
                 run_for(&mut world, 1);

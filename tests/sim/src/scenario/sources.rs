@@ -1,5 +1,5 @@
-//! A stack follows a repository while random faults happen. No commit may be applied twice, and none may be lost. The real code
-//! makes all decisions; looks and downloads only take time.
+//! A stack follows a repository while random faults happen. No commit may be applied twice, and none may be
+//! lost. The real code makes all decisions; looks and downloads only take time.
 
 use crate::{
     checks::{Check, Checked, Violation, ensure},
@@ -76,12 +76,14 @@ fn read_service(commit: &str) -> ServiceSpec {
     let mut web = ServiceSpec { mode: Mode::Replicated { replicas: 3 }, ..ServiceSpec::default() };
     let (image, monitor) = if works(commit) { ("web", 0) } else { ("job", 30_000) };
     web.template.container.image = format!("{image}:{}", Commit::shorten(commit));
-    (web.update.monitor, web.update.parallelism) = (monitor, 2);
+    web.update.monitor = monitor;
+    web.update.parallelism = 2;
     web
 }
 
 fn plan_apply(state: &State, deployment: &Deployment) -> SourceChange {
-    let (commit, version) = (deployment.commit.clone(), state.stack(STACK).map_or(0, |stack| stack.version));
+    let commit = deployment.commit.clone();
+    let version = state.stack(STACK).map_or(0, |stack| stack.version);
     let services = BTreeMap::from([("web".to_owned(), read_service(&commit.id))]);
     let spec = StackSpec { name: STACK.to_owned(), services, ..StackSpec::default() };
     let step = DeploymentStep::Apply {
@@ -113,10 +115,11 @@ impl Scenario {
 
     /// Returns what a controller proposes now, if it leads.
     fn decide(&mut self, controller: usize) -> Option<Vec<SourceChange>> {
-        let (leadership, machine) =
-            (self.world.find_leadership(controller)?, &self.world.controllers[controller]);
+        let leadership = self.world.find_leadership(controller)?;
+        let machine = &self.world.controllers[controller];
         let state = machine.process.as_ref().filter(|_| machine.paused_events.is_none())?.published.state();
-        let (now, time) = (self.world.now, self.world.proposal_time(controller));
+        let now = self.world.now;
+        let time = self.world.proposal_time(controller);
         let Some(source) = state.source(STACK) else {
             let source = Box::new(Source { name: STACK.into(), ..Source::default() });
             return (state.level() == Level::NEWEST).then(|| vec![SourceChange::Set { source }]);

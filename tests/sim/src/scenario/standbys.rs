@@ -1,5 +1,6 @@
-//! A volume with a standby on three nodes, with the real state, planner and rules of the nodes. Messages are late, lost or
-//! reordered, links fail in one direction, agents pause, machines and the leader restart, and clocks drift.
+//! A volume with a standby on three nodes, with the real state, planner and rules of the nodes. Messages are
+//! late, lost or reordered, links fail in one direction, agents pause, machines and the leader restart, and
+//! clocks drift.
 //!
 //! Tasks are not simulated: a node counts as a writer whenever its shim would let a container run.
 
@@ -112,7 +113,8 @@ impl Node {
     fn restart(&mut self, now: u64) {
         let time = self.read_clock(now);
         let report = self.member.report(&mut self.observations, time);
-        (self.observations, self.granted) = (Observations::default(), None);
+        self.observations = Observations::default();
+        self.granted = None;
         report.copy_age.into_iter().for_each(|age| self.observations.note_copy(time, age));
         report.silence.into_iter().for_each(|age| self.observations.note_contact(time, age));
     }
@@ -200,7 +202,8 @@ impl Run {
     }
 
     fn check_promotion(&mut self, from: usize, to: usize, failover: Option<&Failover>) -> Checked {
-        let (writer, copy) = (&self.nodes[from], self.nodes[to].copy);
+        let writer = &self.nodes[from];
+        let copy = self.nodes[to].copy;
         let Some(failover) = failover else {
             self.switches.handovers += 1;
             let describe =
@@ -251,13 +254,15 @@ impl Run {
         let order = self.find_order().unwrap_or_default();
         let random = self.rng.index(NODES);
         let node = self.find_index(Some(order.writer)).filter(|_| self.rng.chance(0.5)).unwrap_or(random);
-        let (other, until) = (self.rng.index(NODES + 1), self.now + self.rng.range(1_000..=60_000));
+        let other = self.rng.index(NODES + 1);
+        let until = self.now + self.rng.range(1_000..=60_000);
         match self.rng.index(8) {
             0 => self.cut_until[node][other] = until,
             1 => self.cut_until[other][node] = until,
             2 => (self.cut_until[node][LEADER], self.cut_until[LEADER][node]) = (until, until),
             3 => (0..=NODES).for_each(|other| {
-                (self.cut_until[node][other], self.cut_until[other][node]) = (until, until);
+                self.cut_until[node][other] = until;
+                self.cut_until[other][node] = until;
             }),
             4 => self.nodes[node].paused_until = until,
             5 => {
@@ -297,9 +302,10 @@ impl Run {
         if self.now < node.off_until.max(node.paused_until) || !self.now.is_multiple_of(500) {
             return;
         }
-        let (time, order) = (node.read_clock(self.now), node.member.order().clone());
-        let (report, sends_rounds) =
-            (node.member.report(&mut node.observations, time), !node.member.is_sealed());
+        let time = node.read_clock(self.now);
+        let order = node.member.order().clone();
+        let report = node.member.report(&mut node.observations, time);
+        let sends_rounds = !node.member.is_sealed();
         let is_writer = node.member.is_writer();
         self.send(index, LEADER, Message::Sync(time, report));
         if let Some(standby) = self.find_index(order.standby).filter(|_| is_writer) {
@@ -312,7 +318,8 @@ impl Run {
     }
 
     fn deliver(&mut self) -> Checked {
-        let (now, nodes) = (self.now, &self.nodes);
+        let now = self.now;
+        let nodes = &self.nodes;
         let is_due = |(time, _, to, _): &mut (u64, usize, usize, Message)| {
             *time <= now && nodes.get(*to).is_none_or(|node| node.paused_until <= now)
         };
@@ -331,7 +338,8 @@ impl Run {
     }
 
     fn answer_sync(&mut self, from: usize, sent: Duration, report: Report) -> Checked {
-        let (id, order) = (self.nodes[from].id, self.find_order());
+        let id = self.nodes[from].id;
+        let order = self.find_order();
         let Some(planner) = &mut self.planner else { return Ok(()) };
         if let Some(order) = &order {
             planner.receive(&self.state, id, &order.unit, report, Timestamp(self.now));
@@ -416,7 +424,8 @@ impl Run {
 /// Simulates random faults, and then lets the cluster settle.
 ///
 /// # Errors
-/// If there are two writers, more is lost than was reported, or the volume has no writer and standby in the end.
+/// If there are two writers, more is lost than was reported, or the volume has no writer and standby in the
+/// end.
 pub fn run_standby_scenario(seed: u64) -> Result<Switches, Violation> {
     let mut run = Run::start(seed)?;
     run.has_faults = true;

@@ -1,5 +1,6 @@
-//! Tests of the leadership and of the cluster's clock while some machines are disconnected or have a wrong clock. Each
-//! test has three controllers, and nodes that run the service `shop/web`. `run_for` lets simulated seconds pass.
+//! Tests of the leadership and of the cluster's clock while some machines are disconnected or have a wrong
+//! clock. Each test has three controllers, and nodes that run the service `shop/web`. `run_for` lets
+//! simulated seconds pass.
 
 use super::support::{disconnect_nodes, leader_state};
 use crate::{
@@ -17,8 +18,8 @@ use wharf_cluster::{
 };
 
 const HOUR_MILLIS: i64 = 3_600_000;
-/// Largest difference between the cluster's time and a correct clock. The state contains the time of the last command,
-/// which is up to a minute old.
+/// Largest difference between the cluster's time and a correct clock. The state contains the time of the last
+/// command, which is up to a minute old.
 const MAX_DIFFERENCE_MILLIS: u64 = 100_000;
 
 fn running_tasks(world: &World) -> Vec<TaskId> {
@@ -31,7 +32,8 @@ fn running_tasks(world: &World) -> Vec<TaskId> {
 fn leadership_moves_to_a_controller_that_reaches_the_nodes() {
     for nodes in [2, 4] {
         let mut world = start_cluster(nodes);
-        let (disconnected, before) = (world.leader().unwrap(), running_tasks(&world));
+        let disconnected = world.leader().unwrap();
+        let before = running_tasks(&world);
         disconnect_nodes(&mut world, disconnected, 0..nodes);
         run_for(&mut world, 60);
         let leader = world.leader().unwrap();
@@ -53,7 +55,8 @@ fn leadership_moves_to_a_controller_that_reaches_the_nodes() {
 #[test]
 fn leadership_stays_where_most_nodes_are_reached() {
     let mut world = start_cluster(5);
-    let (leader, terms) = (world.leader(), world.stats.terms);
+    let leader = world.leader();
+    let terms = world.stats.terms;
     // The leader still reaches three of the five nodes.
     disconnect_nodes(&mut world, leader.unwrap(), 0..2);
     run_for(&mut world, 300);
@@ -76,8 +79,8 @@ fn one_wrong_clock_does_not_change_the_clusters_time() {
             let wall = world.controllers[other].clock.wall_time(world.now);
             leader_state(world).now().0.abs_diff(wall.0)
         };
-        // Set the leader's clock to a wrong time. The clock of `other` stays correct. A command stores the cluster's
-        // time in the state.
+        // Set the leader's clock to a wrong time. The clock of `other` stays correct. A command stores the
+        // cluster's time in the state.
         let leader = world.leader().unwrap();
         world.controllers[leader].clock.offset_millis = offset_millis;
         world.queue_operation(Operation::Command(Box::new(Command::RestartService {
@@ -86,8 +89,8 @@ fn one_wrong_clock_does_not_change_the_clusters_time() {
         run_for(&mut world, 60);
         assert!(clock_difference(&world) < MAX_DIFFERENCE_MILLIS, "{} ms", clock_difference(&world));
 
-        // Restart all controllers. Then the one with the wrong clock becomes the leader, after several transfers if
-        // necessary.
+        // Restart all controllers. Then the one with the wrong clock becomes the leader, after several
+        // transfers if necessary.
         for controller in 0..3 {
             world.stop_controller(controller);
         }

@@ -1,5 +1,5 @@
-//! Assignment of a simulated agent: the list of tasks that the controllers have given to its node. Each change is
-//! stored before it is applied.
+//! Assignment of a simulated agent: the list of tasks that the controllers have given to its node. Each
+//! change is stored before it is applied.
 
 use super::SessionEnd;
 use crate::{
@@ -25,8 +25,9 @@ pub struct AssignmentChange {
 }
 
 impl World {
-    /// Stores a change before it is applied. If `is_complete` is true, `records` are all tasks of the node. Otherwise
-    /// `records` are the new and changed tasks, and `removed` are the ids of tasks that are no longer assigned.
+    /// Stores a change before it is applied. If `is_complete` is true, `records` are all tasks of the node.
+    /// Otherwise `records` are the new and changed tasks, and `removed` are the ids of tasks that are no
+    /// longer assigned.
     pub(super) fn store_assignment(
         &mut self,
         node: usize,

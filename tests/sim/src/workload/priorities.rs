@@ -6,7 +6,8 @@ use wharf_cluster::model::{Affinity, Distance, ServiceSpec};
 /// Services that affinities name, in the own stack and in one of the two.
 const NEIGHBOURS: [&str; 5] = ["web", "api", "agent", "shop/web", "blog/api"];
 
-/// Gives the service `name` a priority, and sometimes an affinity. Rules may contradict each other, or form a cycle.
+/// Gives the service `name` a priority, and sometimes an affinity. Rules may contradict each other, or form a
+/// cycle.
 pub(super) fn add_priority_and_affinity(rng: &mut Rng, name: &str, spec: &mut ServiceSpec) {
     let template = &mut spec.template;
     template.resources.reservations.memory =

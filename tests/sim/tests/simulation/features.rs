@@ -9,7 +9,8 @@ use wharf_sim::{
 
 /// Runs some seeds, and returns the numbers of the things that have happened.
 fn run_seeds(variant: Variant, count: u64) -> BTreeMap<&'static str, u64> {
-    let (first, mut counts) = (read_number("WHARF_SIM_FIRST").unwrap_or(1), BTreeMap::new());
+    let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
+    let mut counts = BTreeMap::new();
     for seed in first..first + count {
         let findings = run_features(seed, variant, TraceMode::Off);
         if let Some(violation) = findings.violations.first() {

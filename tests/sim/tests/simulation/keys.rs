@@ -1,5 +1,5 @@
-//! The generated stacks have all keys of the model, except for those in `keys.txt`. So a new feature either joins the simulation,
-//! or somebody writes down why it does not. The keys come from the types themselves.
+//! The generated stacks have all keys of the model, except for those in `keys.txt`. So a new feature either
+//! joins the simulation, or somebody writes down why it does not. The keys come from the types themselves.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,8 @@ struct Keys<'a> {
 }
 
 impl Keys<'_> {
-    /// Adds the fields in the output of `{:#?}`. Unlike the stored form, it also has those with their default values.
+    /// Adds the fields in the output of `{:#?}`. Unlike the stored form, it also has those with their default
+    /// values.
     fn add_fields(&mut self, text: &str) {
         let lines = Vec::from_iter(text.lines().map(|line| {
             let content = line.trim_start();
@@ -54,7 +55,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Adds the enums in the part of a stored stack at `pointer`. The error for an unknown variant names the known variants.
+    /// Adds the enums in the part of a stored stack at `pointer`. The error for an unknown variant names the
+    /// known variants.
     fn add_variants(&mut self, stack: &Value, pointer: &str, value: &Value) {
         let field = pointer.rsplit('/').next().unwrap_or_default();
         let name = match value {
@@ -101,7 +103,8 @@ fn each_key_of_the_model_is_generated_or_a_known_exception() {
     let lines = EXCEPTIONS.lines().filter(|line| !line.starts_with('#'));
     let exceptions =
         lines.flat_map(|line| line.split(',')).map(str::trim).filter(|key| !key.is_empty()).collect();
-    let (mut keys, mut rng) = (Keys { exceptions, ..Keys::default() }, Rng::new(1));
+    let mut keys = Keys { exceptions, ..Keys::default() };
+    let mut rng = Rng::new(1);
     for _ in 0..SAMPLES {
         let project = rng.pick(["shop", "blog"]);
         let blueprint = Blueprint::draw(&mut rng, project, Climate::Troubled);

@@ -1,6 +1,7 @@
 //! Simulates the control plane with faults, once for each seed.
 //!
-//! `WHARF_SIM_SEEDS` sets the number of seeds, `WHARF_SIM_FIRST` the first one, and `WHARF_SIM_SEED` a single one.
+//! `WHARF_SIM_SEEDS` sets the number of seeds, `WHARF_SIM_FIRST` the first one, and `WHARF_SIM_SEED` a single
+//! one.
 
 mod features;
 mod keys;
@@ -23,7 +24,8 @@ fn read_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"))
 }
 
-/// Returns the number of seeds for a scenario with few features. The runs with all features take the time of the other seeds.
+/// Returns the number of seeds for a scenario with few features. The runs with all features take the time of
+/// the other seeds.
 fn count_scenario_seeds(least: u64) -> u64 {
     (read_number("WHARF_SIM_SEEDS").unwrap_or(0) / 3).max(least)
 }
@@ -63,7 +65,9 @@ fn the_control_plane_survives_faults() {
 fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
     let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
     let seeds = first..first + count_scenario_seeds(8);
-    let (mut deployed, mut rolled_back, mut takeovers) = (0, 0, 0);
+    let mut deployed = 0;
+    let mut rolled_back = 0;
+    let mut takeovers = 0;
     for seed in seeds {
         let results =
             run_source_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
@@ -79,8 +83,12 @@ fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
 
 #[test]
 fn scaling_rebalancing_and_displacing_come_to_rest() {
-    let (first, none) = (read_number("WHARF_SIM_FIRST").unwrap_or(1), Automation::default());
-    let (mut scalings, mut moves, mut reliefs, mut preemptions) = (0, 0, 0, 0);
+    let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
+    let none = Automation::default();
+    let mut scalings = 0;
+    let mut moves = 0;
+    let mut reliefs = 0;
+    let mut preemptions = 0;
     for seed in first..first + count_scenario_seeds(6) {
         let automation = match seed % 6 {
             1 => Automation { scales: true, ..none },
@@ -104,7 +112,8 @@ fn a_seed_always_gives_the_same_run() {
     let all_lines = TraceMode::Last(usize::MAX);
     // This seed causes hundreds of faults of all kinds, and installs snapshots.
     let run = || run_seed_with_trace(17, all_lines);
-    let (first, second) = (run(), run());
+    let first = run();
+    let second = run();
     assert_eq!(first.stats, second.stats);
     let difference = first.lines.iter().zip(&second.lines).find(|(first, second)| first != second);
     assert_eq!(difference, None);
@@ -131,7 +140,8 @@ fn distant_controllers_need_one_election_to_replace_their_leader() {
     let round_trip = 400 * MILLI;
     let mut cluster = DistantCluster::start(round_trip);
     let times: Vec<_> = (0..6).map(|_| cluster.measure_election()).collect();
-    // Half a round trip for the end of the connections, and one each for pre-votes, votes and the first entry.
+    // Half a round trip for the end of the connections, and one each for pre-votes, votes and the first
+    // entry.
     assert!(times.iter().all(|time| *time < 4 * round_trip), "{times:?}");
     assert_eq!(cluster.count_false_alarms(), 0);
 }

@@ -1,5 +1,5 @@
-//! Prepares a history for the search, which looks for an order of the operations that explains all results. Finds out
-//! which writes without a response happened, because a client has read their value.
+//! Prepares a history for the search, which looks for an order of the operations that explains all results.
+//! Finds out which writes without a response happened, because a client has read their value.
 
 use super::format_operation;
 use crate::linear::history::{Call, Operation, Outcome};
@@ -18,8 +18,8 @@ pub(super) struct PreparedHistory {
 }
 
 impl PreparedHistory {
-    /// Returns the history up to a moment, with which the check finds the first contradiction. Writes in progress at that
-    /// moment have an unknown result.
+    /// Returns the history up to a moment, with which the check finds the first contradiction. Writes in
+    /// progress at that moment have an unknown result.
     pub(super) fn up_to(&self, moment: u64) -> PreparedHistory {
         let mut history = PreparedHistory::default();
         for (operation, version) in self.completed.iter().chain(&self.uncertain_writes) {
@@ -74,9 +74,9 @@ fn collect_values(operations: &[&Operation]) -> Result<ObservedValues, String> {
     Ok(observed)
 }
 
-/// Prepares the history of one register. A write without a response whose value was read did happen, before the end of the
-/// first such read: it gets the version and the end of this read. Failed operations and reads without a result are
-/// dropped.
+/// Prepares the history of one register. A write without a response whose value was read did happen, before
+/// the end of the first such read: it gets the version and the end of this read. Failed operations and reads
+/// without a result are dropped.
 ///
 /// # Errors
 /// If the observed values contradict each other.

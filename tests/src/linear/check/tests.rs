@@ -3,9 +3,9 @@
 use super::*;
 use crate::linear::history::{Call, Outcome};
 
-/// History of one register. `times` are the start and the end of an operation, in any unit. The last two numbers of
-/// reads and writes are the value and its version, and `cas` takes the expected version and the new value. Each change has a
-/// greater version than the one before, and may skip numbers.
+/// History of one register. `times` are the start and the end of an operation, in any unit. The last two
+/// numbers of reads and writes are the value and its version, and `cas` takes the expected version and the
+/// new value. Each change has a greater version than the one before, and may skip numbers.
 struct HistoryBuilder(Vec<Operation>);
 
 impl HistoryBuilder {

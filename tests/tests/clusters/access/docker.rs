@@ -9,10 +9,11 @@ use std::{
 use wharf_identity::ClientContext;
 use wharf_tests::Cluster;
 
-/// Sends a request as a caller. Returns the status, and the first line of a JSON body unless the route streams.
+/// Sends a request as a caller. Returns the status, and the first line of a JSON body unless the route
+/// streams.
 fn send(cluster: &Cluster, caller: &str, method: &str, path: &str, body: &Value) -> (u16, String) {
-    let (file, host) =
-        (cluster.path(&format!("{caller}.pem")), cluster.controller_addresses()[0].replace(":7400", ":2376"));
+    let file = cluster.path(&format!("{caller}.pem"));
+    let host = cluster.controller_addresses()[0].replace(":7400", ":2376");
     let mut command = cluster.client_host().command("curl");
     // Unlike `-i`, `-D-` prints the headers of a stream before its first data.
     command.args(["-sSND-", "--noproxy", "*", "--max-time", "60", "--cacert", &cluster.path("ca.pem")]);
@@ -74,8 +75,8 @@ fn create_request(cluster: &Cluster, route: &str, path: &str, image: &str) -> (S
         "/secrets/create" | "/configs/create" => ("", file),
         "/services/create" => {
             let labels = json!({ "com.docker.stack.namespace": "shop" });
-            let (template, mode) =
-                (json!({ "ContainerSpec": { "Image": image } }), json!({ "Replicated": { "Replicas": 0 } }));
+            let template = json!({ "ContainerSpec": { "Image": image } });
+            let mode = json!({ "Replicated": { "Replicas": 0 } });
             ("", json!({ "Name": "shop_created", "Labels": labels, "TaskTemplate": template, "Mode": mode }))
         }
         "/images/create" => return (format!("fromImage={image}"), Value::Null),
@@ -117,7 +118,8 @@ pub fn compare_routes(cluster: &Cluster, image: &str) -> Vec<String> {
         );
         id(&serde_json::from_str::<Value>(&created).unwrap_or_default()["Id"])
     };
-    let (mut differences, own) = (Vec::new(), format!("{}/shop/copy", cluster.registry_address()));
+    let mut differences = Vec::new();
+    let own = format!("{}/shop/copy", cluster.registry_address());
     for entry in read_calls("**Docker's API:**") {
         let (method, pattern) = entry.name.split_once(' ').unwrap();
         let names = [

@@ -68,7 +68,8 @@ fn list_variants(file: &str, message: &str) -> Vec<String> {
 /// Returns all methods as `Service.Method`.
 fn list_methods() -> Vec<String> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto/wharf/v1");
-    let (mut methods, mut service) = (Vec::new(), String::new());
+    let mut methods = Vec::new();
+    let mut service = String::new();
     for file in std::fs::read_dir(directory).unwrap() {
         for line in std::fs::read_to_string(file.unwrap().path()).unwrap().lines() {
             match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
@@ -83,7 +84,8 @@ fn list_methods() -> Vec<String> {
 
 /// Returns the table's entries with their services, and fails if a method or an interaction is missing.
 fn read_entries() -> Vec<Entry> {
-    let (methods, mut entries) = (list_methods(), Vec::new());
+    let methods = list_methods();
+    let mut entries = Vec::new();
     for Entry { name, needs } in read_calls("**gRPC:**") {
         let names = match name.strip_suffix('*') {
             Some(service) => methods.iter().filter(|method| method.starts_with(service)).cloned().collect(),
@@ -125,8 +127,8 @@ impl Objects {
     }
 
     fn create_image_action(&self, kind: &str) -> image_action::What {
-        let (name, own) =
-            (self.image.clone(), format!("{}/shop/copy", self.image.split('/').next().unwrap()));
+        let name = self.image.clone();
+        let own = format!("{}/shop/copy", self.image.split('/').next().unwrap());
         match kind {
             "list" => image_action::What::List(v1::ListImages {}),
             "inspect" => image_action::What::Inspect(name),
@@ -225,9 +227,11 @@ impl Objects {
         })
     }
 
-    /// Returns a request that an allowed caller can send. The gate refuses the other methods before it reads their request.
+    /// Returns a request that an allowed caller can send. The gate refuses the other methods before it reads
+    /// their request.
     fn create_request(&self, name: &str) -> Vec<u8> {
-        let (id, image) = (create_id(), self.image.clone());
+        let id = create_id();
+        let image = self.image.clone();
         let unchanged = v1::StackSpec { name: "shop".to_owned(), ..Default::default() };
         let labels = BTreeMap::from([("wharf.stack".to_owned(), "shop".to_owned())]);
         let volume_job =
@@ -336,7 +340,8 @@ fn create_path(name: &str) -> String {
 
 /// Sends the frame in a file, and returns the status in the headers of the response.
 fn call_without_certificate(address: &str, name: &str, frame: &str) -> Status {
-    let (url, data) = (format!("https://{address}{}", create_path(name)), format!("@{frame}"));
+    let url = format!("https://{address}{}", create_path(name));
+    let data = format!("@{frame}");
     let args = [
         "-sik",
         "--noproxy",
@@ -361,7 +366,8 @@ fn call_without_certificate(address: &str, name: &str, frame: &str) -> Status {
 /// Sends one message, and returns the status with which the response begins.
 async fn call(channel: Channel, name: String, request: Vec<u8>) -> Status {
     let path = create_path(&name);
-    let (mut client, codec) = (Grpc::new(channel), tonic_prost::ProstCodec::<Encoded, Encoded>::default());
+    let mut client = Grpc::new(channel);
+    let codec = tonic_prost::ProstCodec::<Encoded, Encoded>::default();
     client.ready().await.unwrap();
     let response = client
         .streaming(Request::new(tokio_stream::once(Encoded(request))), path.parse().unwrap(), codec)
@@ -371,12 +377,14 @@ async fn call(channel: Channel, name: String, request: Vec<u8>) -> Status {
 
 /// Returns the differences from the table. This removes the stack `shop`.
 pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
-    let (entries, address) = (read_entries(), cluster.controller_addresses().remove(0));
+    let entries = read_entries();
+    let address = cluster.controller_addresses().remove(0);
     let load =
         |caller: &str| ClientContext::load(Path::new(&cluster.path(&format!("{caller}.json")))).unwrap();
     let contexts: Vec<(&str, ClientContext)> =
         super::table::CALLERS[1..].iter().map(|caller| (*caller, load(caller))).collect();
-    let (image, task) = (image.to_owned(), cluster.running_tasks("shop/web").remove(0).id);
+    let image = image.to_owned();
+    let task = cluster.running_tasks("shop/web").remove(0).id;
     let empty = cluster.write_file("empty-frame", "\0\0\0\0\0");
     let compare = async move {
         let mut channels = BTreeMap::new();
@@ -401,8 +409,8 @@ pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
                 Some(v1::object::Object::Service(service)) => *service,
                 _ => v1::Service::default(),
             };
-            let (objects, mut answers) =
-                (Objects { image: image.clone(), task: task.clone(), service }, BTreeMap::new());
+            let objects = Objects { image: image.clone(), task: task.clone(), service };
+            let mut answers = BTreeMap::new();
             answers.insert("stranger", call_without_certificate(&address, &entry.name, &empty));
             for caller in super::table::CALLERS.into_iter().skip(1) {
                 answers.insert(
@@ -431,10 +439,8 @@ pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
 /// Attaches to the container `run/grpc` as a user with the role view, sends SIGKILL, and detaches.
 pub fn send_signal_as_viewer(cluster: &Cluster) {
     use v1::client_frame::Frame;
-    let (context, address) = (
-        ClientContext::load(Path::new(&cluster.path("view.json"))).unwrap(),
-        cluster.controller_addresses().remove(0),
-    );
+    let context = ClientContext::load(Path::new(&cluster.path("view.json"))).unwrap();
+    let address = cluster.controller_addresses().remove(0);
     let attach =
         v1::Interaction { target: "run/grpc".to_owned(), what: Some(What::Attach(v1::Attach::default())) };
     let frames = [Frame::Begin(attach), Frame::Signal(9), Frame::Leave(v1::Leave {})]
@@ -452,7 +458,8 @@ pub fn send_signal_as_viewer(cluster: &Cluster) {
     cluster.client_host().spawn(send).join().unwrap();
 }
 
-/// Repeats an accepted write after the account has lost its role. The response would have the current environment.
+/// Repeats an accepted write after the account has lost its role. The response would have the current
+/// environment.
 pub fn repeat_write_as_viewer(cluster: &Cluster, image: &str) {
     super::add_user(cluster, "former", &["deploy:shop"]);
     let container = v1::ContainerSpec {
@@ -469,7 +476,8 @@ pub fn repeat_write_as_viewer(cluster: &Cluster, image: &str) {
     };
     let send = || {
         let context = ClientContext::load(Path::new(&cluster.path("former.json"))).unwrap();
-        let (address, request) = (cluster.controller_addresses().remove(cluster.leader()), request.clone());
+        let address = cluster.controller_addresses().remove(cluster.leader());
+        let request = request.clone();
         let call = async move {
             let credentials = CredentialsCell::new(context.credentials().unwrap());
             let channel = wharf_identity::connect(&address, &credentials).await.unwrap();

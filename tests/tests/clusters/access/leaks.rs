@@ -5,10 +5,11 @@ use wharf_tests::Cluster;
 
 const HASH: &str = "{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=";
 
-/// The role view shows no hashes of passwords, except to a container of somebody who may read them, such as Traefik.
+/// The role view shows no hashes of passwords, except to a container of somebody who may read them, such as
+/// Traefik.
 pub fn check_password_labels(cluster: &Cluster, image: &str) {
-    let (admin, label) =
-        (cluster.docker(), format!("traefik.http.middlewares.login.basicauth.users=ann:{HASH}"));
+    let admin = cluster.docker();
+    let label = format!("traefik.http.middlewares.login.basicauth.users=ann:{HASH}");
     let sleeper = format!("--stop-signal KILL --entrypoint sleep {image} 1h");
     admin.run_ok(&split(&format!("run -d --name login -l wharf.stack=shop -l {label} {sleeper}")));
     admin.run_ok(&split(&format!(
@@ -34,7 +35,8 @@ pub fn check_password_labels(cluster: &Cluster, image: &str) {
 
 /// The author of an image that an admin runs gets no host name.
 pub fn check_image_labels(cluster: &Cluster, image: &str) {
-    let (admin, labelled) = (cluster.docker(), format!("{}/labelled:1", cluster.registry_address()));
+    let admin = cluster.docker();
+    let labelled = format!("{}/labelled:1", cluster.registry_address());
     admin.run_ok(&split(&format!("create --name source {image} true")));
     admin.run_ok(&["commit", "-c", "LABEL wharf.route=blog.test:80 kept=yes", "source", &labelled]);
     admin.run_ok(&split(&format!("create --name labelled {labelled} true")));

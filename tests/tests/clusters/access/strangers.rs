@@ -16,7 +16,8 @@ const MAX_DELAY: Duration = Duration::from_secs(9);
 
 #[test]
 fn silent_connections_delay_nobody_on_any_port() {
-    let (secret, file) = ("0123456789abcdef", tempfile::NamedTempFile::new().unwrap());
+    let secret = "0123456789abcdef";
+    let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, secret).unwrap();
     let agent_args =
         ["--metrics-listen", "0.0.0.0:7481", "--metrics-token-file", file.path().to_str().unwrap()]
@@ -24,8 +25,10 @@ fn silent_connections_delay_nobody_on_any_port() {
             .into();
     let cluster =
         Cluster::start_with(Options { controllers: 1, agents: 1, agent_args, ..Options::default() });
-    let (controller, node) = (&cluster.controller_host(0).address, &cluster.agent_host(0).address);
-    let (docker, token) = (cluster.docker(), cluster.run_ok(&split("auth token add scraper --role view:*")));
+    let controller = &cluster.controller_host(0).address;
+    let node = &cluster.agent_host(0).address;
+    let docker = cluster.docker();
+    let token = cluster.run_ok(&split("auth token add scraper --role view:*"));
 
     let mut login = cluster.client_host().command("python3");
     login.args(["-c", include_str!("unfinished_login.py"), controller, &cluster.path("c1/identity/ca.pem")]);

@@ -1,10 +1,10 @@
 //! A CSI driver that injects errors, and records each call that breaks a rule of the specification.
 //!
-//! It is as strict as the strictest of the real drivers, which the comments name. Its volumes stand for disks, or with the parameter
-//! `protocol` for shared directories.
+//! It is as strict as the strictest of the real drivers, which the comments name. Its volumes stand for
+//! disks, or with the parameter `protocol` for shared directories.
 //!
-//! Its containers only sleep. The test's process answers on their sockets, and mounts in their mount namespaces. So a node sees
-//! a volume only if it has shared its directory with the container.
+//! Its containers only sleep. The test's process answers on their sockets, and mounts in their mount
+//! namespaces. So a node sees a volume only if it has shared its directory with the container.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,8 @@ type Answer<T> = Result<Response<T>, Status>;
 pub struct Storage {
     /// Calls of each volume, by its parameter `label`.
     pub calls: BTreeMap<String, Vec<String>>,
-    /// Errors for the next calls, by label and method. With `Unknown` and `DeadlineExceeded`, the call has its effect.
+    /// Errors for the next calls, by label and method. With `Unknown` and `DeadlineExceeded`, the call has
+    /// its effect.
     pub faults: BTreeMap<(String, &'static str), Vec<Code>>,
     pub violations: Vec<String>,
     /// Labels of the existing volumes and snapshots.
@@ -65,10 +66,11 @@ impl Driver {
     /// Deploys the driver on the first `agents` nodes, with its data in `directory`.
     pub fn deploy(cluster: &Cluster, agents: usize, image: &str, directory: &Path) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let (runtime, storage) =
-            (runtime.expect("a runtime can be created"), Arc::<Mutex<Storage>>::default());
+        let runtime = runtime.expect("a runtime can be created");
+        let storage = Arc::<Mutex<Storage>>::default();
         for index in 0..agents {
-            let (node, directory) = (format!("a{}", index + 1), directory.to_owned());
+            let node = format!("a{}", index + 1);
+            let directory = directory.to_owned();
             let plugin = Plugin { storage: storage.clone(), node, directory, pid: String::new() };
             runtime.spawn(serve_containers(cluster.agent_dirs(index).0.join("tasks"), plugin));
         }
@@ -135,7 +137,8 @@ impl Plugin {
         self.storage.lock().expect("no thread has panicked")
     }
 
-    /// Records a call for an object, and runs `work` unless an error is injected. `work` fails with the rule that was broken.
+    /// Records a call for an object, and runs `work` unless an error is injected. `work` fails with the rule
+    /// that was broken.
     async fn handle<T>(
         &self,
         (method, node): (&'static str, &str),
@@ -277,7 +280,8 @@ fn has_name_of_kubernetes(name: &str) -> bool {
         .is_some_and(|(_, rest)| rest.split('-').take(5).map(str::len).eq([8, 4, 4, 4, 12]))
 }
 
-/// Fails unless a call has the 20 minutes that the driver for NFS asks for, because it copies all data within the call.
+/// Fails unless a call has the 20 minutes that the driver for NFS asks for, because it copies all data within
+/// the call.
 fn check_time_for_copy<T>(request: &Request<T>) -> Result<(), &'static str> {
     let timeout = request.metadata().get("grpc-timeout").and_then(|value| value.to_str().ok());
     let Some((number, unit)) = timeout.map(|text| text.split_at(text.len() - 1)) else { return Ok(()) };
@@ -315,8 +319,10 @@ impl Controller for Plugin {
         &self,
         request: Request<csi::CreateVolumeRequest>,
     ) -> Answer<csi::CreateVolumeResponse> {
-        let (has_time, request) = (check_time_for_copy(&request), request.into_inner());
-        let (id, source) = (&request.name, request.source.and_then(|source| source.snapshot));
+        let has_time = check_time_for_copy(&request);
+        let request = request.into_inner();
+        let id = &request.name;
+        let source = request.source.and_then(|source| source.snapshot);
         self.storage().labels.insert(id.clone(), request.parameters["label"].clone());
         if request.parameters.contains_key("protocol") {
             self.storage().directories.insert(id.clone());
@@ -467,9 +473,10 @@ impl Node for Plugin {
         let work = |storage: &mut Storage| {
             // The test's programs keep this file while they run.
             let user = fs::read_to_string(self.directory.join(&request.volume_id).join("user"));
-            match user.is_ok_and(|user| user.trim() == self.node) {
-                true => Err("a task is still running"),
-                false => self.undo(storage, &request, 3),
+            if user.is_ok_and(|user| user.trim() == self.node) {
+                Err("a task is still running")
+            } else {
+                self.undo(storage, &request, 3)
             }
         };
         self.handle(("Unpublish", &self.node), &request.volume_id, None, work).await

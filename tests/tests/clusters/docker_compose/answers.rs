@@ -1,10 +1,10 @@
-//! Answers of Docker's own daemon (version 20.10) to commands that succeed or fail in a typical way. Scripts depend on
-//! the exit codes and search for the texts.
+//! Answers of Docker's own daemon (version 20.10) to commands that succeed or fail in a typical way. Scripts
+//! depend on the exit codes and search for the texts.
 
 use wharf_tests::Docker;
 
-/// Arguments of `docker`, its exit code, and a part of what it prints. `IMAGE` stands for an image. Commands use the
-/// objects that earlier commands have created.
+/// Arguments of `docker`, its exit code, and a part of what it prints. `IMAGE` stands for an image. Commands
+/// use the objects that earlier commands have created.
 const ANSWERS: [(&str, i32, &str); 42] = [
     ("network create lab", 0, ""),
     ("network create lab", 1, "network with name lab already exists"),

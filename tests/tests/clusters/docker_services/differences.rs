@@ -4,8 +4,8 @@ use crate::audit_entries::expect_entries;
 use std::process::Command;
 use wharf_tests::{Cluster, Docker, wait_for};
 
-/// Commands that fail, each with a part of its message. `box` is a container, `plain` a service, and `TASK` the
-/// container of that service.
+/// Commands that fail, each with a part of its message. `box` is a container, `plain` a service, and `TASK`
+/// the container of that service.
 const REJECTED: [(&str, &str); 35] = [
     ("create --cpuset-mems 0 IMAGE", "CpusetMems"),
     ("create --storage-opt size=1G IMAGE", "StorageOpt"),

@@ -1,5 +1,5 @@
-//! ACME in a company: a forward proxy (Tinyproxy), an authority that demands an external account, and a name server with dynamic
-//! updates (Knot DNS), in whose zone the challenge is an alias.
+//! ACME in a company: a forward proxy (Tinyproxy), an authority that demands an external account, and a name
+//! server with dynamic updates (Knot DNS), in whose zone the challenge is an alias.
 
 use super::{
     DAY, P256, Setup,
@@ -122,7 +122,8 @@ fn check_direct_access(mut setup: Setup, forward_proxy: &Process) {
     setup.cluster.start_controller_with_env(0, &variables);
     let count_tunnels = || forward_proxy.output().matches("CONNECT 10.88.0.2:14001").count();
     let before = count_tunnels();
-    let (directory, ca_file) = ("https://10.88.0.2:14001/seconds", setup.cluster.path("pebble.pem"));
+    let directory = "https://10.88.0.2:14001/seconds";
+    let ca_file = setup.cluster.path("pebble.pem");
     setup.cluster.run_ok(&["proxy", "set", "--acme", directory, "--acme-ca-file", &ca_file]);
     setup.apply("direct.test");
     setup.wait_for_certificate("direct.test", |found| {

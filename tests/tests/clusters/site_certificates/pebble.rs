@@ -1,4 +1,5 @@
-//! Pebble, the ACME authority for tests of Let's Encrypt, with its name server. Both run on the host of the client.
+//! Pebble, the ACME authority for tests of Let's Encrypt, with its name server. Both run on the host of the
+//! client.
 
 use serde_json::{Value, json};
 use std::{path::Path, process::Command};
@@ -6,7 +7,8 @@ use wharf_tests::{Cluster, Process, find_route_tool, wait_for};
 
 pub const DIRECTORY: &str = "https://10.88.0.2:14000/dir";
 
-/// Creates the files `NAME.pem` and `NAME.key` with a certificate that is its own issuer. `kind` is that of the key.
+/// Creates the files `NAME.pem` and `NAME.key` with a certificate that is its own issuer. `kind` is that of
+/// the key.
 pub fn create_certificate(cluster: &Cluster, name: &str, hosts: &str, kind: &str) {
     let mut openssl = Command::new("openssl");
     openssl
@@ -61,12 +63,14 @@ pub fn add_address(cluster: &Cluster, host: &str, address: &str) {
     });
 }
 
-/// Starts an authority without accounts, whose certificates last some seconds. Its root is in the file `root.pem`.
+/// Starts an authority without accounts, whose certificates last some seconds. Its root is in the file
+/// `root.pem`.
 pub fn start_authority(cluster: &Cluster, seconds: u64) -> Process {
     start_authority_with(cluster, seconds, &json!({}))
 }
 
-/// Starts such an authority. If there are `external_accounts`, which are keys by their ids, it demands a binding to one.
+/// Starts such an authority. If there are `external_accounts`, which are keys by their ids, it demands a
+/// binding to one.
 pub fn start_authority_with(cluster: &Cluster, seconds: u64, external_accounts: &Value) -> Process {
     let settings = json!({ "pebble": {
         "listenAddress": "0.0.0.0:14000", "managementListenAddress": "127.0.0.1:15000",

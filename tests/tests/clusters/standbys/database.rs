@@ -10,7 +10,8 @@ use wharf_tests::{
 const FAULTS: [Fault; 2] = [Fault::PowerCut, Fault::Partition];
 const MOMENTS: [Moment; 5] =
     [Moment::RoundOfBoth, Moment::Takeover, Moment::Promotion, Moment::Round, Moment::Random];
-/// The reported loss ends at the writer's last sign of life, which precedes the fault. A kill takes time, too.
+/// The reported loss ends at the writer's last sign of life, which precedes the fault. A kill takes time,
+/// too.
 const TOLERANCE: Duration = Duration::from_secs(2);
 
 fn count_orders(sqlite: &Path) -> u64 {
@@ -29,7 +30,8 @@ fn databases_return_after_power_cuts_and_partitions_with_a_prefix_of_their_order
     let image = trial.cluster.import_server("orders");
     trial.apply_orders("shop", &image, "{x-wharf-standby: {}}", "log", Duration::from_millis(20));
     for number in 0..count {
-        let (fault, moment) = (FAULTS[number % FAULTS.len()], MOMENTS[number % MOMENTS.len()]);
+        let fault = FAULTS[number % FAULTS.len()];
+        let moment = MOMENTS[number % MOMENTS.len()];
         let outcome = trial.cause_failover(fault, moment);
         eprintln!("failover {}: {fault:?}, {moment:?}: {outcome:.1?}", number + 1);
         assert!(outcome.loss <= outcome.reported + TOLERANCE, "more is lost than was reported");

@@ -62,7 +62,8 @@ fn check_full_disks(trial: &Trial, writer: &str, standby: &str) {
 fn check_read_only_stores(trial: &Trial, writer: &str, standby: &str) {
     let task = trial.find_task();
     for node in [standby, writer] {
-        let (store, none) = (locate_store(trial, node), None::<&str>);
+        let store = locate_store(trial, node);
+        let none = None::<&str>;
         let remount = || mount(none, &store, none, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, none);
         wait_until("no round is writing", TIMEOUT, remount, Result::is_ok);
     }
@@ -76,7 +77,8 @@ fn check_read_only_stores(trial: &Trial, writer: &str, standby: &str) {
 #[test]
 fn a_copy_and_its_size_limit_survive_bad_streams_and_full_disks() {
     let trial = Trial::start(2, &[]);
-    let (cluster, image) = (&trial.cluster, import_busybox(&trial.cluster, "1"));
+    let cluster = &trial.cluster;
+    let image = import_busybox(&trial.cluster, "1");
     let _disks = ["a1", "a2"].map(|node| {
         let disk = Disk::mount_with_size(cluster, node, "mkfs.ext4 -m 0", 2 << 30);
         // The rest is enough for the agent's reserve and the smallest btrfs.

@@ -47,7 +47,8 @@ fn list_cases(copy: &str, outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     let create = |path: &str| encode(MKFILE, &[(PATH, path.as_bytes())]);
     let link = |command, target: &str| encode(command, &[(PATH, b"x"), (PATH_LINK, target.as_bytes())]);
     let rename = |top: &str| {
-        let (from, to) = (format!("{top}/{copy}"), format!("{top}/gone"));
+        let from = format!("{top}/{copy}");
+        let to = format!("{top}/gone");
         encode(RENAME, &[(PATH, from.as_bytes()), (PATH_TO, to.as_bytes())])
     };
     let upwards = "../".repeat(20) + outside;

@@ -32,15 +32,16 @@ pub(super) struct Context {
 }
 
 impl Action<'_> {
-    /// Receives a context, and stores its files for the builder. `text` is the text of the Dockerfile, if the client
-    /// has sent it separately.
+    /// Receives a context, and stores its files for the builder. `text` is the text of the Dockerfile, if the
+    /// client has sent it separately.
     pub(super) async fn receive_context(
         &self,
         request: &BuildImage,
         text: Option<&str>,
         client: &mut ClientFrames,
     ) -> ImageResult<Context> {
-        let (images, files) = (self.builder.images().clone(), self.builder.files().clone());
+        let images = self.builder.images().clone();
+        let files = self.builder.files().clone();
         let dockerfile = match request.dockerfile.as_str() {
             "" => DOCKERFILE.to_owned(),
             name => name.to_owned(),
@@ -110,7 +111,8 @@ fn store_files(directory: &Path, ignore: &IgnorePatterns, store: &FileStore) -> 
     Ok(files)
 }
 
-/// Reads a text file of the context. Links in its path stay within the context. Returns `None` if it does not exist.
+/// Reads a text file of the context. Links in its path stay within the context. Returns `None` if it does not
+/// exist.
 fn read_file(directory: &Path, path: &str, limit: usize) -> ImageResult<Option<String>> {
     let failed = |error: &dyn ToString| UserImageError::invalid(format!("{path}: {}", error.to_string()));
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -137,7 +139,8 @@ mod tests {
 
     #[test]
     fn files_of_a_context_are_stored_and_links_stay_inside() {
-        let (directory, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let files = tempfile::tempdir().unwrap();
         let store = FileStore::open(files.path()).unwrap();
         let path = |name: &str| directory.path().join(name);
         let read = |name: &str| read_context(directory.path(), name, &store);

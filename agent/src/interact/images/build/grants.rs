@@ -40,10 +40,11 @@ impl Action<'_> {
     }
 }
 
-/// Returns what a build needs from the client: logins for registries, secrets and SSH agents. `images` are the names of
-/// the images that the build pulls or pushes.
+/// Returns what a build needs from the client: logins for registries, secrets and SSH agents. `images` are
+/// the names of the images that the build pulls or pushes.
 pub(super) fn find_needs<'a>(graph: &BuildGraph, images: impl IntoIterator<Item = &'a String>) -> BuildNeeds {
-    let (mut secrets, mut agents) = (BTreeSet::new(), BTreeSet::new());
+    let mut secrets = BTreeSet::new();
+    let mut agents = BTreeSet::new();
     let stages = graph.needed.iter().filter_map(|index| graph.stages.get(*index));
     for located in stages.flat_map(|stage| &stage.instructions) {
         match &located.instruction {
@@ -92,9 +93,10 @@ pub(super) fn to_agent_data(message: Message) -> Option<AgentData> {
 /// Converts a message of the client's SSH agent for the builder.
 pub(super) fn from_agent_data(encoded: Bytes) -> ImageResult<Message> {
     let message = AgentData::decode(encoded).map_err(UserImageError::invalid)?;
-    Ok(match message.closed {
-        true => Message::SshClose(message.connection),
-        false => Message::SshData(message.connection, message.data.into()),
+    Ok(if message.closed {
+        Message::SshClose(message.connection)
+    } else {
+        Message::SshData(message.connection, message.data.into())
     })
 }
 

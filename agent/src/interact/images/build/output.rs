@@ -11,8 +11,8 @@ use super::super::Action;
 use crate::images::{ImageResult, UserImageError};
 
 impl Action<'_> {
-    /// Stores or sends a built image, as the client has requested with `output`. `epoch` is the latest timestamp of
-    /// exported files, in seconds since 1970.
+    /// Stores or sends a built image, as the client has requested with `output`. `epoch` is the latest
+    /// timestamp of exported files, in seconds since 1970.
     pub(super) async fn deliver(
         &self,
         built: &BuiltImage,

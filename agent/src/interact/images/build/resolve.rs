@@ -50,7 +50,8 @@ impl Action<'_> {
                 self.resolve_image_name(image, request.pull, &platform, &mut known_images).await?;
             options.contexts.insert(name.clone(), NamedContext::Image(full_name));
         }
-        // The first graph shows which images the build needs. The second graph refers to them by their full names.
+        // The first graph shows which images the build needs. The second graph refers to them by their full
+        // names.
         let graph = BuildGraph::new(&dockerfile, &options).map_err(UserImageError::invalid)?;
         let is_context = |image: &String| {
             options.contexts.iter().any(|(name, context)| {

@@ -31,8 +31,8 @@ impl Lan {
         lan
     }
 
-    /// Reports the newest keys of the other nodes to a node, as the controllers do. Returns the packets that arrive at
-    /// any node as a result.
+    /// Reports the newest keys of the other nodes to a node, as the controllers do. Returns the packets that
+    /// arrive at any node as a result.
     fn share_keys(&mut self, node: usize) -> Vec<Vec<u8>> {
         let others = (0..self.0.len()).filter(|other| *other != node);
         let peer = |other: usize| Peer {
@@ -59,7 +59,8 @@ impl Lan {
         let mut arrived = Vec::new();
         for (to, datagram) in out.datagrams() {
             let to = usize::from(to.ip().octets()[3]);
-            let (mut buffer, mut responses) = ([0; 2000], Batch::default());
+            let mut buffer = [0; 2000];
+            let mut responses = Batch::default();
             let packet =
                 self.0[to].decrypt(&mut datagram.to_vec(), endpoint(from), &mut buffer, &mut responses);
             arrived.extend(packet.map(<[u8]>::to_vec));
@@ -86,8 +87,8 @@ fn packets_arrive_and_forged_source_addresses_are_rejected() {
     lan.0[0].address = address(2);
     assert!(lan.send(0, 1, "hello").is_empty());
     lan.0[0].encrypt(&packet(2, 1, "hello"), &mut out);
-    // Only the packet with the text "secret" arrives, because its source address is that of node 0. The text follows the
-    // IPv6 header of 40 bytes.
+    // Only the packet with the text "secret" arrives, because its source address is that of node 0. The text
+    // follows the IPv6 header of 40 bytes.
     assert!(lan.deliver(0, &out).iter().all(|arrived| arrived[40..] == *b"secret"));
 }
 

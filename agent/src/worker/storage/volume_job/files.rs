@@ -72,28 +72,30 @@ impl JobFiles {
         volume_data_dir(self.worker.volumes_dir(), &self.name)
     }
 
-    /// Fails if the volume's data is not in its directory. The cluster does not know the driver of a recovered volume.
+    /// Fails if the volume's data is not in its directory. The cluster does not know the driver of a
+    /// recovered volume.
     fn check_is_directory(&self) -> io::Result<()> {
         if standby::find_unit(self.worker.volumes_dir(), &self.name).is_some() {
             return is_mounted(&self.data_dir())?
                 .then_some(())
                 .ok_or_else(|| io::Error::other("it is not mounted yet"));
         }
-        match self.worker.is_plugin_volume(&self.name) || is_mounted(&self.data_dir())? {
-            true => Err(io::Error::other("its data belongs to a plugin or to a mounted file system")),
-            false => Ok(()),
+        if self.worker.is_plugin_volume(&self.name) || is_mounted(&self.data_dir())? {
+            Err(io::Error::other("its data belongs to a plugin or to a mounted file system"))
+        } else {
+            Ok(())
         }
     }
 
-    /// Returns the directory of the volume's data. A copy of a missing one would look like a good copy of an empty volume.
+    /// Returns the directory of the volume's data. A copy of a missing one would look like a good copy of an
+    /// empty volume.
     fn find_data(&self) -> io::Result<PathBuf> {
         self.check_is_directory()?;
         let directory = self.data_dir();
-        match directory.is_dir() {
-            true => Ok(directory),
-            false => {
-                Err(io::Error::other(format!("it has no data yet: {} does not exist", directory.display())))
-            }
+        if directory.is_dir() {
+            Ok(directory)
+        } else {
+            Err(io::Error::other(format!("it has no data yet: {} does not exist", directory.display())))
         }
     }
 
@@ -108,7 +110,8 @@ impl JobFiles {
     pub(super) fn prepare_move(&mut self) -> io::Result<u64> {
         self.snapshots().check_movable()?;
         self.check_is_directory()?;
-        // A volume that was never used has no directory. Creating it here could come between a task and the files of its image.
+        // A volume that was never used has no directory. Creating it here could come between a task and the
+        // files of its image.
         if self.data_dir().is_dir() { self.start_scanner(self.data_dir()) } else { Ok(0) }
     }
 
@@ -172,7 +175,8 @@ impl JobFiles {
     }
 
     pub(super) fn delete_copy(&mut self) -> io::Result<()> {
-        (self.replica, self.copy) = (None, None);
+        self.replica = None;
+        self.copy = None;
         Ok(())
     }
 
@@ -244,7 +248,8 @@ impl JobFiles {
     pub(super) fn replace_data(&mut self, snapshot: &str) -> io::Result<()> {
         let copy = self.take_copy()?;
         self.check_is_directory()?;
-        let (data, snapshots) = (self.data_dir(), self.snapshots());
+        let data = self.data_dir();
+        let snapshots = self.snapshots();
         // The data of a volume with a standby is on another file system, so it cannot be exchanged.
         let restored = copy.directory().join("_data");
         if let Some(replacement) = self.worker.standbys.prepare_replacement(&self.name, &restored)? {
@@ -264,7 +269,8 @@ impl JobFiles {
             // In this order, a crash at any moment leaves the previous data in the volume or in the snapshot.
             let directory = snapshots.add(snapshot, copy.directory())?;
             renameat_with(CWD, directory.join("_data"), CWD, &data, RenameFlags::EXCHANGE).map_err(|error| {
-                // The snapshot has the new data, which is not what its name says. The first error is the more useful one.
+                // The snapshot has the new data, which is not what its name says. The first error is the more
+                // useful one.
                 let _ = move_to_removed(self.worker.volumes_dir(), &directory);
                 error.into()
             })
@@ -335,7 +341,8 @@ fn no_copy_error() -> io::Error {
 /// Returns whether copies of the files in `original` can share their data with them in `directory`.
 fn can_clone(original: &Path, directory: &Path) -> bool {
     let try_clone = || -> io::Result<bool> {
-        let (source, target) = (tempfile::tempfile_in(directory)?, tempfile::tempfile_in(directory)?);
+        let source = tempfile::tempfile_in(directory)?;
+        let target = tempfile::tempfile_in(directory)?;
         // On btrfs, the data of a volume with a limit is a subvolume, which has a device number of its own.
         let find_mount =
             |path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);

@@ -1,5 +1,5 @@
-//! Worker of an agent for tests. Fakes stand for the container runtime, the images and the network, so that nothing on
-//! the machine changes.
+//! Worker of an agent for tests. Fakes stand for the container runtime, the images and the network, so that
+//! nothing on the machine changes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,13 +41,15 @@ impl Node {
     pub async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let runtime = Arc::new(FakeRuntime { logs: Some(dir.path().join("logs")), ..FakeRuntime::default() });
-        let (images, network) = (Arc::new(FakeImages::default()), Arc::new(FakeNetwork::default()));
+        let images = Arc::new(FakeImages::default());
+        let network = Arc::new(FakeNetwork::default());
         images.pulls_allowed.send_replace(true);
         images.config.lock().cmd = vec!["serve".into()];
         Self::open(dir, "db", runtime, images, network).await
     }
 
-    /// Restarts the agent with an empty database. It continues with the same fakes and files, not with copies.
+    /// Restarts the agent with an empty database. It continues with the same fakes and files, not with
+    /// copies.
     pub async fn restart_without_database(self) -> Self {
         let Node { dir, runtime, images, network, .. } = self;
         Self::open(dir, "new", runtime, images, network).await
@@ -65,15 +67,16 @@ impl Node {
         self.open_copy(runtime, prepared, network, None).await
     }
 
-    /// Restarts the machine: only files on the disk are left. On real nodes, the directory `tasks` is in memory.
+    /// Restarts the machine: only files on the disk are left. On real nodes, the directory `tasks` is in
+    /// memory.
     pub async fn reboot(self) -> Self {
         let prepared = self.images.prepared.lock().keys().map(|task| (*task, false)).collect();
         self.open_copy(FakeRuntime::default(), prepared, FakeNetwork::default(), Some("tasks")).await
     }
 
-    /// Starts an agent with copies of the files, except for `lost_directory`. `prepared` contains the tasks that have a
-    /// root filesystem, and whether it is mounted. The previous agent keeps fakes and files of its own, so that it
-    /// affects nothing any more.
+    /// Starts an agent with copies of the files, except for `lost_directory`. `prepared` contains the tasks
+    /// that have a root filesystem, and whether it is mounted. The previous agent keeps fakes and files of
+    /// its own, so that it affects nothing any more.
     async fn open_copy(
         self,
         runtime: FakeRuntime,
@@ -141,7 +144,8 @@ impl Node {
         self.reports.get(TaskId(task))
     }
 
-    /// Waits until a task is in this state. Fails at once if the task is in a later state, or has ended in another one.
+    /// Waits until a task is in this state. Fails at once if the task is in a later state, or has ended in
+    /// another one.
     pub async fn wait_for_state(&self, task: u64, state: TaskState) -> TaskStatus {
         let mut seen = None;
         wait_until(&format!("task {task} to be {state}"), || {

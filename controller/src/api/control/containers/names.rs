@@ -67,7 +67,8 @@ pub(super) fn generate(request: RequestId, is_taken: impl Fn(&str) -> bool) -> S
         let index = usize::try_from(seed % words.len() as u128).unwrap_or_default();
         words.get(index).copied().unwrap_or_default()
     };
-    let (adjective, noun) = (choose(ADJECTIVES, request.0), choose(NOUNS, request.0 >> 64));
+    let adjective = choose(ADJECTIVES, request.0);
+    let noun = choose(NOUNS, request.0 >> 64);
     let name = format!("{adjective}_{noun}");
     if !is_taken(&name) {
         return name;

@@ -1,5 +1,5 @@
-//! Removal of runs whose clients were never attached. A run is a service with one task, created by `wharf run`. Without
-//! the removal, the task would run later without its client, who was told to try again.
+//! Removal of runs whose clients were never attached. A run is a service with one task, created by
+//! `wharf run`. Without the removal, the task would run later without its client, who was told to try again.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time between two attempts. A change of the leader starts the next one at once.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Removes the run with this name and id. If another controller leads by now, it gets the request, on behalf of
-/// `caller`. Tries again while no leader is known.
+/// Removes the run with this name and id. If another controller leads by now, it gets the request, on behalf
+/// of `caller`. Tries again while no leader is known.
 pub(super) async fn remove_run(core: &Core, caller: &Caller, name: &ServiceName, id: ServiceId) {
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
     let mut leadership = core.leadership.clone();

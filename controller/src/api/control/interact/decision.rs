@@ -1,4 +1,5 @@
-//! Decides whether a client may have an interaction. Every kind is listed, so that a new one does not compile without a decision.
+//! Decides whether a client may have an interaction. Every kind is listed, so that a new one does not compile
+//! without a decision.
 
 use tonic::Status;
 
@@ -90,7 +91,8 @@ pub(super) fn check_interaction(
     decision.map_err(refuse)
 }
 
-/// Removes the volumes and tasks of other stacks from the description of a node, and environment values from that of a container.
+/// Removes the volumes and tasks of other stacks from the description of a node, and environment values from
+/// that of a container.
 pub(super) fn restrict_frame(
     call: &Call,
     hides_values: bool,
@@ -106,7 +108,8 @@ pub(super) fn restrict_frame(
     if let Some(Frame::NodeDetails(details)) = &mut frame.frame
         && !call.rights().is_admin()
     {
-        let (state, rights) = (call.published.state(), call.rights());
+        let state = call.published.state();
+        let rights = call.rights();
         let is_visible = |id: &str| {
             id.parse().is_ok_and(|id| ServiceOrTask::Task(id).check(&state, rights, Action::Read).is_ok())
         };

@@ -1,5 +1,6 @@
-//! Decides whether a client may build, read or change images. The controller checks the names in the request. The node gets limits
-//! for what only it sees: the messages of a build, the names in an archive, and the image that a name refers to.
+//! Decides whether a client may build, read or change images. The controller checks the names in the request.
+//! The node gets limits for what only it sees: the messages of a build, the names in an archive, and the
+//! image that a name refers to.
 
 use std::collections::BTreeSet;
 

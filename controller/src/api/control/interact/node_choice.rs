@@ -1,4 +1,5 @@
-//! Chooses the node for an interaction that needs no task: it builds an image, works on images, or describes the node.
+//! Chooses the node for an interaction that needs no task: it builds an image, works on images, or describes
+//! the node.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -13,12 +14,12 @@ use wharf_cluster::{
 use wharf_proto::missing_error;
 use wharf_proto::v1::{Interaction, image_action, interaction::What};
 
-/// Returns the node that the interaction names. If it names none, selects a trusted node with one of the platforms that
-/// the built image is for, or else any trusted node, which may have an emulator.
+/// Returns the node that the interaction names. If it names none, selects a trusted node with one of the
+/// platforms that the built image is for, or else any trusted node, which may have an emulator.
 ///
-/// All tags of a repository are built on the same node while it is available, because it has the layers of earlier
-/// builds. Controllers that were built with different versions of Rust may select different nodes, because
-/// [`DefaultHasher`] depends on the version.
+/// All tags of a repository are built on the same node while it is available, because it has the layers of
+/// earlier builds. Controllers that were built with different versions of Rust may select different nodes,
+/// because [`DefaultHasher`] depends on the version.
 pub(super) fn choose_node(state: &State, interaction: &Interaction) -> Result<InteractionTarget, Status> {
     let name = &interaction.target;
     let node = if name.is_empty() {
@@ -70,8 +71,8 @@ fn find_built_image(interaction: &Interaction) -> BuiltImage<'_> {
     BuiltImage { repository: trim_tag(name), platforms }
 }
 
-/// Returns whether a node has one of the platforms, which are separated by commas. Variants of architectures are
-/// ignored, such as `v8` in `linux/arm64/v8`.
+/// Returns whether a node has one of the platforms, which are separated by commas. Variants of architectures
+/// are ignored, such as `v8` in `linux/arm64/v8`.
 fn has_platform(node: &Node, platforms: &str) -> bool {
     let own = &node.description.platform;
     platforms.is_empty()
@@ -91,8 +92,8 @@ fn trim_tag(image: &str) -> &str {
     }
 }
 
-/// Returns the weight of a node for rendezvous hashing: the node with the highest weight is selected. When a node joins
-/// or leaves, only the repositories for which this node is selected are affected.
+/// Returns the weight of a node for rendezvous hashing: the node with the highest weight is selected. When a
+/// node joins or leaves, only the repositories for which this node is selected are affected.
 fn calculate_weight(node: &Node, repository: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (node.id.0, repository).hash(&mut hasher);

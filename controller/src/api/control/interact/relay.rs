@@ -1,6 +1,6 @@
-//! Relay of frames between a client and an agent. Only the leader relays, because it has the agents' sessions. Each
-//! direction reads only while the other end has room, so no frames accumulate on the controller. When one end
-//! disconnects, the other one is disconnected at once.
+//! Relay of frames between a client and an agent. Only the leader relays, because it has the agents'
+//! sessions. Each direction reads only while the other end has room, so no frames accumulate on the
+//! controller. When one end disconnects, the other one is disconnected at once.
 
 use std::{
     sync::{
@@ -29,8 +29,8 @@ use wharf_proto::{
     },
 };
 
-/// Longest time to wait for an agent that has no session. After a change of the leader, the agent may still be
-/// connecting to this controller.
+/// Longest time to wait for an agent that has no session. After a change of the leader, the agent may still
+/// be connecting to this controller.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts during that time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,7 +64,8 @@ pub(super) struct Relay {
     pub(super) client: mpsc::Sender<Result<ServerFrame, Status>>,
     /// `None` if the interaction ends with the connection.
     pub(super) attachment: Option<Attachment>,
-    /// True if the client may only watch the task, so that its signals and the size of its window are dropped.
+    /// True if the client may only watch the task, so that its signals and the size of its window are
+    /// dropped.
     pub(super) is_read_only: bool,
 }
 
@@ -72,7 +73,8 @@ pub(super) struct Relay {
 pub(super) struct Attachment {
     /// Name of the task.
     pub(super) task: String,
-    /// True if the task waits for this client before it starts. If the connection ends earlier, the task is removed.
+    /// True if the task waits for this client before it starts. If the connection ends earlier, the task is
+    /// removed.
     pub(super) starts_task: bool,
 }
 
@@ -93,8 +95,8 @@ impl Relay {
         }
     }
 
-    /// Relays frames until one end finishes or disconnects. The agent is informed of the end, because its stream is
-    /// dropped.
+    /// Relays frames until one end finishes or disconnects. The agent is informed of the end, because its
+    /// stream is dropped.
     pub(super) async fn relay_frames(
         &self,
         inbound: Streaming<ClientFrame>,
@@ -115,8 +117,9 @@ impl Relay {
         RelayEnd { started: started.into_inner(), error }
     }
 
-    /// Forwards the agent's frames to the client, and sets `started` when the requested action has started. Returns the
-    /// error to send to the client, or `None` if the interaction is complete or the client has disconnected.
+    /// Forwards the agent's frames to the client, and sets `started` when the requested action has started.
+    /// Returns the error to send to the client, or `None` if the interaction is complete or the client has
+    /// disconnected.
     async fn relay_to_client(
         &self,
         mut from_agent: Streaming<StreamData>,
@@ -161,14 +164,15 @@ impl Relay {
         }
     }
 
-    /// Returns the name of the task that continues after the connection has ended, if there is one. `started` is true
-    /// if the agent has started the interaction.
+    /// Returns the name of the task that continues after the connection has ended, if there is one. `started`
+    /// is true if the agent has started the interaction.
     fn continuing_task(&self, started: &AtomicBool) -> Option<&str> {
         let attachment = self.attachment.as_ref()?;
         (!attachment.starts_task || started.load(Ordering::Relaxed)).then_some(&attachment.task)
     }
 
-    /// Returns the status for an interaction that ends because this controller no longer leads or is stopping.
+    /// Returns the status for an interaction that ends because this controller no longer leads or is
+    /// stopping.
     fn describe_leader_loss(&self, reason: &str, started: &AtomicBool) -> Status {
         let outcome = match self.continuing_task(started) {
             Some(task) => format!("but task {task} continues; to reconnect, run: wharf attach {task}"),
@@ -193,8 +197,8 @@ impl Relay {
     }
 }
 
-/// Forwards the client's frames to the agent. Returns `None` when the client has disconnected, or an error if a frame
-/// is invalid or not allowed.
+/// Forwards the client's frames to the agent. Returns `None` when the client has disconnected, or an error if
+/// a frame is invalid or not allowed.
 async fn relay_to_agent(
     mut inbound: Streaming<ClientFrame>,
     to_agent: &mpsc::Sender<Result<StreamData, Status>>,

@@ -1,5 +1,6 @@
-//! Implementation of `wharf run`. One command for the cluster creates a service with a single task, and assigns the
-//! task to a node. The task waits for its client, so that the client gets the output from the first byte on.
+//! Implementation of `wharf run`. One command for the cluster creates a service with a single task, and
+//! assigns the task to a node. The task waits for its client, so that the client gets the output from the
+//! first byte on.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -41,8 +42,11 @@ pub(super) async fn run(
     run: Run,
     inbound: Streaming<ClientFrame>,
 ) -> Result<ResponseStream<ServerFrame>, Status> {
-    let (core, request) = (&call.core, parse_request_id(&run.request_id)?);
-    let (detach, input, resumable) = (run.detach, run.input, run.resumable);
+    let core = &call.core;
+    let request = parse_request_id(&run.request_id)?;
+    let detach = run.detach;
+    let input = run.input;
+    let resumable = run.resumable;
     let name = run.name.clone();
     let mut spec = create_spec(run)?;
     let state = core.published.state();
@@ -55,7 +59,8 @@ pub(super) async fn run(
     let node = choose_node(core.published.state(), name.clone(), spec.clone()).await;
     let command = Command::Run { name: name.clone(), spec, node };
     call.propose(request, command).await?;
-    let (service, state) = (ServiceName::new(RUN_STACK, &name), core.published.state());
+    let service = ServiceName::new(RUN_STACK, &name);
+    let state = core.published.state();
     let created = state.service_named(&service);
     // A repeated request id is answered without a check of its command, which may name another user's run.
     if let Some(created) = created {
@@ -92,8 +97,8 @@ fn create_spec(run: Run) -> Result<ServiceSpec, Status> {
     })
 }
 
-/// Returns the best node for the task, or `None` if no node is suitable now. The task is then created without a node:
-/// the scheduler places it later, and sets the reason why it waits.
+/// Returns the best node for the task, or `None` if no node is suitable now. The task is then created without
+/// a node: the scheduler places it later, and sets the reason why it waits.
 async fn choose_node(state: Arc<State>, name: String, spec: Arc<ServiceSpec>) -> Option<NodeId> {
     let copy = state.clone();
     // `None`: the task does not have to be near other containers.
@@ -102,8 +107,8 @@ async fn choose_node(state: Arc<State>, name: String, spec: Arc<ServiceSpec>) ->
     offload::run_decision(&state, decide).await.flatten()
 }
 
-/// Client that has created a run. It owns the task: the task's output waits for this client, and its input ends with
-/// the client.
+/// Client that has created a run. It owns the task: the task's output waits for this client, and its input
+/// ends with the client.
 struct Owner {
     core: Arc<Core>,
     caller: Caller,
@@ -136,8 +141,8 @@ impl Owner {
         }
     }
 
-    /// Attaches the client to the task. If the task does not start for this client, the run is removed, because no
-    /// other client may start it.
+    /// Attaches the client to the task. If the task does not start for this client, the run is removed,
+    /// because no other client may start it.
     async fn attach(self, input: bool, inbound: Streaming<ClientFrame>) {
         let mut leadership = self.core.leadership.clone();
         let placement = tokio::select! {
@@ -167,7 +172,8 @@ impl Owner {
         });
         match relay::open_stream(&sessions, &target, what).await {
             Ok(agent_stream) => {
-                let (core, client) = (self.core.clone(), self.client.clone());
+                let core = self.core.clone();
+                let client = self.client.clone();
                 let relay = Relay {
                     core,
                     target,
@@ -185,9 +191,9 @@ impl Owner {
         }
     }
 
-    /// Removes the run and sends the error to the client. The removal usually comes first: a controller that is stopping
-    /// exits as soon as its clients have their responses. If the client continues with another controller, the run stays
-    /// for it.
+    /// Removes the run and sends the error to the client. The removal usually comes first: a controller that
+    /// is stopping exits as soon as its clients have their responses. If the client continues with another
+    /// controller, the run stays for it.
     async fn abandon(&self, error: Option<Status>) {
         if self.resumable && (self.core.stopping.is_cancelled() || !self.core.is_leading()) {
             if let Some(status) = error {
@@ -210,8 +216,8 @@ impl Owner {
         let _ = self.client.send(Err(status)).await;
     }
 
-    /// Waits until the task has a node, and sends the client the reason while there is none. Returns the task and its
-    /// name, or `None` if the task or the client is gone.
+    /// Waits until the task has a node, and sends the client the reason while there is none. Returns the task
+    /// and its name, or `None` if the task or the client is gone.
     async fn wait_for_node(&self) -> Option<(InteractionTarget, String)> {
         let mut changes = self.core.published.subscribe();
         let mut sent_reason = String::new();

@@ -25,8 +25,8 @@ pub(super) struct InteractionTarget {
     pub(super) node_name: String,
 }
 
-/// Returns whether an interaction waits for a task whose container has not started yet. Other interactions with such a task
-/// fail at once.
+/// Returns whether an interaction waits for a task whose container has not started yet. Other interactions
+/// with such a task fail at once.
 pub(super) fn waits_for_start(what: &What) -> bool {
     matches!(
         what,
@@ -55,9 +55,9 @@ pub(super) fn starts_container(what: &What) -> bool {
     }
 }
 
-/// Fails if another service publishes the same port as a container, and one of the two publishes it on every node, or if
-/// another running container has its fixed address. The container's node cannot check this, because it only knows its own
-/// ports and addresses.
+/// Fails if another service publishes the same port as a container, and one of the two publishes it on every
+/// node, or if another running container has its fixed address. The container's node cannot check this,
+/// because it only knows its own ports and addresses.
 pub(super) fn check_start(state: &State, target: &InteractionTarget) -> Result<(), Status> {
     let task = target.task.and_then(|id| state.task(id));
     let Some(service) = task.and_then(|task| state.service(task.service)) else { return Ok(()) };
@@ -83,7 +83,8 @@ pub(super) async fn wait_for_start(core: &Core, text: &str) {
     task_start::wait_while(core, |state| must_wait(state) && find_obstacle(state, text).is_none()).await;
 }
 
-/// Returns why the service that matches `text`, or that of such a task, gets no node. A run waits for its node.
+/// Returns why the service that matches `text`, or that of such a task, gets no node. A run waits for its
+/// node.
 fn find_obstacle(state: &State, text: &str) -> Option<String> {
     let id = match ServiceOrTask::find(state, text).ok()? {
         ServiceOrTask::Service(id) => id,
@@ -126,8 +127,8 @@ pub(super) fn find(state: &State, text: &str) -> Result<InteractionTarget, Statu
     };
     let name = state.task_name(task);
     let reason = &task.status.message;
-    // The task of a standalone container outlives the container's program. It only ends if the container cannot be created,
-    // or if it is lost with its node.
+    // The task of a standalone container outlives the container's program. It only ends if the container
+    // cannot be created, or if it is lost with its node.
     if task.is_final() && is_standalone(state, task) && !reason.is_empty() {
         let problem =
             if task.status.state == TaskState::Orphaned { "was lost" } else { "could not be created" };

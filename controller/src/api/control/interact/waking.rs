@@ -12,8 +12,8 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{Interaction, interaction::What};
 
-/// Returns a lease if an interaction works in a service that can sleep, and the client may enter that service. A sleeping service is
-/// healthy afterwards, unless its start fails or takes too long.
+/// Returns a lease if an interaction works in a service that can sleep, and the client may enter that
+/// service. A sleeping service is healthy afterwards, unless its start fails or takes too long.
 pub(super) async fn keep_awake(call: &Call, sessions: &Sessions, interaction: &Interaction) -> Option<Lease> {
     interaction.what.as_ref().filter(|what| needs_container(what))?;
     let id = {
@@ -31,7 +31,8 @@ pub(super) async fn keep_awake(call: &Call, sessions: &Sessions, interaction: &I
     Some(lease)
 }
 
-/// Returns whether an interaction uses a container. Interactions that only watch or stop it keep no service awake.
+/// Returns whether an interaction uses a container. Interactions that only watch or stop it keep no service
+/// awake.
 fn needs_container(what: &What) -> bool {
     match what {
         What::Attach(attach) => attach.input,
@@ -48,7 +49,8 @@ fn needs_container(what: &What) -> bool {
     }
 }
 
-/// Returns the service that `text` names, or whose task it names. The first slot of a sleeping service has no task.
+/// Returns the service that `text` names, or whose task it names. The first slot of a sleeping service has no
+/// task.
 fn find_service<'a>(state: &'a State, text: &str) -> Option<&'a Arc<Service>> {
     match ServiceOrTask::find(state, text) {
         Ok(ServiceOrTask::Service(id)) => state.service(id),

@@ -57,7 +57,8 @@ async fn merge_lines(mut logs: Vec<Lines>, client: &Client) {
     }
 }
 
-/// Returns the timestamp by which a line is ordered. Errors, and notes of the controller (stream `wharf`), come first.
+/// Returns the timestamp by which a line is ordered. Errors, and notes of the controller (stream `wharf`),
+/// come first.
 fn sort_key(line: &Result<LogEntry, Status>) -> u64 {
     match line {
         Ok(entry) if entry.stream != "wharf" => entry.at,
@@ -69,7 +70,8 @@ fn sort_key(line: &Result<LogEntry, Status>) -> u64 {
 mod tests {
     use super::*;
 
-    /// Merges logs whose entries are a time and whether the line is partial. Returns the times in the merged order.
+    /// Merges logs whose entries are a time and whether the line is partial. Returns the times in the merged
+    /// order.
     async fn merge(logs: &[&[(u64, bool)]]) -> Vec<u64> {
         let mut receivers = Vec::new();
         for entries in logs {

@@ -42,8 +42,8 @@ pub(super) fn describe_gap(found: &RemovedLogs) -> Option<String> {
     describe_missing_nodes(&found.missing_nodes, "logs of removed tasks")
 }
 
-/// Returns the logs that may have requested lines, in groups that are read one log after the other. The tasks of a slot have run
-/// one after the other, too. `logs` are in the order of their tasks.
+/// Returns the logs that may have requested lines, in groups that are read one log after the other. The tasks
+/// of a slot have run one after the other, too. `logs` are in the order of their tasks.
 pub(super) fn group_logs<'a>(logs: &'a [RemovedLog], request: &LogsRequest) -> Vec<Vec<&'a RemovedLog>> {
     let (tail, since) = request
         .continuation

@@ -65,13 +65,15 @@ impl TaskLog {
         let mut last_sent = 0;
         let mut has_noted = false;
         loop {
-            let (previous, node) = (last_sent, self.find_node());
+            let previous = last_sent;
+            let node = self.find_node();
             let result = self.read_stream(request.clone(), &mut last_sent, client).await;
             if last_sent > previous {
                 has_noted = false;
-                // Continues after the last line that was sent. `since` is in milliseconds, the timestamps of lines are in
-                // nanoseconds.
-                (request.tail, request.since) = (None, last_sent / 1_000_000);
+                // Continues after the last line that was sent. `since` is in milliseconds, the timestamps of
+                // lines are in nanoseconds.
+                request.tail = None;
+                request.since = last_sent / 1_000_000;
             }
             match result {
                 // The log has moved with the task.
@@ -96,8 +98,8 @@ impl TaskLog {
         self.core.published.state().task(self.task)?.node
     }
 
-    /// Reads one stream from the agent. `last_sent` is the timestamp of the last line that was sent. Lines that are not
-    /// newer are skipped.
+    /// Reads one stream from the agent. `last_sent` is the timestamp of the last line that was sent. Lines
+    /// that are not newer are skipped.
     async fn read_stream(
         &self,
         mut request: LogsRequest,
@@ -125,7 +127,9 @@ impl TaskLog {
                         continue;
                     }
                     *last_sent = (*last_sent).max(entry.at);
-                    let (task, task_id, node) = (name.clone(), task_id.clone(), node_name.clone());
+                    let task = name.clone();
+                    let task_id = task_id.clone();
+                    let node = node_name.clone();
                     let entry = LogEntry { task, task_id, node, ..entry };
                     if client.send(Ok(entry)).await.is_err() {
                         return StreamResult::ClientGone;

@@ -1,6 +1,6 @@
-//! Names at the Docker socket of a node, which its users write in their requests. The cluster stores what they create under
-//! names with the node (see [`wharf_cluster::local_name`]). The socket also shows objects of the cluster that are on the
-//! node, so a name can mean one of them, too. Own objects have precedence.
+//! Names at the Docker socket of a node, which its users write in their requests. The cluster stores what
+//! they create under names with the node (see [`wharf_cluster::local_name`]). The socket also shows objects
+//! of the cluster that are on the node, so a name can mean one of them, too. Own objects have precedence.
 
 use std::sync::Arc;
 
@@ -48,10 +48,11 @@ pub(super) fn use_stored_names(state: &State, node: NodeId, request: &mut GetReq
     }
 }
 
-/// Returns the name in the cluster of the volume that users of a node call `name`. The volume may not exist yet.
+/// Returns the name in the cluster of the volume that users of a node call `name`. The volume may not exist
+/// yet.
 ///
-/// A name of the cluster's own volumes always means this volume, even if it is on another node. So nobody gets an empty
-/// volume after their data was moved or lost.
+/// A name of the cluster's own volumes always means this volume, even if it is on another node. So nobody
+/// gets an empty volume after their data was moved or lost.
 pub(super) fn find_volume_name(state: &State, node: NodeId, name: &str) -> String {
     let own = own_name(state, node, name);
     if creating_node(name).is_some() {
@@ -60,7 +61,8 @@ pub(super) fn find_volume_name(state: &State, node: NodeId, name: &str) -> Strin
     if state.volume(&own).is_some() {
         return own;
     }
-    // A machine that has joined again can have another name than before. Its disk still has the data of its users.
+    // A machine that has joined again can have another name than before. Its disk still has the data of its
+    // users.
     let hostname = state.node(node).map(|node| node.description.hostname.as_str());
     let is_of_known_node = |name: &str| state.nodes().any(|node| is_created_on(name, &node.name));
     let is_earlier = |volume: &&Arc<Volume>| {
@@ -73,8 +75,8 @@ pub(super) fn find_volume_name(state: &State, node: NodeId, name: &str) -> Strin
     earlier.map_or(own, |volume| volume.name.to_string())
 }
 
-/// Returns whether containers of a node's users may use a volume: it is on this node, or it is not a declared volume of a
-/// stack and either a network file system or on no node yet.
+/// Returns whether containers of a node's users may use a volume: it is on this node, or it is not a declared
+/// volume of a stack and either a network file system or on no node yet.
 pub(super) fn may_use_volume(state: &State, node: NodeId, volume: &Volume) -> bool {
     let is_open = || !is_declared(volume.stack.as_deref()) && !is_of_other_node(state, node, &volume.name);
     volume.nodes.contains_key(&node) || (volume.nodes.is_empty() || volume.is_shared()) && is_open()

@@ -1,9 +1,10 @@
-//! Limits of an agent's requests, which it sends for the users of its node's Docker socket. They have rights on the
-//! containers of their node, and on volumes and networks that no stack declares, but not on the rest of the cluster.
+//! Limits of an agent's requests, which it sends for the users of its node's Docker socket. They have rights
+//! on the containers of their node, and on volumes and networks that no stack declares, but not on the rest
+//! of the cluster.
 //!
-//! A run is a service with a single task, in the stack [`RUN_STACK`] and with settings in `spec.run`. It is either a task
-//! of `wharf run` or a standalone container, which Docker's API creates. Only the latter has settings in `lifecycle`, which
-//! `is_standalone` checks.
+//! A run is a service with a single task, in the stack [`RUN_STACK`] and with settings in `spec.run`. It is
+//! either a task of `wharf run` or a standalone container, which Docker's API creates. Only the latter has
+//! settings in `lifecycle`, which `is_standalone` checks.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -60,7 +61,8 @@ impl NodeScope {
         self.0
     }
 
-    /// Replaces the names in a request, which are those at the node's Docker socket, by the names in the cluster.
+    /// Replaces the names in a request, which are those at the node's Docker socket, by the names in the
+    /// cluster.
     pub(in crate::api::control) fn use_stored_names(self, state: &State, request: &mut GetRequest) {
         local_names::use_stored_names(state, self.0, request);
     }
@@ -90,8 +92,8 @@ impl NodeScope {
         }
     }
 
-    /// Returns the services that have active tasks on the node, and its standalone containers. These exist until they are
-    /// removed, even if their task has ended because it could not be prepared.
+    /// Returns the services that have active tasks on the node, and its standalone containers. These exist
+    /// until they are removed, even if their task has ended because it could not be prepared.
     pub(in crate::api::control) fn services(self, state: &State) -> impl Iterator<Item = &model::Service> {
         let load = state.find_load(self.0).into_iter();
         let mut services: BTreeSet<ServiceId> = load.flat_map(NodeLoad::services).collect();
@@ -166,8 +168,8 @@ impl NodeScope {
         }
     }
 
-    /// Returns whether containers of the node's users may join a network, even if no task on the node uses it yet. A bridge
-    /// network still connects only containers of the same node.
+    /// Returns whether containers of the node's users may join a network, even if no task on the node uses it
+    /// yet. A bridge network still connects only containers of the same node.
     pub(super) fn shows_network(self, state: &State, name: &str) -> bool {
         // Networks of a Compose project at the cluster's endpoint are only for its containers.
         let is_open = |network: &model::Network| {
@@ -178,8 +180,8 @@ impl NodeScope {
         !is_of_other_node(state, self.0, name) && state.network(name).is_some_and(|network| is_open(network))
     }
 
-    /// Fails if containers of the node's users may not join a network: they could claim names there, such as that of another
-    /// container's database. Without a network of this name, the command fails.
+    /// Fails if containers of the node's users may not join a network: they could claim names there, such as
+    /// that of another container's database. Without a network of this name, the command fails.
     pub(super) fn check_network(self, state: &State, name: &str) -> Result<(), Status> {
         let Some(network) = state.network(name) else { return Ok(()) };
         let is_of_project = creating_node(name).is_none() && network.spec.labels.contains_key(PROJECT_LABEL);
@@ -194,8 +196,8 @@ impl NodeScope {
         )))
     }
 
-    /// Limits a new container to the node, and replaces the names of its volumes by their cluster-wide names. Rejects settings
-    /// that would give it access to data of others.
+    /// Limits a new container to the node, and replaces the names of its volumes by their cluster-wide names.
+    /// Rejects settings that would give it access to data of others.
     pub(super) fn limit_container(
         self,
         state: &State,
@@ -213,8 +215,8 @@ impl NodeScope {
         if container.ports.iter().any(|port| port.mode == "ingress") {
             return Err(Status::permission_denied("a node may only publish ports of its own"));
         }
-        // The socket of the cluster's endpoint of Docker's API, which gives its users the rights of an admin. The
-        // endpoint accepts a node's connections only while one of the node's tasks has mounted it.
+        // The socket of the cluster's endpoint of Docker's API, which gives its users the rights of an admin.
+        // The endpoint accepts a node's connections only while one of the node's tasks has mounted it.
         let is_endpoint = |mount: &Mount| matches!(&mount.kind, Some(mount::Kind::Bind(bind)) if is_cluster_socket(Path::new(&bind.source)));
         if container.mounts.iter().any(is_endpoint) {
             return Err(Status::permission_denied("a node may not use the endpoint of the cluster"));
@@ -228,8 +230,8 @@ impl NodeScope {
         Ok(CreateContainerRequest { node: self.0.to_string(), ..request })
     }
 
-    /// Replaces the names of a new container's volumes by their cluster-wide names. Fails if it may not use one of them. `beside` has
-    /// the containers whose volumes it also uses.
+    /// Replaces the names of a new container's volumes by their cluster-wide names. Fails if it may not use
+    /// one of them. `beside` has the containers whose volumes it also uses.
     fn limit_volumes(
         self,
         state: &State,

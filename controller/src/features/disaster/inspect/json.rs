@@ -1,5 +1,5 @@
-//! Prints a Raft log and the state for `wharf-controller inspect`, as one JSON object. It is written piece by piece,
-//! because both can be large.
+//! Prints a Raft log and the state for `wharf-controller inspect`, as one JSON object. It is written piece by
+//! piece, because both can be large.
 
 use std::io::Write;
 

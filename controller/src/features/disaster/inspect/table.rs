@@ -114,7 +114,8 @@ fn print_state(state: &State, index: u64, out: &mut dyn Write) -> io::Result<()>
     let running = count_running_tasks(state);
     let nodes = state.nodes().map(|node| {
         let tasks = running.by_node.get(&node.id).copied().unwrap_or_default();
-        let (state, availability) = (node.status.state.to_string(), node.availability.to_string());
+        let state = node.status.state.to_string();
+        let availability = node.availability.to_string();
         [node.name.clone(), node.id.to_string(), state, availability, tasks.to_string()]
     });
     print_table(out, ["NODE", "ID", "STATE", "AVAILABILITY", "RUNNING TASKS"], nodes.collect())?;

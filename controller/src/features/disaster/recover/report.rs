@@ -1,4 +1,5 @@
-//! Prints the messages of `wharf-controller --recover`, which makes the survivor of a cluster's controllers the only one.
+//! Prints the messages of `wharf-controller --recover`, which makes the survivor of a cluster's controllers
+//! the only one.
 
 use std::{
     io::{self, Write},

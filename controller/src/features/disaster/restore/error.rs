@@ -21,7 +21,8 @@ pub enum RestoreError {
     /// The state in the backup has no cluster.
     #[error("cannot restore {}: it has no complete cluster", .0.display())]
     NoCluster(PathBuf),
-    /// The staged backup, a verified copy in the data directory that the next start restores, can no longer be read.
+    /// The staged backup, a verified copy in the data directory that the next start restores, can no longer
+    /// be read.
     #[error(
         "cannot restore the staged backup {}: {source}; delete it to start from the other data in the directory, or move \
          the directory away and restore again", file.display()

@@ -55,8 +55,8 @@ pub(super) fn install(
     let recovery_controller =
         RecoveryController::New { name: settings.name.clone(), address: settings.advertise.clone() };
     let id = state.recover_with(&recovery_controller, now).ok_or_else(no_cluster)?;
-    // The next index: `recover_with` has changed the state, so it is no longer that of the backup's log index.
-    // The new term: higher than any that a controller of the old cluster can have reached.
+    // The next index: `recover_with` has changed the state, so it is no longer that of the backup's log
+    // index. The new term: higher than any that a controller of the old cluster can have reached.
     let position =
         LogPosition { index: backup.header.index + 1, term: choose_recovery_term(backup.header.term, now.0) };
     replace_log(store, id.0, position, |to| encode_snapshot(&state, to))?;
@@ -71,7 +71,8 @@ pub(super) fn install(
     // These files mark an interrupted bootstrap or join, which the restore replaces.
     data_dir.init_command_file().remove()?;
     data_dir.join_marker().remove()?;
-    // If the controller is started again with the same `--restore FILE`, the checksum shows that this backup was restored.
+    // If the controller is started again with the same `--restore FILE`, the checksum shows that this backup
+    // was restored.
     data_dir.restored_checksum().write(&backup.checksum)?;
     // Deleted last: after a crash, this file makes the next start repeat the restore.
     data_dir.staged_backup().remove()?;

@@ -65,7 +65,8 @@ impl BackupStager {
         let stat = rustix::fs::statvfs(data_dir.path())
             .map_err(|error| disk_error(data_dir.path())(error.into()))?;
         // Twice the size: for the backup, and for the log created from it.
-        let (free, needed) = (stat.f_bavail.saturating_mul(stat.f_frsize), size * 2 + RESERVED_BYTES);
+        let free = stat.f_bavail.saturating_mul(stat.f_frsize);
+        let needed = size * 2 + RESERVED_BYTES;
         if free < needed {
             return Err(RestoreError::NoSpace { path: data_dir.path().to_owned(), free, needed });
         }

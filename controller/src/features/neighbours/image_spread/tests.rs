@@ -116,7 +116,8 @@ fn the_registry_sends_a_layer_once_however_many_nodes_start_together() {
     }
 }
 
-/// Nodes ask and finish in any order, and the first one is lost at any moment. In the second case, each is a site of its own.
+/// Nodes ask and finish in any order, and the first one is lost at any moment. In the second case, each is a
+/// site of its own.
 #[test]
 fn the_registry_sends_a_layer_to_at_most_three_of_fifty_nodes() {
     for prefix in ["10.0", "203.0"] {
@@ -134,8 +135,10 @@ fn the_registry_sends_a_layer_to_at_most_three_of_fifty_nodes() {
                 cluster.offer(*node, &[]);
             }
             let mut sources: BTreeMap<NodeId, Option<NodeId>> = BTreeMap::new();
-            let (mut waiting, mut reads) = (nodes.clone(), 0);
-            let (mut first, loss) = (None::<NodeId>, choose(50));
+            let mut waiting = nodes.clone();
+            let mut reads = 0;
+            let mut first = None::<NodeId>;
+            let loss = choose(50);
             while !waiting.is_empty() {
                 let node = waiting.swap_remove(choose(waiting.len()));
                 let mut askers = vec![(node, Vec::new())];
@@ -229,7 +232,8 @@ fn only_a_trusted_node_vouches_for_an_image_without_the_registry() {
 fn an_offer_lasts_until_it_is_replaced_or_its_session_ends() {
     let mut cluster = TestCluster::new();
     let nodes = cluster.add_nodes("10.0", 2);
-    let (node, reader) = (nodes[0], nodes[1]);
+    let node = nodes[0];
+    let reader = nodes[1];
     let manifest = FindNeighbour { is_layer: false, ..ask_without_registry() };
     let has_source = |cluster: &mut TestCluster| !cluster.ask_with(reader, &manifest).node.is_empty();
     cluster.offer(node, &[KEY + 1]);
@@ -246,7 +250,8 @@ fn an_offer_lasts_until_it_is_replaced_or_its_session_ends() {
 fn a_node_gets_only_the_images_of_its_tasks_and_tags_only_from_those_who_may_move_them() {
     let mut cluster = TestCluster::new();
     let nodes = cluster.add_nodes("10.0", 2);
-    let (node, state) = (nodes[0], &mut cluster.state);
+    let node = nodes[0];
+    let state = &mut cluster.state;
     execute(state, Command::SetNodeStates { nodes: vec![(node, NodeState::Ready, String::new())] });
     let create_spec = |image: &str, author: Option<Author>| {
         let mut spec = ServiceSpec { author, ..ServiceSpec::default() };

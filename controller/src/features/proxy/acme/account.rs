@@ -36,7 +36,8 @@ impl Accounts {
         if let Some((_, account)) = current.as_ref().filter(|(used, _)| used == settings) {
             return Ok(account.clone());
         }
-        let (url, ca_pem) = (settings.directory.clone(), settings.ca_pem.clone());
+        let url = settings.directory.clone();
+        let ca_pem = settings.ca_pem.clone();
         let client =
             tokio::task::spawn_blocking(move || create_internet_client(&url, &ca_pem, REQUEST_TIMEOUT))
                 .await
@@ -75,7 +76,8 @@ async fn open_unbound(core: &Core, connection: Connection, directory: &str) -> R
     Ok(Account::builder_with_http(Box::new(connection)).create_from_key(key, directory.to_owned()).await?.0)
 }
 
-/// Some authorities accept a binding only once, so it is sent only if they know no account. The library chooses the key then.
+/// Some authorities accept a binding only once, so it is sent only if they know no account. The library
+/// chooses the key then.
 async fn open_bound(
     core: &Core,
     connection: Connection,

@@ -22,7 +22,8 @@ use super::DNS_PORT;
 const MAX_ALIASES: usize = 8;
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the name to which the aliases of a name lead, or else the name itself. Without `servers`, it asks this machine's name servers.
+/// Returns the name to which the aliases of a name lead, or else the name itself. Without `servers`, it asks
+/// this machine's name servers.
 pub(super) async fn follow_aliases(name: &str, servers: &[SocketAddr]) -> Result<String> {
     let servers = if servers.is_empty() { read_own_servers().await? } else { servers.to_vec() };
     let resolver = create_resolver(&servers).map_err(|error| anyhow!("{error}"))?;
@@ -63,6 +64,8 @@ fn create_resolver(servers: &[SocketAddr]) -> Result<TokioResolver, NetError> {
     let config = ResolverConfig::from_parts(None, Vec::new(), servers.collect());
     let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
     let options = builder.options_mut();
-    (options.use_hosts_file, options.timeout, options.attempts) = (ResolveHosts::Never, SERVER_TIMEOUT, 1);
+    options.use_hosts_file = ResolveHosts::Never;
+    options.timeout = SERVER_TIMEOUT;
+    options.attempts = 1;
     builder.build()
 }

@@ -51,8 +51,8 @@ impl DnsClient {
         let path = self.find_cloudflare_zone(record).await?;
         let body =
             json!({ "type": "TXT", "name": record, "content": format!("\"{value}\""), "ttl": RECORD_TTL });
-        // An interrupted attempt leaves its record behind. The authority asks for the same value again, and Cloudflare
-        // refuses a second record with it.
+        // An interrupted attempt leaves its record behind. The authority asks for the same value again, and
+        // Cloudflare refuses a second record with it.
         let query = [("type", "TXT"), ("name", record)];
         let listed = call(self.create_request(Method::GET, &path).query(&query)).await?;
         let has_value =
@@ -82,7 +82,8 @@ impl DnsClient {
             bail!("the name has {PAGE_SIZE} records or more; remove some of them");
         }
         let plan = decide(&read_records(records));
-        // Cloudflare's servers do not learn of a batch at once, so the new addresses come before the removal of the old ones.
+        // Cloudflare's servers do not learn of a batch at once, so the new addresses come before the removal
+        // of the old ones.
         for batch in write_batches(&host.name, mark, records, &plan) {
             call(self.create_request(Method::POST, &format!("{path}/batch")).json(&batch)).await?;
         }
@@ -110,7 +111,8 @@ fn write_batches(name: &str, mark: &str, records: &[Value], plan: &RecordPlan) -
     let find_id = |address: &IpAddr| {
         records.iter().find(|record| read_address(record) == Some(*address)).map(|record| &record["id"])
     };
-    // Otherwise, the loss of the last proxied record would publish the addresses of the nodes. The TTL 1 means "automatic".
+    // Otherwise, the loss of the last proxied record would publish the addresses of the nodes. The TTL 1
+    // means "automatic".
     let is_proxied = records.iter().any(|record| record["proxied"] == true);
     let ttl = if is_proxied { 1 } else { DnsApi::Cloudflare.address_ttl().as_secs() };
     let comment = format!("{MARK_PREFIX}{mark}");

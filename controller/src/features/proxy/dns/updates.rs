@@ -79,7 +79,8 @@ pub(super) struct AddedRecord {
 }
 
 impl AddedRecord {
-    /// Creates a TXT record at the server with a URL such as `dns://ns1.example.org`. Other values of the name stay.
+    /// Creates a TXT record at the server with a URL such as `dns://ns1.example.org`. Other values of the
+    /// name stay.
     pub(super) async fn add(url: &str, key: UpdateKey, name: &str, value: &str) -> Result<Self> {
         let name = parse_name(name)?;
         let zone = Zone::find(url, key, &name).await?;
@@ -120,10 +121,12 @@ impl Zone {
         Err(anyhow!("{server} has no zone with this name; --dns-url must name the zone's primary server"))
     }
 
-    /// Signs and sends an update. The signature of the answer is not checked: a forged success changes no record.
+    /// Signs and sends an update. The signature of the answer is not checked: a forged success changes no
+    /// record.
     async fn send(&self, mut update: Message) -> Result<ResponseCode> {
         let Zone { server, key, .. } = self;
-        let (now, id) = (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), update.metadata.id);
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let id = update.metadata.id;
         let fields = TSIG::new(key.algorithm.clone(), now, CLOCK_TOLERANCE, Vec::new(), id, None, Vec::new());
         let signed = message_tbs(&update, &fields, &key.name).map_err(|error| anyhow!("{error}"))?;
         let fields = fields.set_mac(hmac::sign(&key.secret, &signed).as_ref().to_vec());

@@ -88,7 +88,8 @@ impl Repository {
             format!("the name {host} does not tell which kind of forge it is; set the source's --forge")
         })?;
         let full_path = remote.path.trim_matches('/').trim_end_matches(".git");
-        // Only GitLab has groups within groups. Elsewhere, more than two parts mean that the forge is in a directory.
+        // Only GitLab has groups within groups. Elsewhere, more than two parts mean that the forge is in a
+        // directory.
         let start =
             full_path.rmatch_indices('/').nth(1).filter(|_| forge != Forge::GitLab).map_or(0, |(at, _)| at);
         let (directory, path) = full_path.split_at(start);
@@ -113,7 +114,8 @@ impl Repository {
         Ok(Repository { forge, path: path.trim_start_matches('/').to_owned(), site })
     }
 
-    /// Returns the address that lists the earlier statuses of a stack at a commit, if the next status depends on them.
+    /// Returns the address that lists the earlier statuses of a stack at a commit, if the next status depends
+    /// on them.
     ///
     /// # Errors
     /// If the address is invalid.
@@ -134,12 +136,14 @@ impl Repository {
         format!("{}/api/v4/projects/{}", self.site, self.path.replace('/', "%2F"))
     }
 
-    /// Returns the address and the body of the POST request that sets a status. `earlier` is the list of earlier statuses, or null.
+    /// Returns the address and the body of the POST request that sets a status. `earlier` is the list of
+    /// earlier statuses, or null.
     ///
     /// # Errors
     /// If the address is invalid.
     pub(super) fn build_request(&self, status: &CommitStatus<'_>, earlier: &Value) -> Result<(Url, Value)> {
-        let (Repository { forge, site, path }, commit) = (self, status.commit);
+        let Repository { forge, site, path } = self;
+        let commit = status.commit;
         let url = match forge {
             Forge::GitHub => match site.as_str() {
                 "https://github.com" | "https://api.github.com" => {
@@ -161,7 +165,8 @@ impl Repository {
             }
         };
         let (outcome, description) = describe(status.state);
-        let (state, context) = (name_outcome(*forge, outcome), status.name_context());
+        let state = name_outcome(*forge, outcome);
+        let context = status.name_context();
         let mut body = json!({ "state": state, "description": description });
         if matches!(forge, Forge::BitbucketCloud | Forge::BitbucketDataCenter) {
             // A key has at most 40 characters, and a link is required.
@@ -193,8 +198,8 @@ fn parse_url(text: &str) -> Result<Url> {
     Url::parse(text).context("the forge's address is invalid; correct --forge-url")
 }
 
-/// Names the pipeline of a status at GitLab, which would otherwise take the newest pipeline of the commit. A running status ends only in
-/// its own pipeline, and that of a merge request must not fail with a preview.
+/// Names the pipeline of a status at GitLab, which would otherwise take the newest pipeline of the commit. A
+/// running status ends only in its own pipeline, and that of a merge request must not fail with a preview.
 fn choose_pipeline(body: &mut Value, reference: &str, earlier: &Value) {
     let is_running = |known: &&Value| known["status"] == "running" && known["pipeline_id"].is_u64();
     match earlier.as_array().into_iter().flatten().find(is_running) {
@@ -258,7 +263,9 @@ mod tests {
     use super::*;
 
     fn find(url: &str, forge: &str, forge_url: &str) -> Result<Repository> {
-        let (url, forge, forge_url) = (url.to_owned(), forge.to_owned(), forge_url.to_owned());
+        let url = url.to_owned();
+        let forge = forge.to_owned();
+        let forge_url = forge_url.to_owned();
         Repository::find(&SourceSpec { url, forge, forge_url, ..SourceSpec::default() })
     }
 

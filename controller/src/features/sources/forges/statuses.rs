@@ -1,5 +1,6 @@
-//! Loop of the leader that shows the state of each deployment at its commit. A status that is set twice does no harm, so nothing
-//! is stored: a new leader sends the statuses of the last hours again. Each source has its own task, so a slow forge delays no other.
+//! Loop of the leader that shows the state of each deployment at its commit. A status that is set twice does
+//! no harm, so nothing is stored: a new leader sends the statuses of the last hours again. Each source has
+//! its own task, so a slow forge delays no other.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -52,7 +53,8 @@ struct Progress {
 /// Sends statuses while this controller leads.
 pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     let mut changes = core.published.subscribe_to(|event| find_changed_source(event).is_some());
-    let (mut tasks, mut wakers) = (JoinSet::new(), BTreeMap::<Arc<str>, watch::Sender<()>>::new());
+    let mut tasks = JoinSet::new();
+    let mut wakers = BTreeMap::<Arc<str>, watch::Sender<()>>::new();
     core.extension::<Forges>().errors.lock().clear();
     let mut change = Change::Resync;
     loop {
@@ -111,14 +113,17 @@ fn list_states(source: &Source, now: Timestamp) -> States {
 /// Sends the statuses of a source whenever it has changed, and repeats those that fail.
 async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiver<()>) {
     let backoff = ExponentialBuilder::new().with_max_delay(MAX_RETRY_DELAY).without_max_times();
-    let (mut sent, mut retry_delays) = (States::new(), backoff.build());
+    let mut sent = States::new();
+    let mut retry_delays = backoff.build();
     loop {
         let now = core.proposer.now();
         let states =
             core.published.state().source(&name).map(|source| list_states(source, now)).unwrap_or_default();
         sent.retain(|key, progress| states.get(key) == Some(&*progress));
         let due: States = states.into_iter().filter(|(key, _)| !sent.contains_key(key)).collect();
-        let (is_due, mut failure, mut pause) = (!due.is_empty(), None, None);
+        let is_due = !due.is_empty();
+        let mut failure = None;
+        let mut pause = None;
         for (key, progress) in due {
             let Err(error) = send(&core, &name, &key.0, &key.1, &progress).await else {
                 sent.insert(key, progress);
@@ -210,7 +215,8 @@ async fn call(core: &Core, name: &str, url: Url, body: Option<&Value>) -> Result
     let token =
         token.map_err(|status| anyhow::anyhow!("{}", status.message()))?.context("the token was removed")?;
     let token = String::from_utf8_lossy(&token).trim().to_owned();
-    let (rights, server) = (source.author.find_rights(&cluster), url.origin().ascii_serialization());
+    let rights = source.author.find_rights(&cluster);
+    let server = url.origin().ascii_serialization();
     let method = if body.is_some() { Method::POST } else { Method::GET };
     let mut request = prepare_request(&cluster, &rights, Some(name), method, url, &source.ca_pem).await?;
     // An old state must not be kept during a slow request.

@@ -1,5 +1,5 @@
-//! Answers `POST /hooks/SOURCE`. The body is neither parsed nor kept: a call with the source's secret only makes it poll its
-//! repository. So a repeated call does no harm, and one function serves all forges.
+//! Answers `POST /hooks/SOURCE`. The body is neither parsed nor kept: a call with the source's secret only
+//! makes it poll its repository. So a repeated call does no harm, and one function serves all forges.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -22,7 +22,8 @@ pub(crate) const PATH: &str = "/hooks/";
 const MAX_BODY_BYTES: usize = 25 << 20;
 /// Longest duration of a call. GitHub waits no longer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Headers with the HMAC-SHA256 of the body, and the text before it. GitHub has SHA-1 in the last one, and Bitbucket SHA-256.
+/// Headers with the HMAC-SHA256 of the body, and the text before it. GitHub has SHA-1 in the last one, and
+/// Bitbucket SHA-256.
 const SIGNATURE_HEADERS: [(&str, &str); 4] = [
     ("x-hub-signature-256", "sha256="),
     ("x-forgejo-signature", ""),
@@ -102,11 +103,15 @@ where
         return Err(REFUSED);
     }
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.unwrap_or_default());
-    let (mut signed, mut body) = (hmac::Context::with_key(&key), Limited::new(body, MAX_BODY_BYTES));
+    let mut signed = hmac::Context::with_key(&key);
+    let mut body = Limited::new(body, MAX_BODY_BYTES);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| match error.is::<LengthLimitError>() {
-            true => (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than 25 MiB\n"),
-            false => (StatusCode::BAD_REQUEST, "the body is incomplete\n"),
+        let frame = frame.map_err(|error| {
+            if error.is::<LengthLimitError>() {
+                (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than 25 MiB\n")
+            } else {
+                (StatusCode::BAD_REQUEST, "the body is incomplete\n")
+            }
         })?;
         if let Some(data) = frame.data_ref() {
             signed.update(data);
@@ -140,7 +145,8 @@ mod tests {
     #[tokio::test]
     async fn each_forge_proves_the_secret_in_its_own_way() {
         // Test case 2 of RFC 4231.
-        let (secret, body) = (Some("Jefe"), || b"what do ya want for nothing?".to_vec());
+        let secret = Some("Jefe");
+        let body = || b"what do ya want for nothing?".to_vec();
         let bare = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
         let signature = format!("sha256={bare}");
         for headers in [

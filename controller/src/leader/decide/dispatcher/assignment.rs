@@ -1,5 +1,5 @@
-//! Assignment that one session sends to its agent: first all of the node's tasks, then differences. It remembers what
-//! the agent has received, so that each change is sent once.
+//! Assignment that one session sends to its agent: first all of the node's tasks, then differences. It
+//! remembers what the agent has received, so that each change is sent once.
 
 use std::{
     borrow::Cow,
@@ -28,11 +28,12 @@ use wharf_proto::v1::{
 #[derive(Debug)]
 pub(super) struct Assignment {
     node: NodeId,
-    /// Number of the last update that was sent. The agent notices by it if an update is missing or from an old leader.
+    /// Number of the last update that was sent. The agent notices by it if an update is missing or from an
+    /// old leader.
     generation: Generation,
     sent: BTreeMap<TaskId, SentTask>,
-    /// Secrets and configs that have to be sent before the tasks that use them. The agent deletes a file with the last
-    /// task that uses it, so each file is sent again with every new task.
+    /// Secrets and configs that have to be sent before the tasks that use them. The agent deletes a file with
+    /// the last task that uses it, so each file is sent again with every new task.
     unsent_files: BTreeSet<FileVersion>,
 }
 
@@ -90,7 +91,8 @@ impl Assignment {
         AssignmentFull { generation: Some(self.next_generation()), tasks }
     }
 
-    /// Returns the changes among the tasks `changed`, or `None` if the agent has received all of them already.
+    /// Returns the changes among the tasks `changed`, or `None` if the agent has received all of them
+    /// already.
     pub(super) fn build_difference(
         &mut self,
         state: &State,
@@ -119,8 +121,8 @@ impl Assignment {
         Some(AssignmentDifference { generation: Some(self.next_generation()), tasks, removed })
     }
 
-    /// Returns the secrets and configs, encrypted as in the state, that have to be sent before the last result of
-    /// [`Assignment::build_full`] or [`Assignment::build_difference`].
+    /// Returns the secrets and configs, encrypted as in the state, that have to be sent before the last
+    /// result of [`Assignment::build_full`] or [`Assignment::build_difference`].
     pub(super) fn take_files(&mut self, state: &State) -> impl Iterator<Item = AssignedFile> {
         let unsent_files = std::mem::take(&mut self.unsent_files);
         unsent_files.into_iter().filter_map(|(kind, name, version)| {
@@ -159,7 +161,8 @@ impl Assignment {
         if let Some(run) = service.find_execution(task).filter(|run| !run.values.is_empty()) {
             container.to_mut().environment.extend((*run.values).clone());
         }
-        // The agent mounts volumes that have options or a plugin. Others are plain directories, which at most have a limit.
+        // The agent mounts volumes that have options or a plugin. Others are plain directories, which at most
+        // have a limit.
         let volumes = container.volume_names().filter_map(|name| {
             let volume = state
                 .volume(name)
@@ -223,7 +226,8 @@ impl Assignment {
                 .iter()
                 .flat_map(|allocation| allocation.devices.iter().cloned())
                 .collect(),
-            // The session sends `TasksReleased` when all nodes have confirmed, so no difference has to repeat this task.
+            // The session sends `TasksReleased` when all nodes have confirmed, so no difference has to repeat
+            // this task.
             awaits_release: draining.contains(id),
             drain: if draining.contains(id) {
                 to_millis(wharf_cluster::routing::find_drain_time(state, task))
@@ -252,14 +256,16 @@ impl Assignment {
     }
 }
 
-/// Returns the rules for the ports that a task publishes on its own node, if it has such ports and they are limited.
+/// Returns the rules for the ports that a task publishes on its own node, if it has such ports and they are
+/// limited.
 fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSources> {
     let allowed = state.service(task.service)?.find_allowed_sources(task.template_version);
     allowed.limits_host_ports(&state.template_of(task)?.container).then_some(allowed)
 }
 
-/// Returns whether a task may reach the metadata service of its machine's cloud, which has the machine's credentials. A
-/// template of a non-admin user needs the permit for the node's network, which leads there anyway.
+/// Returns whether a task may reach the metadata service of its machine's cloud, which has the machine's
+/// credentials. A template of a non-admin user needs the permit for the node's network, which leads there
+/// anyway.
 fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
     let is_of_admin =
         service.templates.get(&task.template_version).is_some_and(|found| found.author.is_none());
@@ -295,9 +301,9 @@ fn choose_restart_policy(service: &Service, template: &TaskTemplate) -> RestartP
     RestartPolicy { condition, ..template.restart.clone() }
 }
 
-/// Returns the container specification of a task: as in its template, but with the networks that the task has joined
-/// and left since. If the address requested in the template is now the service's virtual IP, it is omitted, because a
-/// task cannot have it. Standalone containers have such an address themselves.
+/// Returns the container specification of a task: as in its template, but with the networks that the task has
+/// joined and left since. If the address requested in the template is now the service's virtual IP, it is
+/// omitted, because a task cannot have it. Standalone containers have such an address themselves.
 fn apply_connections<'a>(state: &State, task: &Task, container: &'a ContainerSpec) -> Cow<'a, ContainerSpec> {
     let is_standalone = container.lifecycle.is_some();
     let is_virtual_ip = |name: &str, address: Option<Ipv4Addr>| {
@@ -316,8 +322,8 @@ fn apply_connections<'a>(state: &State, task: &Task, container: &'a ContainerSpe
         let networks = &mut container.to_mut().networks;
         if let Some(aliases) = aliases {
             let joined = networks.entry(name.to_string()).or_default();
-            // Nodes learn the aliases from the network updates. Only a standalone container needs them here too,
-            // because its node shows them to users.
+            // Nodes learn the aliases from the network updates. Only a standalone container needs them here
+            // too, because its node shows them to users.
             if is_standalone {
                 joined.aliases.clone_from(aliases);
             }
@@ -347,7 +353,8 @@ mod tests {
     #[test]
     fn each_change_is_sent_once() {
         let mut fixture = Fixture::new();
-        let (node, task) = (fixture.node, fixture.place());
+        let node = fixture.node;
+        let task = fixture.place();
         let mut assignment = Assignment::new(node, 7, 3);
         // Task 999 does not exist, so it is left out.
         let full = assignment.build_full(&fixture.state, [task, TaskId(999)], &NO_DRAINING);
@@ -373,7 +380,8 @@ mod tests {
     #[test]
     fn a_file_is_sent_with_each_new_task_that_uses_it() {
         let mut fixture = Fixture::new();
-        let (node, first) = (fixture.node, fixture.place());
+        let node = fixture.node;
+        let first = fixture.place();
         let mut assignment = Assignment::new(node, 1, 1);
         assignment.build_full(&fixture.state, [first], &NO_DRAINING);
         let sent: Vec<AssignedFile> = assignment.take_files(&fixture.state).collect();
@@ -394,7 +402,8 @@ mod tests {
     #[test]
     fn an_ended_task_is_not_started_again() {
         let mut fixture = Fixture::new();
-        let (node, task) = (fixture.node, fixture.place());
+        let node = fixture.node;
+        let task = fixture.place();
         fixture.report(report(task, node, TaskState::Failed));
         let full = Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING);
         assert_eq!(full.tasks[0].desired, "shutdown");

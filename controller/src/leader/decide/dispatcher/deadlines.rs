@@ -1,5 +1,5 @@
-//! Deadlines by which nodes have to send their next message. A node that misses its deadline may be declared down.
-//! Times are durations since an arbitrary fixed moment.
+//! Deadlines by which nodes have to send their next message. A node that misses its deadline may be declared
+//! down. Times are durations since an arbitrary fixed moment.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,8 +72,8 @@ impl Deadlines {
         self.order.range(..=(now, NodeId(u64::MAX))).map(|(_, node)| *node)
     }
 
-    /// Moves all deadlines before `until` to `until`. Called when this controller was stopped or overloaded, because
-    /// messages may have arrived that it has not read.
+    /// Moves all deadlines before `until` to `until`. Called when this controller was stopped or overloaded,
+    /// because messages may have arrived that it has not read.
     pub(super) fn extend_to(&mut self, until: Duration) {
         let early: Vec<NodeId> = self.expired(until).collect();
         for node in early {

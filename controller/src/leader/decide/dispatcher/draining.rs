@@ -1,5 +1,6 @@
-//! Connection draining: a task that has to stop keeps running until all nodes have confirmed that they send it no new
-//! connections, so that no connection is lost. (Draining a node is something else: it moves the node's tasks away.)
+//! Connection draining: a task that has to stop keeps running until all nodes have confirmed that they send
+//! it no new connections, so that no connection is lost. (Draining a node is something else: it moves the
+//! node's tasks away.)
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,8 +52,8 @@ impl DrainingTasks {
         DrainingTasks { tasks: BTreeMap::new(), last_senders: None }
     }
 
-    /// Finds the tasks that an earlier leader has stopped. Its confirmations are unknown, so all nodes have to confirm
-    /// again.
+    /// Finds the tasks that an earlier leader has stopped. Its confirmations are unknown, so all nodes have
+    /// to confirm again.
     pub(super) fn from_state(state: &State, networks: &NetworkIndex) -> Self {
         let mut draining = DrainingTasks::default();
         // A task without an address gets no connections.
@@ -64,8 +65,8 @@ impl DrainingTasks {
         draining
     }
 
-    /// Adds a task that has to stop. It waits for all nodes that may send to it, also for those without a session: they
-    /// keep forwarding connections.
+    /// Adds a task that has to stop. It waits for all nodes that may send to it, also for those without a
+    /// session: they keep forwarding connections.
     pub(super) fn add(&mut self, state: &State, networks: &NetworkIndex, task: TaskId, node: NodeId) {
         let audiences = state.task(task).map(|task| networks.audiences_of(task)).unwrap_or_default();
         let senders = match self.last_senders.take() {
@@ -98,8 +99,8 @@ impl DrainingTasks {
             .map(|(task, _)| *task)
     }
 
-    /// Records that `node` sends no new connections to `tasks`. Returns the tasks that wait for no other node, with the
-    /// nodes on which they run.
+    /// Records that `node` sends no new connections to `tasks`. Returns the tasks that wait for no other
+    /// node, with the nodes on which they run.
     pub(super) fn confirm(&mut self, node: NodeId, tasks: &[TaskId]) -> Vec<(TaskId, NodeId)> {
         let mut released = Vec::new();
         for task in tasks {

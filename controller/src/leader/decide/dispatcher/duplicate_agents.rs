@@ -1,10 +1,10 @@
-//! Detection of two agents with the identity of one node, for example after a machine's disk was copied. The first
-//! agent keeps its session, the second one is refused, and the node's status shows it.
+//! Detection of two agents with the identity of one node, for example after a machine's disk was copied. The
+//! first agent keeps its session, the second one is refused, and the node's status shows it.
 //!
-//! A new session usually comes from the same agent, which has lost its connection or was restarted. It then replaces
-//! the old session. To tell the cases apart, agents send an id of their process. The same process gets its new session
-//! at once. Another process waits until it is clear whether the first one still responds. Times are durations since a
-//! fixed moment (see `dispatcher.rs`).
+//! A new session usually comes from the same agent, which has lost its connection or was restarted. It then
+//! replaces the old session. To tell the cases apart, agents send an id of their process. The same process
+//! gets its new session at once. Another process waits until it is clear whether the first one still
+//! responds. Times are durations since a fixed moment (see `dispatcher.rs`).
 //!
 //! ```text
 //!  new agent --the node has a session of another process--> Wait --that session still sends--> Refuse
@@ -21,11 +21,11 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Largest delay of a message. A message of the first agent that arrives within this time after the second agent has
-/// connected may have been sent before, so it does not show that the first agent still runs.
+/// Largest delay of a message. A message of the first agent that arrives within this time after the second
+/// agent has connected may have been sent before, so it does not show that the first agent still runs.
 const MESSAGE_DELAY: Duration = Duration::from_secs(1);
-/// Longest time that a running agent takes to respond. The second agent has to wait this long for its welcome message,
-/// and its own timeout for that is longer.
+/// Longest time that a running agent takes to respond. The second agent has to wait this long for its welcome
+/// message, and its own timeout for that is longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the node's status no longer mentions a refused agent that has not tried again.
 const MESSAGE_LIFETIME: Duration = Duration::from_secs(180);
@@ -74,8 +74,8 @@ pub(super) struct DuplicateAgents {
 }
 
 impl DuplicateAgents {
-    /// Keeps the status messages of earlier leaders for [`MESSAGE_LIFETIME`]. A second agent that still runs tries again
-    /// within this time. A ready node has a message only if a second agent was refused.
+    /// Keeps the status messages of earlier leaders for [`MESSAGE_LIFETIME`]. A second agent that still runs
+    /// tries again within this time. A ready node has a message only if a second agent was refused.
     pub(super) fn from_state(state: &State, now: Duration) -> Self {
         let with_message = state
             .nodes()
@@ -88,9 +88,9 @@ impl DuplicateAgents {
         DuplicateAgents { refused: refused.collect(), ..DuplicateAgents::default() }
     }
 
-    /// Decides whether an agent gets a session. `current` is the node's existing session. If there is none, the first
-    /// agent may still be about to reconnect: `was_connected_recently` tells whether this is possible. `process_id` is
-    /// empty if the agent does not send one.
+    /// Decides whether an agent gets a session. `current` is the node's existing session. If there is none,
+    /// the first agent may still be about to reconnect: `was_connected_recently` tells whether this is
+    /// possible. `process_id` is empty if the agent does not send one.
     pub(super) fn decide(
         &mut self,
         node: NodeId,
@@ -124,7 +124,8 @@ impl DuplicateAgents {
         }
     }
 
-    /// Admits an agent. If another one was refused, the node's status shows that until [`MESSAGE_LIFETIME`] has passed.
+    /// Admits an agent. If another one was refused, the node's status shows that until [`MESSAGE_LIFETIME`]
+    /// has passed.
     fn admit(&mut self, node: NodeId) -> Decision {
         self.waiting.remove(&node);
         Decision::Admit

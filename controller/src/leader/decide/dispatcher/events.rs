@@ -1,5 +1,5 @@
-//! Effects of events, the results of replicated commands, on the dispatcher: what it has to send to agents, and which
-//! nodes it monitors. The outbox of a session marks what its agent has to be sent.
+//! Effects of events, the results of replicated commands, on the dispatcher: what it has to send to agents,
+//! and which nodes it monitors. The outbox of a session marks what its agent has to be sent.
 
 use super::{
     DispatcherState, EndReason, JOIN_TIMEOUT, draining::DrainingTasks, list_controller_addresses,
@@ -57,8 +57,8 @@ impl DispatcherState {
                     self.update_outbox(node, |outbox| outbox.volumes_to_delete = true);
                 }
             }
-            // The node's assignment may have waited for this report. It is in the outbox already, so only mark the
-            // session as having messages to send.
+            // The node's assignment may have waited for this report. It is in the outbox already, so only
+            // mark the session as having messages to send.
             Event::VolumesReported { node, .. } => self.update_outbox(*node, |_| {}),
             Event::VolumeDeletionRequested { node, .. } => {
                 self.update_outbox(*node, |outbox| outbox.volumes_to_delete = true);
@@ -177,7 +177,8 @@ impl DispatcherState {
         }
     }
 
-    /// Rebuilds the dispatcher's view from `state` and sends full assignments, because events may have been missed.
+    /// Rebuilds the dispatcher's view from `state` and sends full assignments, because events may have been
+    /// missed.
     pub fn resync(&mut self, state: &State) {
         self.node_updates.set_level(state.level());
         self.resync_proxies();

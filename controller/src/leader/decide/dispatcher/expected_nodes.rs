@@ -1,10 +1,11 @@
-//! Nodes that are down, but expected back within seconds, because an agent that was lost at the same time has reconnected.
+//! Nodes that are down, but expected back within seconds, because an agent that was lost at the same time has
+//! reconnected.
 //!
-//! When all agents lose the controllers for long, their nodes are declared down, but the containers continue. The first
-//! agent that reconnects is sent the complete state of its networks. If the tasks of nodes that are still down were
-//! missing there, its containers would lose services that work, until the other agents have reconnected, too. So these
-//! tasks count as reachable for as long as returning nodes wait for each other. Times are durations since a fixed moment
-//! (see `dispatcher.rs`).
+//! When all agents lose the controllers for long, their nodes are declared down, but the containers continue.
+//! The first agent that reconnects is sent the complete state of its networks. If the tasks of nodes that are
+//! still down were missing there, its containers would lose services that work, until the other agents have
+//! reconnected, too. So these tasks count as reachable for as long as returning nodes wait for each other.
+//! Times are durations since a fixed moment (see `dispatcher.rs`).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,8 +20,8 @@ use wharf_cluster::{
 };
 
 impl DispatcherState {
-    /// Called when the agent of `returning` has opened a session. If this node was lost, it is expected back, and so are
-    /// the nodes that were lost with it.
+    /// Called when the agent of `returning` has opened a session. If this node was lost, it is expected back,
+    /// and so are the nodes that were lost with it.
     pub(super) fn expect_lost_nodes(&mut self, state: &State, returning: &Node, now: Duration) {
         let lost_at = match returning.status.state {
             NodeState::Down => Some(returning.status.since),

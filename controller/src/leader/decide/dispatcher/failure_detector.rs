@@ -1,9 +1,9 @@
-//! Detection of nodes that are down. A node is silent if no message has arrived from it by its deadline, after several
-//! missed heartbeats.
+//! Detection of nodes that are down. A node is silent if no message has arrived from it by its deadline,
+//! after several missed heartbeats.
 //!
-//! Silent nodes are declared down, but only a few at a time. If many become silent together, which is called a mass loss,
-//! they are declared unknown first (see `mass_loss`). Time in which this controller was not running does not count. Times
-//! are durations since a fixed moment (see `dispatcher.rs`).
+//! Silent nodes are declared down, but only a few at a time. If many become silent together, which is called
+//! a mass loss, they are declared unknown first (see `mass_loss`). Time in which this controller was not
+//! running does not count. Times are durations since a fixed moment (see `dispatcher.rs`).
 //!
 //! The states of a node, and the modules that decide on their changes:
 //!
@@ -66,7 +66,8 @@ pub(super) struct SilentNodes {
 #[derive(Debug)]
 pub(super) struct FailureDetector {
     deadlines: Deadlines,
-    /// Deadlines of nodes that have joined and never connected. Their silence tells nothing about the other nodes.
+    /// Deadlines of nodes that have joined and never connected. Their silence tells nothing about the other
+    /// nodes.
     join_deadlines: Deadlines,
     mass_loss_guard: MassLossGuard,
     /// Time of the last check.
@@ -76,8 +77,8 @@ pub(super) struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Creates a failure detector that monitors no node yet. `hold_time` is the time without a change after which the
-    /// nodes of a mass loss are declared down.
+    /// Creates a failure detector that monitors no node yet. `hold_time` is the time without a change after
+    /// which the nodes of a mass loss are declared down.
     pub(super) fn new(now: Duration, hold_time: Duration) -> Self {
         FailureDetector {
             deadlines: Deadlines::default(),
@@ -95,8 +96,8 @@ impl FailureDetector {
         }
     }
 
-    /// Records a message from a node. The next one is due within `timeout`. Returns whether the node was declared
-    /// unknown, so that it has to be declared ready again.
+    /// Records a message from a node. The next one is due within `timeout`. Returns whether the node was
+    /// declared unknown, so that it has to be declared ready again.
     pub(super) fn mark_alive(&mut self, node: NodeId, now: Duration, timeout: Duration) -> bool {
         self.join_deadlines.remove(node);
         self.deadlines.set(node, now, now + timeout);
@@ -124,7 +125,8 @@ impl FailureDetector {
         self.mass_loss_guard.forget(node, self.last_check);
     }
 
-    /// Stops monitoring a node that was declared down. Unlike a removed node, it still counts when nodes are lost together.
+    /// Stops monitoring a node that was declared down. Unlike a removed node, it still counts when nodes are
+    /// lost together.
     pub(super) fn stop_monitoring(&mut self, node: NodeId) {
         self.join_deadlines.remove(node);
         self.deadlines.remove(node);
@@ -136,7 +138,8 @@ impl FailureDetector {
         self.deadlines.last_message(node).is_some_and(|at| at + 2 * heartbeat > now)
     }
 
-    /// Returns whether a message arrived from a node within the last two heartbeat intervals before the last check.
+    /// Returns whether a message arrived from a node within the last two heartbeat intervals before the last
+    /// check.
     pub(super) fn was_responding(&self, node: NodeId, heartbeat: Duration) -> bool {
         self.is_responding(node, self.last_check, heartbeat)
     }
@@ -151,8 +154,8 @@ impl FailureDetector {
         self.mass_loss_guard.is_unknown(node)
     }
 
-    /// Returns when the next check is due, even if no node can be silent by then: a late check shows that this
-    /// controller was not running.
+    /// Returns when the next check is due, even if no node can be silent by then: a late check shows that
+    /// this controller was not running.
     pub(super) fn next_check(&self, heartbeat: Duration) -> Duration {
         self.last_check + heartbeat / 2
     }
@@ -172,8 +175,9 @@ impl FailureDetector {
         next.map(|next| next.max(self.not_before))
     }
 
-    /// Records a check. If it is late by more than a heartbeat interval, this controller was stopped or overloaded.
-    /// Messages of the nodes may have arrived without being read, so all nodes get their full timeout again.
+    /// Records a check. If it is late by more than a heartbeat interval, this controller was stopped or
+    /// overloaded. Messages of the nodes may have arrived without being read, so all nodes get their full
+    /// timeout again.
     pub(super) fn record_check(&mut self, now: Duration, heartbeat: Duration, node_timeout: Duration) {
         let delay = now.saturating_sub(self.next_check(heartbeat));
         self.last_check = now;
@@ -194,12 +198,12 @@ impl FailureDetector {
         let limit = BATCH_SIZE.max(input.node_count / 10);
         let mut silent =
             SilentNodes { never_connected: self.take_never_connected(input.now), ..SilentNodes::default() };
-        // Nodes that become unreachable together do not reach their deadlines at the same moment, so nodes that are
-        // close to their deadlines count as well.
+        // Nodes that become unreachable together do not reach their deadlines at the same moment, so nodes
+        // that are close to their deadlines count as well.
         let nearly_expired = input.now + (2 * input.heartbeat).min(input.node_timeout / 2);
         let unreachable = self.deadlines.expired(nearly_expired).count();
-        // Nodes that were declared down within the last `node_timeout` count as lost together with these. Only tests
-        // activate the deliberate bug, which declares lost nodes down at once.
+        // Nodes that were declared down within the last `node_timeout` count as lost together with these.
+        // Only tests activate the deliberate bug, which declares lost nodes down at once.
         let is_mass_loss = !planted_bugs::is_active(Bug::NoGrace)
             && self.mass_loss_guard.is_mass_loss(
                 unreachable,
@@ -229,8 +233,8 @@ impl FailureDetector {
         silent
     }
 
-    /// Monitors the nodes of a mass loss again if only few are left, or adds them to the nodes to declare down if the
-    /// hold time is over.
+    /// Monitors the nodes of a mass loss again if only few are left, or adds them to the nodes to declare
+    /// down if the hold time is over.
     fn review_mass_loss(
         &mut self,
         input: DetectionInput,

@@ -1,5 +1,5 @@
-//! Cluster state for tests of the dispatcher, with one node and one service. The service uses a config, whose content the
-//! dispatcher sends to the node, and a variable with placeholders, which the dispatcher replaces.
+//! Cluster state for tests of the dispatcher, with one node and one service. The service uses a config, whose
+//! content the dispatcher sends to the node, and a variable with placeholders, which the dispatcher replaces.
 
 use wharf_cluster::{
     command::{Command, TaskReport},

@@ -40,8 +40,8 @@ pub(super) fn assign_parts(state: &State) -> FloatingParts {
     chosen.into_iter().zip(0..).map(create_part).collect()
 }
 
-/// Returns the best healthy nodes: the holder, and then those with the most similar addresses. The leader knows no subnets, but
-/// the nodes in that of `address` share a longer prefix with it than all others.
+/// Returns the best healthy nodes: the holder, and then those with the most similar addresses. The leader
+/// knows no subnets, but the nodes in that of `address` share a longer prefix with it than all others.
 fn rank_nodes<'a>(state: &State, address: Ipv4Addr, nodes: impl Iterator<Item = &'a Node>) -> Vec<&'a Node> {
     let is_healthy = |node: &&Node| {
         let is_present = match node.status.state {
@@ -81,7 +81,8 @@ impl DispatcherState {
         }
     }
 
-    /// Returns whether a node should become a candidate for the address. It is compared only with the present candidates.
+    /// Returns whether a node should become a candidate for the address. It is compared only with the present
+    /// candidates.
     fn deserves_part(&self, state: &State, node: NodeId) -> bool {
         let Some(address) = state.proxy_settings().floating_address else { return false };
         let nodes = self.floating_parts.keys().chain([&node]).filter_map(|id| state.node(*id));
@@ -89,7 +90,8 @@ impl DispatcherState {
     }
 
     pub(super) fn update_floating_parts(&mut self, state: &State) {
-        let (old, new) = (std::mem::take(&mut self.floating_parts), assign_parts(state));
+        let old = std::mem::take(&mut self.floating_parts);
+        let new = assign_parts(state);
         for node in old.keys().chain(new.keys()).filter(|node| old.get(node) != new.get(node)) {
             self.update_outbox(*node, |outbox| outbox.floating_address = true);
         }

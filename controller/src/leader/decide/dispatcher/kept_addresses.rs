@@ -1,5 +1,5 @@
-//! Index of the addresses that moved tasks have kept. They are not in the subnet of the task's node, so all nodes of the network
-//! need a route to each, and the owner of the subnet must not give it to another task.
+//! Index of the addresses that moved tasks have kept. They are not in the subnet of the task's node, so all
+//! nodes of the network need a route to each, and the owner of the subnet must not give it to another task.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 

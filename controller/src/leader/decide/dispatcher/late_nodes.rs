@@ -1,20 +1,22 @@
 //! Tells a lost machine from a slow agent, so that its tasks are replaced sooner.
 //!
-//! An agent whose heartbeat is late is sent a message. The kernel of its machine acknowledges that message even if the agent
-//! is stopped or gets no processor time. Only a node whose machine stays silent too gets an earlier deadline.
+//! An agent whose heartbeat is late is sent a message. The kernel of its machine acknowledges that message
+//! even if the agent is stopped or gets no processor time. Only a node whose machine stays silent too gets an
+//! earlier deadline.
 
 use std::time::Duration;
 
 use super::{DispatcherState, SessionKey};
 use wharf_identity::TcpState;
 
-/// Number of unanswered retransmissions that show that a machine is unreachable. A long silence alone does not, because
-/// this controller may have asked late.
+/// Number of unanswered retransmissions that show that a machine is unreachable. A long silence alone does
+/// not, because this controller may have asked late.
 const MIN_RETRANSMISSIONS: u32 = 3;
 
 impl DispatcherState {
     /// Examines the connections of the agents whose heartbeat is late. Call this before each call of
-    /// [`DispatcherState::take_proposals`]. `read_connection` returns the current state of a session's connection.
+    /// [`DispatcherState::take_proposals`]. `read_connection` returns the current state of a session's
+    /// connection.
     pub fn check_late_nodes(
         &mut self,
         now: Duration,
@@ -31,9 +33,10 @@ impl DispatcherState {
             let deadline =
                 connection.filter(|connection| connection.awaits_acknowledgement).map(|connection| {
                     let deadline = (now + unreachable_timeout).saturating_sub(connection.silence);
-                    match connection.retransmissions >= MIN_RETRANSMISSIONS {
-                        true => deadline,
-                        false => deadline.max(now + heartbeat / 4),
+                    if connection.retransmissions >= MIN_RETRANSMISSIONS {
+                        deadline
+                    } else {
+                        deadline.max(now + heartbeat / 4)
                     }
                 });
             self.failure_detector.set_early_deadline(node, deadline);

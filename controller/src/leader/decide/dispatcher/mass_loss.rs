@@ -1,10 +1,11 @@
-//! Protection against the loss of many nodes at once. When a large part of the nodes becomes unreachable together,
-//! the cause is more likely the network, the power or this controller than each single node.
+//! Protection against the loss of many nodes at once. When a large part of the nodes becomes unreachable
+//! together, the cause is more likely the network, the power or this controller than each single node.
 //!
-//! These nodes become `unknown` instead of `down`: they keep their tasks and get no new ones. A node leaves the mass
-//! loss when it sends a message, or when an operator declares it down. Once the mass loss has not changed for the hold
-//! time (`Timings::mass_loss_hold`), its nodes are declared down. If only few nodes are left before, they are monitored
-//! again like all others. Times are durations since a fixed moment (see `dispatcher.rs`).
+//! These nodes become `unknown` instead of `down`: they keep their tasks and get no new ones. A node leaves
+//! the mass loss when it sends a message, or when an operator declares it down. Once the mass loss has not
+//! changed for the hold time (`Timings::mass_loss_hold`), its nodes are declared down. If only few nodes are
+//! left before, they are monitored again like all others. Times are durations since a fixed moment (see
+//! `dispatcher.rs`).
 //!
 //! ```text
 //!  none --over a third of the nodes is silent--> holding --hold time is over--> expired
@@ -62,10 +63,11 @@ enum Phase {
 pub(super) enum Outcome {
     /// The mass loss continues, or there is none.
     Unchanged,
-    /// So few nodes are left that the mass loss is over. They are monitored again with a new deadline. Each has
-    /// the time of its last message.
+    /// So few nodes are left that the mass loss is over. They are monitored again with a new deadline. Each
+    /// has the time of its last message.
     Released(Vec<(NodeId, Duration)>),
-    /// The hold time is over. These nodes are the next to be declared down, each with the time of its last message.
+    /// The hold time is over. These nodes are the next to be declared down, each with the time of its last
+    /// message.
     Expired(Vec<(NodeId, Duration)>),
 }
 
@@ -89,8 +91,8 @@ impl MassLossGuard {
         self.unknown.contains(&node)
     }
 
-    /// Returns whether this is a mass loss: `unreachable` of `node_count` nodes are unreachable, besides those that are
-    /// already in a mass loss and those that were declared down within the last `period`.
+    /// Returns whether this is a mass loss: `unreachable` of `node_count` nodes are unreachable, besides
+    /// those that are already in a mass loss and those that were declared down within the last `period`.
     pub(super) fn is_mass_loss(
         &mut self,
         unreachable: usize,
@@ -126,15 +128,15 @@ impl MassLossGuard {
         mass_loss.phase = Phase::Holding;
     }
 
-    /// Forgets a node that is reachable again, or was removed from the cluster. Returns whether it was unknown (see
-    /// [`MassLossGuard::is_unknown`]).
+    /// Forgets a node that is reachable again, or was removed from the cluster. Returns whether it was
+    /// unknown (see [`MassLossGuard::is_unknown`]).
     pub(super) fn forget(&mut self, node: NodeId, now: Duration) -> bool {
         self.recently_down.remove(&node);
         self.remove_from_mass_loss(node, now)
     }
 
-    /// Removes a node from the mass loss, because an operator or this controller has declared it down. The node still
-    /// counts as recently down. Returns whether it was unknown.
+    /// Removes a node from the mass loss, because an operator or this controller has declared it down. The
+    /// node still counts as recently down. Returns whether it was unknown.
     pub(super) fn remove_from_mass_loss(&mut self, node: NodeId, now: Duration) -> bool {
         if let Some(mass_loss) = &mut self.mass_loss
             && mass_loss.nodes.remove(&node).is_some()
@@ -144,7 +146,8 @@ impl MassLossGuard {
         self.unknown.remove(&node)
     }
 
-    /// Restarts the hold time, because this controller was not running and cannot tell that nothing has changed.
+    /// Restarts the hold time, because this controller was not running and cannot tell that nothing has
+    /// changed.
     pub(super) fn restart_hold_time(&mut self, now: Duration) {
         if let Some(mass_loss) = &mut self.mass_loss {
             mass_loss.since = now;
@@ -153,8 +156,8 @@ impl MassLossGuard {
         }
     }
 
-    /// Decides whether the mass loss is over. `is_mass_loss` tells whether enough nodes are still unreachable. At most
-    /// `limit` nodes are returned to be declared down.
+    /// Decides whether the mass loss is over. `is_mass_loss` tells whether enough nodes are still
+    /// unreachable. At most `limit` nodes are returned to be declared down.
     pub(super) fn review(&mut self, is_mass_loss: bool, now: Duration, limit: usize) -> Outcome {
         let Some(mass_loss) = &mut self.mass_loss else { return Outcome::Unchanged };
         if mass_loss.nodes.is_empty() {
@@ -189,8 +192,8 @@ impl MassLossGuard {
     }
 }
 
-/// Returns whether more than a third of the nodes, and more than one, are unreachable. The loss of a single node is
-/// normal, even in a cluster of two nodes.
+/// Returns whether more than a third of the nodes, and more than one, are unreachable. The loss of a single
+/// node is normal, even in a cluster of two nodes.
 fn is_mass_loss(unreachable: usize, node_count: usize) -> bool {
     unreachable >= 2 && unreachable * 3 > node_count
 }

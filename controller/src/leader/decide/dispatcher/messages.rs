@@ -30,8 +30,8 @@ const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Reason why an agent is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SessionRefusal {
-    /// The agent has already had a session with a newer leader, or this controller is no longer the leader. The agent
-    /// has to find another controller.
+    /// The agent has already had a session with a newer leader, or this controller is no longer the leader.
+    /// The agent has to find another controller.
     #[error("this controller is no longer the leader")]
     Deposed,
     /// The node is not in the cluster, as far as this controller knows.
@@ -40,8 +40,8 @@ pub enum SessionRefusal {
          agent (wharf-agent reset, which asks before it deletes volumes) and let it join again with a token"
     )]
     Removed(NodeId),
-    /// The node has a session of another process, and it is not clear yet whether that process still responds. Try
-    /// again in a moment.
+    /// The node has a session of another process, and it is not clear yet whether that process still
+    /// responds. Try again in a moment.
     #[error("it is not clear yet whether this node's previous session is still active")]
     Undecided,
     /// The node has another agent, which responds.
@@ -50,8 +50,8 @@ pub enum SessionRefusal {
          reset it (wharf-agent reset --yes) and let this machine join again with a token"
     )]
     Duplicate(String),
-    /// The machine no longer has the address at which other nodes reach it. Without a session the node is declared down, so
-    /// that it gets no traffic and its tasks are replaced.
+    /// The machine no longer has the address at which other nodes reach it. Without a session the node is
+    /// declared down, so that it gets no traffic and its tasks are replaced.
     #[error(
         "this machine no longer has the address {0}, so other nodes cannot reach it: restore the address, or restart the agent \
          with the new one in --advertise"
@@ -76,9 +76,9 @@ impl SessionRefusal {
         matches!(self, SessionRefusal::Removed(_)) && !planted_bugs::is_active(Bug::RemovedUnconfirmed)
     }
 
-    /// Returns the refusal to send to the agent. A node counts as removed only if it is missing in `confirmed`, a state
-    /// that includes every acknowledged change. Otherwise, a leader that was replaced without noticing it would refuse
-    /// a node that has just joined through the new leader.
+    /// Returns the refusal to send to the agent. A node counts as removed only if it is missing in
+    /// `confirmed`, a state that includes every acknowledged change. Otherwise, a leader that was replaced
+    /// without noticing it would refuse a node that has just joined through the new leader.
     #[must_use]
     pub fn confirm(self, confirmed: Option<&State>) -> SessionRefusal {
         match self {
@@ -94,9 +94,9 @@ impl DispatcherState {
     /// Opens a session of a node whose agent has sent `hello`. An existing session of the node ends.
     ///
     /// # Errors
-    /// Fails when the agent cannot have a session here. The refusal has to be [confirmed](SessionRefusal::confirm)
-    /// before it is sent. [`SessionRefusal::Undecided`] is never sent: the caller tries again until the result is
-    /// different.
+    /// Fails when the agent cannot have a session here. The refusal has to be
+    /// [confirmed](SessionRefusal::confirm) before it is sent. [`SessionRefusal::Undecided`] is never sent:
+    /// the caller tries again until the result is different.
     pub fn open_session(
         &mut self,
         node: NodeId,
@@ -104,15 +104,16 @@ impl DispatcherState {
         state: &State,
         now: Duration,
     ) -> Result<SessionKey, SessionRefusal> {
-        // `hello.held` is the generation of the assignment that the agent has. It contains the term of the leader
-        // that sent it.
+        // `hello.held` is the generation of the assignment that the agent has. It contains the term of the
+        // leader that sent it.
         if self.has_ended || hello.held.is_some_and(|generation| generation.term > self.term) {
             return Err(SessionRefusal::Deposed);
         }
         let no_description = || SessionRefusal::Invalid("hello: has no description of the node".to_owned());
         let description: NodeDescription = hello.description.ok_or_else(no_description)?.try_into()?;
         let Some(known) = state.node(node) else { return Err(SessionRefusal::Removed(node)) };
-        // A process has the same random id in all its sessions, so the id tells a reconnecting agent from a second one.
+        // A process has the same random id in all its sessions, so the id tells a reconnecting agent from a
+        // second one.
         let current = self.sessions.get(&node);
         // The only node of a cluster needs no address.
         if description.address_lost && state.nodes().nth(1).is_some() {
@@ -159,15 +160,15 @@ impl DispatcherState {
         self.node_updates.set_description(node, description);
         self.node_updates.set_stored_volumes(node, hello.volumes);
         self.mark_alive(key, now);
-        // Agents that had no controller for long try again only every few seconds. While some of them connect, others
-        // may still be waiting for their next attempt, so no node is declared down yet. This applies only for a limited
-        // time after a change of the leader, until `connecting_until`.
+        // Agents that had no controller for long try again only every few seconds. While some of them
+        // connect, others may still be waiting for their next attempt, so no node is declared down yet. This
+        // applies only for a limited time after a change of the leader, until `connecting_until`.
         self.failure_detector.postpone((now + self.node_timeout() / 2).min(self.connecting_until));
         Ok(key)
     }
 
-    /// Records that a session's agent is alive: it has sent a message, or this controller is not ready to read it. Does
-    /// nothing if the session has ended.
+    /// Records that a session's agent is alive: it has sent a message, or this controller is not ready to
+    /// read it. Does nothing if the session has ended.
     pub fn mark_alive(&mut self, session: SessionKey, now: Duration) {
         let current = self.sessions.get_mut(&session.node).filter(|current| current.key == session);
         let Some(current) = current else { return };
@@ -180,8 +181,8 @@ impl DispatcherState {
         }
     }
 
-    /// Returns whether [`DispatcherState::handle_message`] accepts reports now. If not, the agent has to wait until
-    /// some were applied.
+    /// Returns whether [`DispatcherState::handle_message`] accepts reports now. If not, the agent has to wait
+    /// until some were applied.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.reports.has_capacity()

@@ -1,5 +1,5 @@
-//! Changes of networks that sessions have yet to send. All nodes of a network share one list of its changes, so that a
-//! thousand changes in a network of a thousand nodes do not cost a million entries.
+//! Changes of networks that sessions have yet to send. All nodes of a network share one list of its changes,
+//! so that a thousand changes in a network of a thousand nodes do not cost a million entries.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -28,7 +28,8 @@ pub(super) enum Audience {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct NetworkChanges {
     own: BTreeSet<NetworkItem>,
-    /// Changes for all nodes of a network, except changes of tasks. A task must not arrive before the node on which it runs.
+    /// Changes for all nodes of a network, except changes of tasks. A task must not arrive before the node on
+    /// which it runs.
     shared: Vec<Arc<[NetworkItem]>>,
     /// Changes of tasks for all nodes of a network, the oldest first.
     shared_tasks: VecDeque<Arc<[NetworkItem]>>,
@@ -39,7 +40,8 @@ impl NetworkChanges {
         self.own.is_empty() && self.shared.is_empty() && self.shared_tasks.is_empty()
     }
 
-    /// Takes the items of the next message. These are all of them if `needs_all` is true, or if the node itself is concerned.
+    /// Takes the items of the next message. These are all of them if `needs_all` is true, or if the node
+    /// itself is concerned.
     pub(super) fn take_next(&mut self, needs_all: bool) -> BTreeSet<NetworkItem> {
         let limit = if needs_all || !self.own.is_empty() { usize::MAX } else { TASKS_PER_MESSAGE };
         let mut items = Vec::new();
@@ -55,7 +57,8 @@ impl NetworkChanges {
 }
 
 impl DispatcherState {
-    /// Changes the index of networks, records what the notified nodes have to be sent, and returns the result.
+    /// Changes the index of networks, records what the notified nodes have to be sent, and returns the
+    /// result.
     pub(super) fn change_networks<T>(
         &mut self,
         change: impl FnOnce(&mut NetworkIndex, &mut dyn FnMut(Audience, NetworkItem)) -> T,

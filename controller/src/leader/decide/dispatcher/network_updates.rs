@@ -1,5 +1,5 @@
-//! Network updates that one session sends to its agent, and how far the agent has applied them. An update is sent under
-//! the name `NetworkNews`.
+//! Network updates that one session sends to its agent, and how far the agent has applied them. An update is
+//! sent under the name `NetworkNews`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,7 +28,8 @@ pub(super) struct NetworkUpdates {
     sequence: u64,
     /// False for older agents, which get the whole network when one of its nodes changes.
     takes_peer_changes: bool,
-    /// Networks that the agent knows, by their VNIs (numeric identifiers). The value is true for an encrypted one.
+    /// Networks that the agent knows, by their VNIs (numeric identifiers). The value is true for an encrypted
+    /// one.
     known_networks: BTreeMap<u32, bool>,
     /// Tasks that wait until the agent has applied the update with this sequence number.
     unconfirmed: VecDeque<(u64, Vec<TaskId>)>,
@@ -49,9 +50,9 @@ impl<'a> NetworkContext<'a> {
         (network.vni == vni).then_some(&**network)
     }
 
-    /// Returns whether the traffic between a network's nodes is encrypted. It is if the network requires it, or if one of
-    /// the nodes has an agent without root. Plain packets reach such a node through a user-space program, and the kernel
-    /// may give that program packets without valid checksums.
+    /// Returns whether the traffic between a network's nodes is encrypted. It is if the network requires it,
+    /// or if one of the nodes has an agent without root. Plain packets reach such a node through a user-space
+    /// program, and the kernel may give that program packets without valid checksums.
     fn is_encrypted(self, network: &Network) -> bool {
         let has_rootless_node =
             || self.networks.peers.rootless.iter().any(|node| network.nodes.contains_key(node));
@@ -77,8 +78,9 @@ impl NetworkUpdates {
         let all = source.networks.items_of(self.node);
         let mut update = self.build_update(source, all);
         // A full update replaces everything, so removals need not be listed.
-        (update.gone_networks, update.gone_services, update.gone_tasks) =
-            (Vec::new(), Vec::new(), Vec::new());
+        update.gone_networks = Vec::new();
+        update.gone_services = Vec::new();
+        update.gone_tasks = Vec::new();
         update.full = true;
         self.await_confirmation(source.draining.waiting_for(self.node).collect());
         update
@@ -110,8 +112,8 @@ impl NetworkUpdates {
         }
     }
 
-    /// Records that the agent has applied all updates up to `sequence`. Returns the tasks to which it sends no new
-    /// connections.
+    /// Records that the agent has applied all updates up to `sequence`. Returns the tasks to which it sends
+    /// no new connections.
     pub(super) fn confirm(&mut self, sequence: u64) -> Vec<TaskId> {
         let mut tasks = Vec::new();
         while self.unconfirmed.front().is_some_and(|(update, _)| *update <= sequence)
@@ -122,7 +124,8 @@ impl NetworkUpdates {
         tasks
     }
 
-    /// Builds an update from items. Networks come first, because they determine which services and tasks are relevant.
+    /// Builds an update from items. Networks come first, because they determine which services and tasks are
+    /// relevant.
     fn build_update(&mut self, source: NetworkContext<'_>, mut items: BTreeSet<NetworkItem>) -> NetworkNews {
         while let Some(NetworkItem::Contents(vni)) = items.first().copied() {
             items.pop_first();
@@ -165,7 +168,8 @@ impl NetworkUpdates {
         update
     }
 
-    /// Returns the changes of the peers among `items`. Where these are not enough, it adds their network to `items`.
+    /// Returns the changes of the peers among `items`. Where these are not enough, it adds their network to
+    /// `items`.
     fn take_peer_changes(
         &self,
         source: NetworkContext<'_>,
@@ -220,8 +224,10 @@ impl NetworkUpdates {
         network: &Network,
         nodes: impl Iterator<Item = (&'a NodeId, &'a Subnet)>,
     ) -> Option<Vec<NetworkPeer>> {
-        let (own, members) = (source.state.node(self.node)?, source.networks.members(network.vni)?);
-        let (encrypted, is_ingress) = (source.is_encrypted(network), *network.name == *INGRESS_NETWORK);
+        let own = source.state.node(self.node)?;
+        let members = source.networks.members(network.vni)?;
+        let encrypted = source.is_encrypted(network);
+        let is_ingress = *network.name == *INGRESS_NETWORK;
         let mut routed_addresses: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         let kept_addresses = source.networks.kept_addresses.in_network(network.vni);
         for (node, address) in members.routed_addresses.values().copied().chain(kept_addresses) {
@@ -232,10 +238,7 @@ impl NetworkUpdates {
             Some(NetworkPeer {
                 subnet: subnet.to_string(),
                 // Only the packet filter rules for published ports need these.
-                addresses: match is_ingress {
-                    true => peer.description.addresses.clone(),
-                    false => Vec::new(),
-                },
+                addresses: if is_ingress { peer.description.addresses.clone() } else { Vec::new() },
                 // Addresses of the peer's containers outside `subnet`, to which this node needs routes.
                 fixed_addresses: routed_addresses.get(id).cloned().unwrap_or_default(),
                 ..describe_peer(peer, source.networks.peers.relays.choose_path(own, peer), encrypted)
@@ -267,12 +270,12 @@ impl NetworkUpdates {
         })
     }
 
-    /// Returns the names, addresses and ports of a service in the networks that the agent knows, or `None` if there are
-    /// none any more.
+    /// Returns the names, addresses and ports of a service in the networks that the agent knows, or `None` if
+    /// there are none any more.
     fn build_service(&self, source: NetworkContext<'_>, id: ServiceId) -> Option<ServiceEndpoint> {
         let state = source.state;
-        // A service that is being removed stays reachable until its tasks have to stop, because services that depend on it
-        // stop first.
+        // A service that is being removed stays reachable until its tasks have to stop, because services that
+        // depend on it stop first.
         let service = state.service(id).filter(|service| {
             let has_wanted_tasks = || state.tasks_of(id).any(|task| task.is_wanted());
             !service.removing || is_resolvable(state, service) && has_wanted_tasks()
@@ -293,8 +296,8 @@ impl NetworkUpdates {
         if networks.is_empty() {
             return None;
         }
-        // Other services may already use the ports of a service that is being removed, or of a container that does
-        // not run.
+        // Other services may already use the ports of a service that is being removed, or of a container that
+        // does not run.
         let is_publishing = |port: &&model::Port| {
             let is_owner = |number| state.publishing_service(number, port.protocol) == Some(id);
             port.mode == PortMode::Ingress && !service.removing && port.published.is_some_and(is_owner)
@@ -304,7 +307,8 @@ impl NetworkUpdates {
             let Port { target, published, protocol, .. } = port.into();
             Some(IngressPort { published: published?, target, protocol })
         });
-        let (ports, allowed_sources) = (ports.collect(), &service.spec.allowed_sources);
+        let ports = ports.collect();
+        let allowed_sources = &service.spec.allowed_sources;
         let (ports, limited_ports) =
             if allowed_sources.is_empty() { (ports, Vec::new()) } else { (Vec::new(), ports) };
         Some(ServiceEndpoint {
@@ -321,8 +325,8 @@ impl NetworkUpdates {
         })
     }
 
-    /// Returns the addresses at which the node can reach a task, and whether the task is still starting. Returns `None` if
-    /// there are no addresses any more.
+    /// Returns the addresses at which the node can reach a task, and whether the task is still starting.
+    /// Returns `None` if there are no addresses any more.
     fn build_task(&self, source: NetworkContext<'_>, id: TaskId) -> Option<(TaskEndpoint, bool)> {
         let endpoint = source.networks.endpoint(id)?;
         let mut message = endpoint.message.clone();

@@ -1,6 +1,6 @@
-//! Index of the nodes, services and reachable tasks in each network. It tells which nodes have to be notified when a
-//! network, service or task changes. The state has no such index. The index follows the events one by one, because the
-//! state may be ahead of them.
+//! Index of the nodes, services and reachable tasks in each network. It tells which nodes have to be notified
+//! when a network, service or task changes. The state has no such index. The index follows the events one by
+//! one, because the state may be ahead of them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,8 +64,8 @@ pub(super) struct NetworkMembers {
     is_bridge: bool,
     pub(super) nodes: BTreeSet<NodeId>,
     services: BTreeSet<ServiceId>,
-    /// Addresses of standalone containers (those of `docker run`) outside the subnet of their node, each with this node. The
-    /// other nodes need a route to each of them.
+    /// Addresses of standalone containers (those of `docker run`) outside the subnet of their node, each with
+    /// this node. The other nodes need a route to each of them.
     pub(super) routed_addresses: BTreeMap<ServiceId, (NodeId, Ipv4Addr)>,
 }
 
@@ -73,8 +73,9 @@ pub(super) struct NetworkMembers {
 #[derive(Debug, PartialEq)]
 pub(super) struct Endpoint {
     pub(super) node: NodeId,
-    /// The task has not passed its health check yet. It can be reached by its own names only, so that the members of a
-    /// cluster, such as etcd, find each other before they are healthy. A canary counts as starting, too.
+    /// The task has not passed its health check yet. It can be reached by its own names only, so that the
+    /// members of a cluster, such as etcd, find each other before they are healthy. A canary counts as
+    /// starting, too.
     pub(super) is_starting: bool,
     /// Message with which all nodes are informed about the task, encoded once.
     pub(super) message: TaskEndpoint,
@@ -162,9 +163,10 @@ impl NetworkIndex {
     /// Returns the nodes that reach the tasks of `node` in a network.
     fn find_audience(&self, vni: u32, node: Option<NodeId>) -> Option<Audience> {
         let members = self.by_vni.get(&vni)?;
-        match members.is_bridge {
-            true => node.filter(|node| members.nodes.contains(node)).map(Audience::Node),
-            false => Some(Audience::Network(vni)),
+        if members.is_bridge {
+            node.filter(|node| members.nodes.contains(node)).map(Audience::Node)
+        } else {
+            Some(Audience::Network(vni))
         }
     }
 
@@ -220,7 +222,8 @@ impl NetworkIndex {
             }
             Event::TaskConnected { id, network, .. } | Event::TaskDisconnected { id, network } => {
                 // Its service may be in this network only because of this task.
-                let (service, vni) = (state.task(*id)?.service, *self.vnis.get(network)?);
+                let service = state.task(*id)?.service;
+                let vni = *self.vnis.get(network)?;
                 notify(Audience::Network(vni), NetworkItem::Service(service));
                 self.update_routed_address(state, vni, service, notify);
                 return self.update_task(state, *id, notify);
@@ -248,7 +251,8 @@ impl NetworkIndex {
         None
     }
 
-    /// Updates the index after an event about a network or its members. Returns `None` for other events and unknown networks.
+    /// Updates the index after an event about a network or its members. Returns `None` for other events and
+    /// unknown networks.
     fn apply_network_event(
         &mut self,
         state: &State,
@@ -332,8 +336,8 @@ impl NetworkIndex {
         }
     }
 
-    /// Updates the index entries of the tasks that were canaries so far. Tasks that have to stop wait for their own event,
-    /// which begins their draining.
+    /// Updates the index entries of the tasks that were canaries so far. Tasks that have to stop wait for
+    /// their own event, which begins their draining.
     fn update_canaries(
         &mut self,
         state: &State,
@@ -383,8 +387,8 @@ impl NetworkIndex {
         }
     }
 
-    /// Updates the addresses of standalone containers that have the same fixed address as the container of `task`: only the
-    /// one that runs has the address.
+    /// Updates the addresses of standalone containers that have the same fixed address as the container of
+    /// `task`: only the one that runs has the address.
     fn update_shared_addresses(
         &mut self,
         state: &State,
@@ -413,8 +417,8 @@ impl NetworkIndex {
         self.networks_of(id).for_each(|vni| notify(Audience::Network(vni), NetworkItem::Service(id)));
     }
 
-    /// Notifies nodes of the ports that a standalone container publishes on every node. It publishes them only while it
-    /// runs, so another service may have got or lost the same port.
+    /// Notifies nodes of the ports that a standalone container publishes on every node. It publishes them
+    /// only while it runs, so another service may have got or lost the same port.
     fn notify_published_ports(
         &self,
         state: &State,
@@ -432,8 +436,8 @@ impl NetworkIndex {
         publishing.into_iter().for_each(|id| self.notify_service(id, notify));
     }
 
-    /// Updates the index entry of a task and notifies the nodes if the entry has changed. Returns the task and its node
-    /// if it was reachable and has to stop now.
+    /// Updates the index entry of a task and notifies the nodes if the entry has changed. Returns the task
+    /// and its node if it was reachable and has to stop now.
     fn update_task(
         &mut self,
         state: &State,
@@ -471,21 +475,22 @@ impl NetworkIndex {
     }
 }
 
-/// Returns whether a service's name resolves to it. A service that is being removed keeps its name until its tasks have
-/// to stop, because services that depend on it stop first. If there is a new service with the same name, the name
-/// resolves to the new one.
+/// Returns whether a service's name resolves to it. A service that is being removed keeps its name until its
+/// tasks have to stop, because services that depend on it stop first. If there is a new service with the same
+/// name, the name resolves to the new one.
 pub(super) fn is_resolvable(state: &State, service: &Service) -> bool {
     !service.removing || state.service_named(&service.name).is_none()
 }
 
-/// Returns whether a task was lost with its node, and no successor runs yet. It can be reached as soon as the node is back.
+/// Returns whether a task was lost with its node, and no successor runs yet. It can be reached as soon as the
+/// node is back.
 fn is_irreplaceable(state: &State, task: &Task) -> bool {
     let is_running = |other: &Task| other.status.state == TaskState::Running && other.is_wanted();
     task.is_recoverable() && !state.slot_tasks(task.service, task.slot).any(|other| is_running(other))
 }
 
-/// Returns the endpoint of a task that can be reached: its program runs, and it does not have to stop. Its node is not
-/// down, or is in `expected_nodes`.
+/// Returns the endpoint of a task that can be reached: its program runs, and it does not have to stop. Its
+/// node is not down, or is in `expected_nodes`.
 fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -> Option<Endpoint> {
     let has_program = |task: &&Task| matches!(task.status.state, TaskState::Starting | TaskState::Running);
     let is_needed = |task: &&Task| task.is_wanted() || is_irreplaceable(state, task);
@@ -514,14 +519,15 @@ fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -
         task.connections.iter().filter_map(|(name, names)| Some((state.network(name)?.vni, names.as_ref()?)));
     let aliases = joined_networks
         .flat_map(|(vni, names)| names.iter().map(move |name| TaskAlias { vni, name: name.clone() }));
-    // As in Docker, the short id of a standalone container is its default host name, and always one of its names. Only
-    // these containers have a `lifecycle`.
+    // As in Docker, the short id of a standalone container is its default host name, and always one of its
+    // names. Only these containers have a `lifecycle`.
     let short_id: Option<String> =
         container.lifecycle.is_some().then(|| container_id(id).chars().take(SHORT_ID_LENGTH).collect());
     let id_aliases =
         addresses.keys().filter_map(|vni| Some(TaskAlias { vni: *vni, name: short_id.clone()? }));
     let aliases = aliases.chain(id_aliases);
-    let (is_starting, percent) = (task.status.state == TaskState::Starting, service.find_canary_share(task));
+    let is_starting = task.status.state == TaskState::Starting;
+    let percent = service.find_canary_share(task);
     let update = service.rollout.as_ref().filter(|_| percent > 0 && !is_starting);
     let message = TaskEndpoint {
         id: id.to_string(),
@@ -531,15 +537,13 @@ fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -
             Slot::Replica(number) => number,
             Slot::Node(_) => 0,
         },
-        hostname: match container.isolation.host_uts {
-            true => node.description.hostname.clone(),
-            false => {
-                let subject =
-                    TaskContext { task: Some(id), ..TaskContext::new(service, task.slot, Some(node)) };
-                let given = container.hostname.as_deref().map(|given| expand(given, &subject));
-                let default = short_id.clone().unwrap_or_else(|| state.task_name(task));
-                choose_hostname(given.as_deref(), &default)
-            }
+        hostname: if container.isolation.host_uts {
+            node.description.hostname.clone()
+        } else {
+            let subject = TaskContext { task: Some(id), ..TaskContext::new(service, task.slot, Some(node)) };
+            let given = container.hostname.as_deref().map(|given| expand(given, &subject));
+            let default = short_id.clone().unwrap_or_else(|| state.task_name(task));
+            choose_hostname(given.as_deref(), &default)
         },
         aliases: aliases.filter(|alias| addresses.contains_key(&alias.vni)).collect(),
         ipv6: task
@@ -552,8 +556,8 @@ fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -
     Some(Endpoint { node: node.id, is_starting: is_starting || service.is_canary(task), message })
 }
 
-/// Returns whether a task is running, has to stop, and may still receive connections from other tasks. If its service
-/// is being removed, connections need not be preserved.
+/// Returns whether a task is running, has to stop, and may still receive connections from other tasks. If its
+/// service is being removed, connections need not be preserved.
 pub(super) fn is_draining(state: &State, task: &Task) -> bool {
     let is_up = |id| state.node(id).is_some_and(|node| node.status.state != NodeState::Down);
     task.status.state == TaskState::Running
@@ -592,8 +596,8 @@ impl DispatcherState {
             self.draining.add(state, &self.networks, task, node);
         }
         match event {
-            // Networks are supported from level 3 on, so agents have not been informed of them yet. As levels can be skipped, a
-            // higher one can be the first with networks.
+            // Networks are supported from level 3 on, so agents have not been informed of them yet. As levels
+            // can be skipped, a higher one can be the first with networks.
             Event::LevelRaised { level } if *level >= Level::THIRD => {
                 self.update_all_outboxes(|outbox| outbox.all_networks = true);
             }
@@ -615,8 +619,8 @@ impl DispatcherState {
         self.release_tasks(released);
     }
 
-    /// Informs agents that tasks may stop now, because no node sends them new connections any more. Each task has the
-    /// node on which it runs.
+    /// Informs agents that tasks may stop now, because no node sends them new connections any more. Each task
+    /// has the node on which it runs.
     pub(super) fn release_tasks(&mut self, released: Vec<(TaskId, NodeId)>) {
         for (task, node) in released {
             self.update_outbox(node, |outbox| {

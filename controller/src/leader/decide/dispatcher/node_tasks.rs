@@ -1,5 +1,5 @@
-//! Index of the tasks on each node, including tasks that have ended and are not removed yet. The state has no such
-//! index.
+//! Index of the tasks on each node, including tasks that have ended and are not removed yet. The state has no
+//! such index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +57,8 @@ impl NodeTasks {
         }
     }
 
-    /// Updates the index after an event that begins or ends a move. Returns the task and the nodes that have to be notified.
+    /// Updates the index after an event that begins or ends a move. Returns the task and the nodes that have
+    /// to be notified.
     pub(super) fn apply_move(&mut self, event: &Event) -> Option<(TaskId, [NodeId; 2])> {
         match event {
             Event::TaskMoving { id, moving: Some(moving) } => {
@@ -86,15 +87,16 @@ impl NodeTasks {
         self.by_node.get(&node).into_iter().flatten().copied()
     }
 
-    /// Updates the index after an event. Returns the node and the task that the event concerns, if the node has to be
-    /// notified.
+    /// Updates the index after an event. Returns the node and the task that the event concerns, if the node
+    /// has to be notified.
     pub(super) fn apply_event(&mut self, event: &Event) -> Option<(NodeId, TaskId)> {
         match event {
             Event::TaskPlaced { id, node, .. } => {
                 self.insert(*id, *node);
                 Some((*node, *id))
             }
-            // `TaskEnded`: the task ended without a report of its agent. Reported states need no notification.
+            // `TaskEnded`: the task ended without a report of its agent. Reported states need no
+            // notification.
             Event::TaskDesired { id, .. }
             | Event::TaskEnded { id, .. }
             | Event::TaskConnected { id, .. }
@@ -115,7 +117,8 @@ mod tests {
 
     #[test]
     fn nodes_are_notified_of_their_tasks_until_these_are_removed() {
-        let (node, task) = (NodeId(1), TaskId(2));
+        let node = NodeId(1);
+        let task = TaskId(2);
         let mut node_tasks = NodeTasks::default();
         assert_eq!(node_tasks.apply_event(&Event::TaskRemoved { id: task }), None);
         assert_eq!(

@@ -1,5 +1,6 @@
-//! Updates about nodes that wait to be proposed: nodes that respond again, descriptions of their machines, and their
-//! volumes. There is only one pending proposal at a time, so that "ready" and "down" cannot overtake each other.
+//! Updates about nodes that wait to be proposed: nodes that respond again, descriptions of their machines,
+//! and their volumes. There is only one pending proposal at a time, so that "ready" and "down" cannot
+//! overtake each other.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,7 +23,8 @@ const MAX_UPDATES: usize = 256;
 const MAX_STORED_VOLUMES: usize = 100_000;
 /// Largest number of directories of which a node can report the use.
 const MAX_DIRECTORIES: usize = 100_000;
-/// Largest number of conflicts of a volume that the state keeps, and the largest length of their paths in characters.
+/// Largest number of conflicts of a volume that the state keeps, and the largest length of their paths in
+/// characters.
 const MAX_CONFLICTS: usize = 10;
 const MAX_CONFLICT_LENGTH: usize = 500;
 /// Status message of a node that has reconnected and is not ready yet.
@@ -34,25 +36,26 @@ const RECONNECTED: &str =
 pub(super) struct NodeUpdates {
     /// Nodes that respond, with the descriptions of their machines if these may be new.
     responding: BTreeMap<NodeId, Option<NodeDescription>>,
-    /// Descriptions with fields that the cluster's feature level does not support yet. They were proposed without these
-    /// fields, and are proposed again when the level rises.
+    /// Descriptions with fields that the cluster's feature level does not support yet. They were proposed
+    /// without these fields, and are proposed again when the level rises.
     unsupported: BTreeMap<NodeId, NodeDescription>,
-    /// Descriptions of nodes whose agents got no session because of them. They tell users why, and make no node ready.
+    /// Descriptions of nodes whose agents got no session because of them. They tell users why, and make no
+    /// node ready.
     refused: BTreeMap<NodeId, NodeDescription>,
     /// Volumes that agents have deleted.
     deleted_volumes: BTreeMap<NodeId, Vec<String>>,
-    /// All volumes of which a node has data, if its agent has reported them anew. `None` for agents that cannot report
-    /// their volumes.
+    /// All volumes of which a node has data, if its agent has reported them anew. `None` for agents that
+    /// cannot report their volumes.
     stored_volumes: BTreeMap<NodeId, Option<Vec<String>>>,
-    /// True if the cluster's feature level supports the reports in `stored_volumes`. Otherwise, they wait until it
-    /// does.
+    /// True if the cluster's feature level supports the reports in `stored_volumes`. Otherwise, they wait
+    /// until it does.
     supports_volume_reports: bool,
     /// Directories that the tasks of a node use through bind mounts, if its agent has reported them anew.
     used_directories: BTreeMap<NodeId, Vec<DirectoryReport>>,
     /// True if the cluster's feature level supports the reports in `used_directories`.
     supports_directory_reports: bool,
-    /// Files that both a project and a container have changed, by volume, if the agent of a node has reported them anew. Only a
-    /// cluster with feature level 7 has such volumes.
+    /// Files that both a project and a container have changed, by volume, if the agent of a node has reported
+    /// them anew. Only a cluster with feature level 7 has such volumes.
     conflicts: BTreeMap<NodeId, BTreeMap<String, Vec<String>>>,
     /// Commands that end the moves and holds of volumes which the change of the leader has interrupted.
     interrupted_jobs: Vec<Command>,
@@ -93,7 +96,8 @@ impl NodeUpdates {
         self.stored_volumes.insert(node, names);
     }
 
-    /// Records the directories that the tasks of a node use through bind mounts. Reports about invalid ids are ignored.
+    /// Records the directories that the tasks of a node use through bind mounts. Reports about invalid ids
+    /// are ignored.
     pub(super) fn set_used_directories(&mut self, node: NodeId, directories: UsedDirectories) {
         let reports = directories.directories.into_iter().take(MAX_DIRECTORIES);
         let reports = reports.filter_map(|directory| {
@@ -112,7 +116,8 @@ impl NodeUpdates {
         self.conflicts.insert(node, volumes.collect());
     }
 
-    /// Sets the cluster's feature level. Descriptions with fields that were not supported before are proposed again.
+    /// Sets the cluster's feature level. Descriptions with fields that were not supported before are proposed
+    /// again.
     pub(super) fn set_level(&mut self, level: Level) {
         self.supports_volume_reports = level >= Level::FOURTH;
         self.supports_directory_reports = level >= Level::FIFTH;
@@ -121,7 +126,8 @@ impl NodeUpdates {
         }
     }
 
-    /// Ends the moves of tasks, and the moves and holds of volumes, that the previous leader started, because no controller continues them.
+    /// Ends the moves of tasks, and the moves and holds of volumes, that the previous leader started, because
+    /// no controller continues them.
     pub(super) fn end_interrupted_jobs(&mut self, state: &State) {
         let tasks: BTreeMap<u64, TaskId> =
             state.tasks().filter_map(|task| Some((task.moving.as_ref()?.number, task.id))).collect();
@@ -167,9 +173,9 @@ impl NodeUpdates {
 
     /// Returns the commands for the next updates, without those that would change nothing in the state.
     ///
-    /// A node that responds becomes `ready`. But a node that was down may have to wait for others that were lost with
-    /// it (see `returning_nodes`). Then it becomes `unknown` first. `ready_again` are the nodes that have waited long
-    /// enough.
+    /// A node that responds becomes `ready`. But a node that was down may have to wait for others that were
+    /// lost with it (see `returning_nodes`). Then it becomes `unknown` first. `ready_again` are the nodes
+    /// that have waited long enough.
     pub(super) fn take_commands(
         &mut self,
         state: &State,
@@ -177,7 +183,8 @@ impl NodeUpdates {
         returning_nodes: &mut ReturningNodes,
         ready_again: Vec<NodeId>,
     ) -> Vec<Command> {
-        let (mut commands, mut new_states) = (std::mem::take(&mut self.interrupted_jobs), Vec::new());
+        let mut commands = std::mem::take(&mut self.interrupted_jobs);
+        let mut new_states = Vec::new();
         while let Some((node, names)) = self.deleted_volumes.pop_first() {
             commands.push(Command::ForgetVolumes { node, names });
         }

@@ -1,5 +1,5 @@
-//! Commands that change the states and descriptions of nodes, and the reaction to changed states. Times are durations
-//! since a fixed moment (see `dispatcher.rs`).
+//! Commands that change the states and descriptions of nodes, and the reaction to changed states. Times are
+//! durations since a fixed moment (see `dispatcher.rs`).
 
 use std::time::Duration;
 
@@ -62,8 +62,8 @@ impl DispatcherState {
         changes
     }
 
-    /// Returns the state changes of nodes that became silent together with many others. The network is probably at
-    /// fault, so these nodes become `unknown` and keep their tasks.
+    /// Returns the state changes of nodes that became silent together with many others. The network is
+    /// probably at fault, so these nodes become `unknown` and keep their tasks.
     fn describe_unknown_nodes(
         &self,
         state: &State,
@@ -106,8 +106,8 @@ impl DispatcherState {
         nodes.iter().filter(|node| state.node(**node).is_some() && !self.is_responding(**node, now)).count()
     }
 
-    /// Called after a command has changed the state of a node to `new_state`, which is `down` or `unknown`. If the
-    /// node's agent has sent something since the command was proposed, the node becomes ready again.
+    /// Called after a command has changed the state of a node to `new_state`, which is `down` or `unknown`.
+    /// If the node's agent has sent something since the command was proposed, the node becomes ready again.
     pub(super) fn observe_node_state(&mut self, node: NodeId, new_state: NodeState) {
         // The current time is not known here, so `was_responding` uses the time of the last check.
         let has_sent_something = self.sessions.contains_key(&node)
@@ -137,9 +137,10 @@ fn describe_down_nodes(state: &State, silent: &SilentNodes) -> Vec<StateChange> 
     let mut changes = Vec::new();
     for (node, silence) in &silent.down {
         let Some(known) = state.node(*node) else { continue };
-        let reason = match known.description.shutting_down {
-            true => "its machine was shut down".to_owned(),
-            false => format!("its heartbeats have stopped (noticed after {:.1} s)", silence.as_secs_f64()),
+        let reason = if known.description.shutting_down {
+            "its machine was shut down".to_owned()
+        } else {
+            format!("its heartbeats have stopped (noticed after {:.1} s)", silence.as_secs_f64())
         };
         tracing::warn!(%node, name = known.name, reason, "a node is down");
         changes.push((*node, NodeState::Down, reason));

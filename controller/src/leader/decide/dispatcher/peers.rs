@@ -14,7 +14,8 @@ use wharf_proto::v1::NetworkPeer;
 #[derive(Debug, Default)]
 pub(super) struct PeerIndex {
     facts: BTreeMap<NodeId, PeerFacts>,
-    /// Nodes because of which relays may be needed. Without any, no change of a node needs a look at the others.
+    /// Nodes because of which relays may be needed. Without any, no change of a node needs a look at the
+    /// others.
     separated: BTreeSet<NodeId>,
     /// Nodes whose agents run without root.
     pub(super) rootless: BTreeSet<NodeId>,

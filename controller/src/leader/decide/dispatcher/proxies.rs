@@ -31,7 +31,8 @@ pub(super) struct ProxyData {
     table: Bytes,
     /// The same for the agents of feature level 5, if it differs.
     lowered_table: Option<Bytes>,
-    /// False if `routing` has to be derived again. That happens only when it is needed, so that many events cost it once.
+    /// False if `routing` has to be derived again. That happens only when it is needed, so that many events
+    /// cost it once.
     is_current: bool,
     /// Answers by their numbers.
     challenges: BTreeMap<u64, Challenge>,
@@ -151,7 +152,9 @@ impl SentToProxy {
             .keys()
             .map(|id| (*id, self.challenges.get(id).copied().unwrap_or(sequence)))
             .collect();
-        (self.sequence, self.ports, self.certificates) = (sequence, Some(ports), certificates);
+        self.sequence = sequence;
+        self.ports = Some(ports);
+        self.certificates = certificates;
         self.is_draining = news.is_draining;
         Some(news)
     }

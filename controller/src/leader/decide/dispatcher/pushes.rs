@@ -111,7 +111,8 @@ mod tests {
         let push = PushImage { name: image.clone(), login: None };
         assert_eq!(pushes_of_action("reg.lan", image_action::What::Push(push)), pushed);
         let commit = |local: bool, store: &str| {
-            let (name, store) = (image.clone(), store.to_owned());
+            let name = image.clone();
+            let store = store.to_owned();
             pushes_of(interaction::What::Commit(Commit { name, local, store, ..Commit::default() }))
         };
         let stored_images = vec![image.clone()];

@@ -1,5 +1,5 @@
-//! Registry settings that agents get: how to reach registries, and the credentials for the registries from which their tasks'
-//! images come.
+//! Registry settings that agents get: how to reach registries, and the credentials for the registries from
+//! which their tasks' images come.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,8 @@ impl SentSettings {
         self.0 = None;
     }
 
-    /// Returns the settings for an agent with these tasks, with encrypted passwords, or `None` if they have not changed
-    /// since the last call.
+    /// Returns the settings for an agent with these tasks, with encrypted passwords, or `None` if they have
+    /// not changed since the last call.
     pub(super) fn take_changes(
         &mut self,
         state: &State,
@@ -48,7 +48,8 @@ pub fn create_registry_settings<'a>(
     state: &'a State,
     hosts: impl IntoIterator<Item = &'a str>,
 ) -> Registries {
-    // The entries of `reaches` say how to reach registries. Agents need them only for registries with special settings.
+    // The entries of `reaches` say how to reach registries. Agents need them only for registries with special
+    // settings.
     let reaches = state.registries().filter(|registry| {
         registry.plain_http || !registry.mirrors.is_empty() || registry.moved_to().is_some()
     });
@@ -101,8 +102,8 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
                 Some(interaction::What::Build(build)) => {
                     build.registries.iter().map(String::as_str).collect()
                 }
-                // A local commit stores the image in the registry `store`, or on the node if `store` is empty. Any other
-                // commit pushes the image to the registry in its name.
+                // A local commit stores the image in the registry `store`, or on the node if `store` is
+                // empty. Any other commit pushes the image to the registry in its name.
                 Some(interaction::What::Commit(commit)) if commit.local => vec![&*commit.store],
                 Some(interaction::What::Commit(commit)) => vec![image_registry(&commit.name)],
                 Some(interaction::What::Image(action)) => list_action_registries(state, action),

@@ -1,5 +1,5 @@
-//! Task reports of agents, proposed in batches: while one batch is being committed, the next one fills. Reports are
-//! acknowledged only when they are committed.
+//! Task reports of agents, proposed in batches: while one batch is being committed, the next one fills.
+//! Reports are acknowledged only when they are committed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -51,13 +51,15 @@ impl ReportQueue {
         self.proposed_messages.is_none() && !self.waiting.is_empty()
     }
 
-    /// Returns the next batch, or `None` while one is being committed. The batch is empty if its messages contain
-    /// no reports.
+    /// Returns the next batch, or `None` while one is being committed. The batch is empty if its messages
+    /// contain no reports.
     pub(super) fn take_batch(&mut self) -> Option<Vec<TaskReport>> {
         if !self.is_due() {
             return None;
         }
-        let (mut bytes, mut reports, mut to_acknowledge) = (0, Vec::new(), Vec::new());
+        let mut bytes = 0;
+        let mut reports = Vec::new();
+        let mut to_acknowledge = Vec::new();
         // The first message is always included, even if it is larger than a batch should be.
         while self.waiting.front().is_some_and(|next| bytes == 0 || bytes + next.bytes <= MAX_BATCH_BYTES)
             && let Some(next) = self.waiting.pop_front()
@@ -71,15 +73,17 @@ impl ReportQueue {
         Some(reports)
     }
 
-    /// Ends the current batch because it was committed. Returns the sessions and sequence numbers to acknowledge. If a
-    /// batch cannot be committed, this controller is no longer the leader, and the queue is not used again.
+    /// Ends the current batch because it was committed. Returns the sessions and sequence numbers to
+    /// acknowledge. If a batch cannot be committed, this controller is no longer the leader, and the queue is
+    /// not used again.
     pub(super) fn finish_batch(&mut self) -> Vec<(SessionKey, u64)> {
         self.proposed_messages.take().unwrap_or_default()
     }
 }
 
-/// Removes the reports that would change nothing. Each agent sends all of its reports again to a new leader, which would
-/// otherwise write an entry for every task of the cluster. `state` must include all earlier batches.
+/// Removes the reports that would change nothing. Each agent sends all of its reports again to a new leader,
+/// which would otherwise write an entry for every task of the cluster. `state` must include all earlier
+/// batches.
 pub(super) fn remove_known(state: &State, reports: &mut Vec<TaskReport>) {
     let mut changed = BTreeSet::new();
     reports.retain(|report| {

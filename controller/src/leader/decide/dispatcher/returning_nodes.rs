@@ -1,13 +1,13 @@
 //! Decides when nodes that reconnect become `ready`. A node that was declared down waits for two things:
 //!
-//! * Its agent has to report the states of its tasks, at most for 2 s. So all tasks that can be kept are known before
-//!   new ones are placed.
-//! * The nodes that were lost at the same time have to reconnect, at most for 10 s. So the first node that reconnects
-//!   does not get all tasks of the others.
+//! * Its agent has to report the states of its tasks, at most for 2 s. So all tasks that can be kept are
+//!   known before new ones are placed.
+//! * The nodes that were lost at the same time have to reconnect, at most for 10 s. So the first node that
+//!   reconnects does not get all tasks of the others.
 //!
-//! While the node waits, it is `unknown`: it gets no new tasks, and successors of its tasks are not started. A node
-//! that was only `unknown` before has kept its tasks. It needs no report, but waits for the other nodes too. Times are
-//! durations since a fixed moment (see `dispatcher.rs`).
+//! While the node waits, it is `unknown`: it gets no new tasks, and successors of its tasks are not started.
+//! A node that was only `unknown` before has kept its tasks. It needs no report, but waits for the other
+//! nodes too. Times are durations since a fixed moment (see `dispatcher.rs`).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,8 +17,8 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Longest time for which nodes that have reconnected wait for the others. It is longer than agents pause between two
-/// attempts to connect.
+/// Longest time for which nodes that have reconnected wait for the others. It is longer than agents pause
+/// between two attempts to connect.
 pub(super) const MAX_WAIT_FOR_OTHERS: Duration = Duration::from_secs(10);
 /// Longest time for which a node waits for its agent's report.
 const MAX_WAIT_FOR_REPORT: Duration = Duration::from_secs(2);
@@ -44,8 +44,8 @@ struct ReturningNode {
     /// Time when the node was declared `down` or `unknown`.
     lost_at: Timestamp,
     was_unknown: bool,
-    /// True if the agent has reported the states of the node's tasks. Also true if no report is needed, because the
-    /// node has no tasks or was only `unknown`, so that its tasks were not replaced.
+    /// True if the agent has reported the states of the node's tasks. Also true if no report is needed,
+    /// because the node has no tasks or was only `unknown`, so that its tasks were not replaced.
     has_reported: bool,
 }
 
@@ -68,8 +68,8 @@ pub(super) fn were_lost_together(one: Timestamp, other: Timestamp) -> bool {
 }
 
 impl ReturningNodes {
-    /// Returns whether a node that responds has to wait before it becomes ready, and remembers the node in this case.
-    /// The node is not `ready` in `state`.
+    /// Returns whether a node that responds has to wait before it becomes ready, and remembers the node in
+    /// this case. The node is not `ready` in `state`.
     pub(super) fn must_wait(&mut self, state: &State, node: &Node, now: Duration) -> bool {
         if self.nodes.contains_key(&node.id) {
             return true;

@@ -33,8 +33,8 @@ pub struct SessionKey {
     pub number: u64,
 }
 
-/// Messages that wait to be sent to an agent. Most of them are built only when they are sent: until then, a flag marks
-/// each kind that is due. So changes are merged, and an agent that reads slowly costs no memory.
+/// Messages that wait to be sent to an agent. Most of them are built only when they are sent: until then, a
+/// flag marks each kind that is due. So changes are merged, and an agent that reads slowly costs no memory.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Outbox {
     pub(super) welcome: bool,
@@ -129,7 +129,8 @@ impl Session {
         }
     }
 
-    /// Returns only the small messages for which the agent waits with a timeout, and removes them from the outbox.
+    /// Returns only the small messages for which the agent waits with a timeout, and removes them from the
+    /// outbox.
     pub(super) fn take_answers(&mut self, context: &SessionContext<'_>) -> Vec<Message> {
         let mut rest = take(&mut self.outbox);
         self.outbox = Outbox {
@@ -148,9 +149,9 @@ impl Session {
     pub(super) fn take_messages(&mut self, context: &SessionContext<'_>) -> Vec<Message> {
         let mut outbox = take(&mut self.outbox);
         if context.state.node(self.key.node).is_some_and(|node| node.volumes.awaits_report) {
-            // After a restore from a backup, the volumes on the node have to be known first. Tasks whose volumes have
-            // moved since the backup are reassigned before the node gets its assignment. The full assignment stays in
-            // the outbox until then, and will include the other changes.
+            // After a restore from a backup, the volumes on the node have to be known first. Tasks whose
+            // volumes have moved since the backup are reassigned before the node gets its assignment. The
+            // full assignment stays in the outbox until then, and will include the other changes.
             self.outbox.full_assignment = take(&mut outbox.full_assignment);
             outbox.changed_tasks.clear();
             outbox.changed_networks = NetworkChanges::default();
@@ -186,16 +187,16 @@ impl Session {
                     .map(Message::ProxyNews),
             );
         }
-        // Network updates have to arrive before the tasks that use the networks. Networks need feature level 3.
+        // Network updates have to arrive before the tasks that use the networks. Networks need feature
+        // level 3.
         if context.state.level() >= Level::THIRD {
-            let update = match outbox.full_assignment || outbox.all_networks {
-                true => Some(self.network_updates.build_full(context.networks)),
-                false => {
-                    // New tasks must find the names of all that have started before them.
-                    let changed = outbox.changed_networks.take_next(!outbox.changed_tasks.is_empty());
-                    self.outbox.changed_networks = take(&mut outbox.changed_networks);
-                    self.network_updates.build_difference(context.networks, changed)
-                }
+            let update = if outbox.full_assignment || outbox.all_networks {
+                Some(self.network_updates.build_full(context.networks))
+            } else {
+                // New tasks must find the names of all that have started before them.
+                let changed = outbox.changed_networks.take_next(!outbox.changed_tasks.is_empty());
+                self.outbox.changed_networks = take(&mut outbox.changed_networks);
+                self.network_updates.build_difference(context.networks, changed)
             };
             messages.extend(update.map(Message::NetworkNews));
         }
@@ -263,8 +264,8 @@ impl Session {
         }
     }
 
-    /// Returns 80 to 100 % of the heartbeat interval, different for each session. Otherwise, agents that reconnected at
-    /// the same moment would always send their heartbeats together.
+    /// Returns 80 to 100 % of the heartbeat interval, different for each session. Otherwise, agents that
+    /// reconnected at the same moment would always send their heartbeats together.
     fn spread(&self, heartbeat: Duration) -> Duration {
         let SessionKey { node, number } = self.key;
         let percent = node.0.wrapping_mul(31).wrapping_add(number) % 21 + 80;

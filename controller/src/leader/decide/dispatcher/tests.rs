@@ -25,8 +25,8 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{self, Generation, Heartbeat, Hello, TaskReports, agent_message};
 
-/// A node is down after 5 s without a message. Nodes that become unreachable together are `unknown` until nothing
-/// has changed for 60 s.
+/// A node is down after 5 s without a message. Nodes that become unreachable together are `unknown` until
+/// nothing has changed for 60 s.
 pub(super) const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_secs(1),
     missed_heartbeats: 5,
@@ -146,7 +146,8 @@ impl TestCluster {
         }
     }
 
-    /// Advances the time. The nodes in `responding` send heartbeats meanwhile, and those without a session reconnect.
+    /// Advances the time. The nodes in `responding` send heartbeats meanwhile, and those without a session
+    /// reconnect.
     pub(super) fn advance(&mut self, time: Duration, responding: &[NodeId]) {
         let end = self.now + time;
         while self.now < end {

@@ -74,8 +74,8 @@ pub struct CopyStep {
     pub unpack_fetched: bool,
 }
 
-/// New permission bits, or changes to the existing bits. The `Debug` output is part of cache keys, so the names must
-/// not change.
+/// New permission bits, or changes to the existing bits. The `Debug` output is part of cache keys, so the
+/// names must not change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Chmod {
     /// Set these bits.
@@ -110,7 +110,8 @@ impl Evaluation<'_> {
         scope: &Scope<'_>,
         located: &LocatedInstruction,
     ) -> DockerfileResult<Step> {
-        let (mut args, mut script) = (Vec::new(), None);
+        let mut args = Vec::new();
+        let mut script = None;
         match (&run.command, run.heredocs.as_slice()) {
             (Command::Shell(text), [doc]) if is_only_heredoc(text, self.graph.escape) => {
                 if doc.content.starts_with("#!") {
@@ -141,7 +142,8 @@ impl Evaluation<'_> {
             let origin = match &mount.kind {
                 MountKind::Bind { from, .. } | MountKind::Cache { from, .. } => {
                     let origin = self.graph.resolve_origin(from.as_deref(), self.stage, located.line)?;
-                    // Clients choose the registries of short names before the build, when variables have no values yet.
+                    // Clients choose the registries of short names before the build, when variables have no
+                    // values yet.
                     if let Origin::Image(image) = &origin
                         && explicit_registry(image).is_none()
                         && from
@@ -165,7 +167,8 @@ impl Evaluation<'_> {
         }
         let (env, proxies) = self.build_command_env();
         let cwd = resolve_path("/", &self.config.working_dir);
-        let (user, network) = (self.config.user.clone(), run.network);
+        let user = self.config.user.clone();
+        let network = run.network;
         Ok(Step::Run(Box::new(RunStep { args, script, env, proxies, user, cwd, mounts, network })))
     }
 
@@ -277,7 +280,8 @@ impl Chmod {
             let all_classes = classes.is_empty() || classes.contains('a');
             let mut mask = 0;
             let mut bits = 0;
-            // Each class has three bits at its own position, and one special bit: set-user-ID, set-group-ID or sticky.
+            // Each class has three bits at its own position, and one special bit: set-user-ID, set-group-ID
+            // or sticky.
             for (class, shift, special) in [('u', 6, 0o4000), ('g', 3, 0o2000), ('o', 0, 0o1000)] {
                 if !all_classes && !classes.contains(class) {
                     continue;

@@ -25,7 +25,8 @@ impl StoredProject {
         warnings
     }
 
-    /// Removes the file `HEAD` of bare repositories. Git obeys their settings whatever their directory is called.
+    /// Removes the file `HEAD` of bare repositories. Git obeys their settings whatever their directory is
+    /// called.
     fn disable_repositories(&mut self) -> Vec<String> {
         let entries = &mut self.listing.entries;
         // The user's file system may ignore case.
@@ -51,8 +52,9 @@ impl StoredProject {
                     .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied))
     }
 
-    /// Replaces the variables of the environment by another env file. In an environment, `LD_PRELOAD` or `PATH` could name a program of
-    /// the project. Returns a warning for each variable that has less effect there.
+    /// Replaces the variables of the environment by another env file. In an environment, `LD_PRELOAD` or
+    /// `PATH` could name a program of the project. Returns a warning for each variable that has less effect
+    /// there.
     fn move_variables_to_file(&mut self, environment: &BTreeMap<String, String>) -> Vec<String> {
         if self.layout.variables.is_empty() {
             return Vec::new();
@@ -65,12 +67,14 @@ impl StoredProject {
         let used: BTreeSet<&str> =
             texts.split('$').skip(1).filter_map(|rest| rest.split(|c| !is_name(c)).next()).collect();
 
-        let (mut path, mut number) = ("variables.env".to_owned(), 1);
+        let mut path = "variables.env".to_owned();
+        let mut number = 1;
         while self.listing.entries.iter().any(|entry| entry.path.eq_ignore_ascii_case(&path)) {
             number += 1;
             path = format!("variables.{number}.env");
         }
-        let (mut content, mut warnings) = (String::new(), Vec::new());
+        let mut content = String::new();
+        let mut warnings = Vec::new();
         for (name, value) in std::mem::take(&mut self.layout.variables) {
             content += &format!("{name}={}\n", quote(&value));
             if environment.get(&name).is_some_and(|own| *own != value) {

@@ -1,5 +1,5 @@
-//! Decides which tasks may use a volume. An agent starts only tasks that were admitted here, so this is what prevents a
-//! second writer.
+//! Decides which tasks may use a volume. An agent starts only tasks that were admitted here, so this is what
+//! prevents a second writer.
 
 use super::Planner;
 use crate::{
@@ -18,14 +18,16 @@ impl<'a> Planner<'a> {
                 attachment.last_used = self.now;
             }
             if self.state.node(*node).is_none() {
-                (attachment.is_given_up, attachment.is_leaving, attachment.needs_unmount) =
-                    (true, true, false);
+                attachment.is_given_up = true;
+                attachment.is_leaving = true;
+                attachment.needs_unmount = false;
             }
         }
         self.csi.refusals.retain(|_, refusal| refusal.until > self.now);
     }
 
-    /// Admits the tasks that should run, the oldest first. Returns the nodes of those that still wait, with their plugins.
+    /// Admits the tasks that should run, the oldest first. Returns the nodes of those that still wait, with
+    /// their plugins.
     pub(super) fn admit_tasks(&mut self) -> Vec<(&'a Node, &'a CsiPlugin)> {
         let mut tasks: Vec<&Task> = self.users.iter().map(|task| &***task).collect();
         tasks.retain(|task| task.is_wanted() && task.desired == DesiredState::Running);
@@ -52,7 +54,8 @@ impl<'a> Planner<'a> {
         waiting
     }
 
-    /// Returns the plugin of a task's node, or why the node cannot get the volume. Marks the task if another node is better.
+    /// Returns the plugin of a task's node, or why the node cannot get the volume. Marks the task if another
+    /// node is better.
     fn check_node(&mut self, task: &Task, node: &'a Node) -> Result<&'a CsiPlugin, Obstacle> {
         let name = &node.name;
         let plugin = find_node_plugin(self.state, node, self.driver())
@@ -74,7 +77,8 @@ impl<'a> Planner<'a> {
         Err(Obstacle(reason))
     }
 
-    /// Returns the node that is going to keep a volume for one node. Tasks were placed elsewhere while that node was down.
+    /// Returns the node that is going to keep a volume for one node. Tasks were placed elsewhere while that
+    /// node was down.
     fn find_lasting_node(&self) -> Option<&'a Node> {
         let attachments = self.csi.attachments.values().filter(|_| self.spec.is_for_one_node());
         let tasks =
@@ -110,15 +114,17 @@ impl<'a> Planner<'a> {
     /// Returns why a task cannot use the volume beside those that were admitted.
     fn find_conflict(&self, task: &Task, node: &Node) -> Option<String> {
         for (id, attachment) in &self.csi.attachments {
-            let (name, is_own_node) = (&attachment.node_name, *id == node.id);
+            let name = &attachment.node_name;
+            let is_own_node = *id == node.id;
             let excludes_node = !is_own_node && self.spec.is_for_one_node();
             let mut others = attachment.tasks.iter().filter_map(|id| self.state.task(*id));
             let other = others.find(|other| excludes_node || self.exclude_each_other(task, other));
             if let Some(other) = other {
                 let is_down = self.state.node(*id).is_some_and(|node| node.status.state == NodeState::Down);
-                let hint = match is_down {
-                    true => format!(", which is down (if the machine is off: wharf node down {name})"),
-                    false => String::new(),
+                let hint = if is_down {
+                    format!(", which is down (if the machine is off: wharf node down {name})")
+                } else {
+                    String::new()
                 };
                 return Some(format!("{} uses it on {name}{hint}", self.state.task_name(other)));
             }

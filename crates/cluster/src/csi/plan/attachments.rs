@@ -40,7 +40,8 @@ impl Planner<'_> {
     }
 
     fn bring(&mut self, id: NodeId, attachment: &CsiAttachment) {
-        let (name, object) = (&attachment.node_name, (&*attachment.key, &*attachment.volume_id));
+        let name = &attachment.node_name;
+        let object = (&*attachment.key, &*attachment.volume_id);
         let Some(context) = attachment.context.clone() else { return self.attach(id, attachment) };
         let Some(node) = self.state.node(id).filter(|node| node.status.state == NodeState::Ready) else {
             return;
@@ -65,8 +66,8 @@ impl Planner<'_> {
         if needs_controller {
             let Some((agent, plugin)) = self.choose_controller(&self.list_places()) else { return };
             if plugin.can_attach {
-                let (purpose, node_id) =
-                    (format!("attach it to {}", attachment.node_name), &attachment.node_id);
+                let purpose = format!("attach it to {}", attachment.node_name);
+                let node_id = &attachment.node_id;
                 let action = Action::Attach { node, node_id: node_id.clone() };
                 let object = (&*attachment.key, &*attachment.volume_id);
                 return self.add_call(purpose, (agent, Some(plugin)), object, action);
@@ -75,7 +76,8 @@ impl Planner<'_> {
         self.csi.attachments.entry(node).and_modify(|own| own.context = Some(BTreeMap::new()));
     }
 
-    /// Returns whether a node keeps the volume without an admitted task, because it will probably need it again.
+    /// Returns whether a node keeps the volume without an admitted task, because it will probably need it
+    /// again.
     fn may_stay(&self, node: NodeId, attachment: &CsiAttachment, waiting: &[(&Node, &CsiPlugin)]) -> bool {
         let is_needed_elsewhere =
             self.spec.is_for_one_node() && waiting.iter().any(|(other, _)| other.id != node);
@@ -90,7 +92,8 @@ impl Planner<'_> {
     }
 
     fn take_away(&mut self, id: NodeId, attachment: &CsiAttachment) {
-        let (name, object) = (&attachment.node_name, (&*attachment.key, &*attachment.volume_id));
+        let name = &attachment.node_name;
+        let object = (&*attachment.key, &*attachment.volume_id);
         let ready_node = self.state.node(id).filter(|node| node.status.state == NodeState::Ready);
         if let Some(node) = ready_node.filter(|_| attachment.needs_unmount) {
             let plugin = find_node_plugin(self.state, node, self.driver()).ok();
@@ -108,6 +111,7 @@ impl Planner<'_> {
         } else if !attachment.needs_unmount || self.volume.removing {
             self.csi.attachments.remove(&id);
         }
-        // Otherwise, the record stays so that the node unmounts the volume when it returns. It blocks no other node.
+        // Otherwise, the record stays so that the node unmounts the volume when it returns. It blocks no
+        // other node.
     }
 }

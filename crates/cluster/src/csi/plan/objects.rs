@@ -8,8 +8,8 @@ use crate::{
 };
 
 impl Planner<'_> {
-    /// Plans the calls for all objects. `waiting` has the nodes of tasks that were not admitted. Returns true if the volume is
-    /// being removed, and nothing is left of it.
+    /// Plans the calls for all objects. `waiting` has the nodes of tasks that were not admitted. Returns true
+    /// if the volume is being removed, and nothing is left of it.
     pub(super) fn plan_objects(&mut self, waiting: &[(&Node, &CsiPlugin)], has_job: bool) -> bool {
         // Nothing is deleted before the last node has lost the volume.
         if self.volume.removing && !self.csi.attachments.is_empty() {
@@ -39,7 +39,8 @@ impl Planner<'_> {
                 copy.state = CsiCopyState::Removing;
                 self.csi.copies.insert(name.clone(), copy.clone());
             }
-            let (object, noun) = (&copy.object, format!("its snapshot {name}"));
+            let object = &copy.object;
+            let noun = format!("its snapshot {name}");
             match copy.state {
                 CsiCopyState::Removing => {
                     // After a restore, a lost node may not have been detached from the previous data yet.
@@ -76,8 +77,9 @@ impl Planner<'_> {
         self.add_call(format!("create {noun}"), (agent, Some(plugin)), (&object.key, ""), action);
     }
 
-    /// Returns whether deleting an object would delete data that has to stay. At feature level 5, a restore could leave
-    /// several objects in one fixed directory: that of the present data, or of an existing volume (`x-wharf-id`).
+    /// Returns whether deleting an object would delete data that has to stay. At feature level 5, a restore
+    /// could leave several objects in one fixed directory: that of the present data, or of an existing volume
+    /// (`x-wharf-id`).
     fn is_directory_needed(&self, object: &CsiObject) -> bool {
         let is_present = object.key == self.csi.storage.key;
         !object.origin.is_snapshot()
@@ -85,7 +87,8 @@ impl Planner<'_> {
             && (!is_present || !self.spec.existing_id.is_empty())
     }
 
-    /// Plans the deletion of an object, which users know as `noun`. Returns true if there is nothing to delete.
+    /// Plans the deletion of an object, which users know as `noun`. Returns true if there is nothing to
+    /// delete.
     fn delete(&mut self, object: &CsiObject, noun: &str) -> bool {
         match (&object.handle, &object.requested) {
             _ if object.origin == CsiOrigin::Existing => return true,

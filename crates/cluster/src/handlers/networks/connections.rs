@@ -1,5 +1,5 @@
-//! Commands that connect tasks to networks and disconnect them. The parameters are the fields of each command, which
-//! `command.rs` explains.
+//! Commands that connect tasks to networks and disconnect them. The parameters are the fields of each
+//! command, which `command.rs` explains.
 
 use super::{
     check_attachable, check_name, derive_network_removal,
@@ -17,7 +17,8 @@ use crate::{
 };
 use std::{net::Ipv4Addr, sync::Arc};
 
-/// Task whose networks can be changed: it runs, or it is a standalone container (one of `docker run`), which may be stopped.
+/// Task whose networks can be changed: it runs, or it is a standalone container (one of `docker run`), which
+/// may be stopped.
 struct ConnectableTask<'a> {
     task: &'a Task,
     /// `shop/web.3`
@@ -33,7 +34,8 @@ impl ConnectableTask<'_> {
     }
 }
 
-/// Connects a task to a network. Its service gets a virtual IP there and its node a subnet, unless they have one.
+/// Connects a task to a network. Its service gets a virtual IP there and its node a subnet, unless they have
+/// one.
 pub(crate) fn connect<'a>(
     task: TaskId,
     network: &'a str,
@@ -70,7 +72,8 @@ pub(crate) fn connect<'a>(
                 "task {name} has network_mode host or none, and cannot join networks"
             )));
         }
-        // In a bridge network, the node itself assigns the addresses of the range for tasks. Only others are reserved here.
+        // In a bridge network, the node itself assigns the addresses of the range for tasks. Only others are
+        // reserved here.
         let reserved_address = address.filter(|address| !is_task_address(existing, *address));
         if let Some(address) = reserved_address.filter(|_| !service.is_standalone()) {
             return Err(Rejection::Invalid(format!(
@@ -94,7 +97,8 @@ pub(crate) fn connect<'a>(
         allocator.add_service_to(service.id, &service.name, network)?;
         let mut events = allocator.events;
         events.extend(node_subnets.assign_subnet(network, node.id));
-        let (network, names) = (existing.name.clone(), aliases.to_vec());
+        let network = existing.name.clone();
+        let names = aliases.to_vec();
         events.push(Event::TaskConnected { id: task, network, names, address });
         Ok(events)
     })
@@ -125,7 +129,8 @@ pub(crate) fn disconnect(task: TaskId, network: &str) -> Handler<'_> {
         };
         let mut others = state.tasks_of(service.id).filter(|other| other.id != task && !other.is_final());
         let mut templates = service.templates.values().map(|template| &*template.spec);
-        // The service loses its address with its last task in the network, unless one of its templates needs the network.
+        // The service loses its address with its last task in the network, unless one of its templates needs
+        // the network.
         if !templates.any(declares_network) && !others.any(is_in_network) {
             if existing.removing && existing.services.keys().all(|id| *id == service.id) {
                 // The removal of the network was waiting for its last service.

@@ -32,8 +32,8 @@ const BRIDGE_PREFIX: u8 = 20;
 /// Lowest VXLAN network identifier (VNI) of a network. Users may use lower ones for their own tunnels.
 const FIRST_VNI: u32 = 4096;
 
-/// Returns the events for the changes of networks that one command causes. Each event is applied to a copy of the networks before the
-/// next one is derived, so that no address is assigned twice.
+/// Returns the events for the changes of networks that one command causes. Each event is applied to a copy of
+/// the networks before the next one is derived, so that no address is assigned twice.
 pub(crate) struct NetworkAllocator<'a> {
     state: &'a State,
     /// Networks after `events`.
@@ -58,8 +58,8 @@ impl<'a> NetworkAllocator<'a> {
         self.events.push(event);
     }
 
-    /// Creates and changes the networks that a stack declares, and removes those that it no longer declares. A network
-    /// that it now declares as external stays, and belongs to no stack any more.
+    /// Creates and changes the networks that a stack declares, and removes those that it no longer declares.
+    /// A network that it now declares as external stays, and belongs to no stack any more.
     pub(crate) fn apply_stack(&mut self, spec: &StackSpec) -> Result<(), Rejection> {
         let uses = spec.services.values().flat_map(|service| &service.template.container.networks);
         self.fixed_addresses =
@@ -70,13 +70,13 @@ impl<'a> NetworkAllocator<'a> {
             is_own(network) && spec.networks.get(&*network.name).is_none_or(|wanted| wanted.external)
         });
         for network in undeclared {
-            // Below feature level 4, some controllers may have a version that treats all of these networks as undeclared.
+            // Below feature level 4, some controllers may have a version that treats all of these networks as
+            // undeclared.
             if spec.networks.contains_key(&*network.name) && self.state.level() >= Level::FOURTH {
                 let Network { name, spec, vni, subnet, .. } = &**network;
-                let (name, spec) = (
-                    name.clone(),
-                    NetworkSpec { labels: self.state.label_released(&spec.labels, &stack), ..spec.clone() },
-                );
+                let name = name.clone();
+                let spec =
+                    NetworkSpec { labels: self.state.label_released(&spec.labels, &stack), ..spec.clone() };
                 self.add_event(Event::NetworkRecorded {
                     name,
                     stack: None,
@@ -131,7 +131,8 @@ impl<'a> NetworkAllocator<'a> {
         let keeps_addresses =
             wanted.driver == *driver && wanted.conf_list == *conf_list && wanted.ipv6 == *ipv6;
         if keeps_addresses && wanted.subnet.is_none_or(|wanted| wanted == *subnet) {
-            let (stack, spec) = (stack.clone(), wanted.clone());
+            let stack = stack.clone();
+            let spec = wanted.clone();
             self.add_event(Event::NetworkRecorded {
                 name: name.clone(),
                 stack,
@@ -153,8 +154,8 @@ impl<'a> NetworkAllocator<'a> {
         self.create_network(name, stack.clone(), wanted)
     }
 
-    /// Creates a network with a unique VNI and subnet. If it is the network of ports that are published on every
-    /// node, each node joins it at once.
+    /// Creates a network with a unique VNI and subnet. If it is the network of ports that are published on
+    /// every node, each node joins it at once.
     pub(super) fn create_network(
         &mut self,
         name: &str,
@@ -192,8 +193,8 @@ impl<'a> NetworkAllocator<'a> {
                  least a /{MAX_NETWORK_PREFIX}"
             )));
         }
-        // No node is in the networks of several nodes' users. Below feature level 4, some controllers may have a version
-        // that rejects equal subnets.
+        // No node is in the networks of several nodes' users. Below feature level 4, some controllers may
+        // have a version that rejects equal subnets.
         let is_separate = |other: &Network| match (creating_node(name), creating_node(&other.name)) {
             (Some(node), Some(other)) => node != other && self.state.level() >= Level::FOURTH,
             _ => false,
@@ -230,7 +231,8 @@ impl<'a> NetworkAllocator<'a> {
             .values()
             .map(|network| network.subnet)
             .chain(self.state.nodes().flat_map(|node| node.description.routed_subnets.iter().copied()))
-            // A /16 around the address of a node probably contains the machines near it, also those behind its default route.
+            // A /16 around the address of a node probably contains the machines near it, also those behind
+            // its default route.
             .chain(self.node_addresses().map(|(_, address)| Subnet::new(address, 16)))
             .filter(|taken| taken.overlaps(pool))
             .collect();
@@ -250,8 +252,8 @@ impl<'a> NetworkAllocator<'a> {
         free.find(|free| !taken.iter().any(|taken| taken.overlaps(*free)))
     }
 
-    /// Assigns addresses to the service of a `wharf run` or `docker run`. Only attachable networks accept it, because no
-    /// stack declares it.
+    /// Assigns addresses to the service of a `wharf run` or `docker run`. Only attachable networks accept it,
+    /// because no stack declares it.
     pub(crate) fn add_run(
         &mut self,
         id: ServiceId,
@@ -285,7 +287,8 @@ impl<'a> NetworkAllocator<'a> {
             .try_for_each(|(name, settings)| self.check_network_use(service, name, settings))?;
         for (name, settings) in &container.networks {
             let network = self.networks.get(name.as_str()).cloned();
-            // An address in the range for tasks goes to the service's task. Any other becomes the service's virtual IP.
+            // An address in the range for tasks goes to the service's task. Any other becomes the service's
+            // virtual IP.
             if let Some((network, address)) = network.zip(settings.address)
                 && !is_task_address(&network, address)
             {
@@ -325,8 +328,8 @@ impl<'a> NetworkAllocator<'a> {
         Ok(())
     }
 
-    /// Reserves an address in a network that a user chose for a service. A standalone container gets the address itself,
-    /// any other service gets it as its virtual IP.
+    /// Reserves an address in a network that a user chose for a service. A standalone container gets the
+    /// address itself, any other service gets it as its virtual IP.
     pub(super) fn reserve_address(
         &mut self,
         id: ServiceId,
@@ -335,7 +338,8 @@ impl<'a> NetworkAllocator<'a> {
         network: &Network,
         address: Ipv4Addr,
     ) -> Result<(), Rejection> {
-        // The agent of a node reserves the addresses of its own subnet. `NodeSubnets` checks if it is the container's node.
+        // The agent of a node reserves the addresses of its own subnet. `NodeSubnets` checks if it is the
+        // container's node.
         let is_reserved_by_agent = spec.template.container.is_standalone()
             && network.spec.driver == NetworkDriver::Overlay
             && network.nodes.values().any(|part| part.contains(address));
@@ -366,7 +370,8 @@ impl<'a> NetworkAllocator<'a> {
         network: &Network,
         address: Ipv4Addr,
     ) -> Result<(), Rejection> {
-        let (name, subnet) = (&network.name, network.subnet);
+        let name = &network.name;
+        let subnet = network.subnet;
         let reject = |reason: String| {
             Err(Rejection::Invalid(format!(
                 "service {service} cannot have {address} in network {name}: {reason}"
@@ -382,15 +387,16 @@ impl<'a> NetworkAllocator<'a> {
             return reject(format!("its subnet is {subnet}"));
         }
         let is_overlay = network.spec.driver == NetworkDriver::Overlay;
-        // A bridge network has the same subnet on each node, so that of node number 0 stands for all. Callers handle the
-        // addresses of tasks in it (see `is_task_address`), so this is an address of the node itself.
+        // A bridge network has the same subnet on each node, so that of node number 0 stands for all. Callers
+        // handle the addresses of tasks in it (see `is_task_address`), so this is an address of the node
+        // itself.
         if !is_overlay
             && network.spec.driver.node_subnet(subnet, 0).is_some_and(|part| part.contains(address))
         {
             return reject("each node uses it itself".to_owned());
         }
-        // Clients such as Compose create the successor of a container while the container exists. So standalone containers can
-        // have the same address, and the start of one fails while another one runs.
+        // Clients such as Compose create the successor of a container while the container exists. So
+        // standalone containers can have the same address, and the start of one fails while another one runs.
         let may_share = |other: ServiceId| {
             self.state.level() >= Level::FIFTH
                 && spec.template.container.is_standalone()
@@ -405,7 +411,8 @@ impl<'a> NetworkAllocator<'a> {
             return reject(format!("it is the address of service {other}; choose another one"));
         }
         if let Some((node, part)) = network.nodes.iter().find(|(_, part)| part.contains(address)) {
-            let (node, free) = (self.state.node_name(*node), network.spec.driver.service_subnet(subnet));
+            let node = self.state.node_name(*node);
+            let free = network.spec.driver.service_subnet(subnet);
             return reject(format!(
                 "node {node} assigns the addresses of {part} to its tasks; choose one of {free}"
             ));
@@ -429,8 +436,8 @@ impl<'a> NetworkAllocator<'a> {
         };
         check_local_network(self.state, service, name)?;
         let Some(address) = settings.address else { return Ok(()) };
-        // Networks of CNI plugins support no fixed addresses. Below feature level 4, overlay networks support none
-        // either, and bridge networks support only fixed addresses of tasks.
+        // Networks of CNI plugins support no fixed addresses. Below feature level 4, overlay networks support
+        // none either, and bridge networks support only fixed addresses of tasks.
         if network.spec.driver != NetworkDriver::Cni && self.state.level() >= Level::FOURTH {
             return Ok(());
         }
@@ -502,7 +509,8 @@ fn check_cni_settings(name: &str, spec: &NetworkSpec) -> Result<(), Rejection> {
 fn find_free_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
     let all = network.spec.driver.service_subnet(network.subnet);
     // The first addresses and the last one could be mistaken for those of the network itself.
-    let (first, last) = (all.network_address().to_bits() + 2, all.last_address().to_bits() - 1);
+    let first = all.network_address().to_bits() + 2;
+    let last = all.last_address().to_bits() - 1;
     let used = list_used_addresses(network, fixed_addresses);
     let highest = network.services.values().max().map_or(first - 1, |address| address.to_bits());
     // After the last address, the search continues at the first.
@@ -510,7 +518,8 @@ fn find_free_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4
     free.map(Ipv4Addr::from_bits)
 }
 
-/// Returns an address for a service that finds none in the part for services: the lowest one that no node has for its tasks.
+/// Returns an address for a service that finds none in the part for services: the lowest one that no node has
+/// for its tasks.
 fn find_spare_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
     let Network { subnet, spec, .. } = network;
     let below = match spec.driver {

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 
 /// Range for published ports whose number the user did not choose, as in Docker and Kubernetes.
 const DYNAMIC_PORTS: PortRange = PortRange { first: 30_000, last: 32_767 };
-/// Like `DYNAMIC_PORTS`, but for standalone containers. The range is larger, because a cluster may have many of them.
-/// The part above `DYNAMIC_PORTS` is used last, because nodes use it for outgoing connections.
+/// Like `DYNAMIC_PORTS`, but for standalone containers. The range is larger, because a cluster may have many
+/// of them. The part above `DYNAMIC_PORTS` is used last, because nodes use it for outgoing connections.
 const DYNAMIC_CONTAINER_PORTS: PortRange = PortRange { first: 30_000, last: 60_999 };
 
-/// Assigns numbers to ports that are published on every node, if the user did not choose them. A service keeps the
-/// numbers that it had. `wanted` contains the services that the command creates or updates.
+/// Assigns numbers to ports that are published on every node, if the user did not choose them. A service
+/// keeps the numbers that it had. `wanted` contains the services that the command creates or updates.
 pub(crate) fn assign_numbers<'a>(
     state: &State,
     wanted: impl Iterator<Item = (ServiceName, &'a mut ContainerSpec)>,

@@ -18,8 +18,8 @@ pub(super) enum Cause<'a> {
     Failure(&'a str),
 }
 
-/// Returns the events that accept the automatic rollbacks whose versions `spec` declares. Such a service gets no new rollout,
-/// so nothing else would show that it is what its user wants. `events` apply the spec.
+/// Returns the events that accept the automatic rollbacks whose versions `spec` declares. Such a service gets
+/// no new rollout, so nothing else would show that it is what its user wants. `events` apply the spec.
 pub(super) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Event> {
     let has_new_rollout = |service: &Service| {
         events.iter().any(
@@ -88,8 +88,8 @@ fn restore_companion(
     })
 }
 
-/// Returns the events that keep jobs from running if `events`, which apply a stack, take an unfinished change back. Users also
-/// roll back by applying the previous file.
+/// Returns the events that keep jobs from running if `events`, which apply a stack, take an unfinished change
+/// back. Users also roll back by applying the previous file.
 pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> {
     let reverted = events.iter().filter_map(|event| {
         let Event::ServiceUpdated { id, spec, template_version, rollout: Some(_) } = event else {
@@ -123,8 +123,9 @@ pub(crate) fn convert_to_rollback(state: &State, mut events: Vec<Event>) -> Vec<
     events.into_iter().chain(skips).collect()
 }
 
-/// Returns the events that keep the jobs from running which a rollback has restored. `after` is the state after its `events`.
-/// The data has the schema of a later version now, so an earlier migration could fail, or destroy it.
+/// Returns the events that keep the jobs from running which a rollback has restored. `after` is the state
+/// after its `events`. The data has the schema of a later version now, so an earlier migration could fail, or
+/// destroy it.
 fn list_skipped_runs(after: &State, events: &[Event]) -> Vec<Event> {
     let has_run_before = |service: &Service| match service.change.baseline {
         _ if service.spec.has_runs() => false,

@@ -1,5 +1,5 @@
-//! Commands about the executions of jobs with a schedule. One command records an execution and creates its tasks. So each
-//! due time starts the job exactly once, even if a leader fails or a command arrives twice.
+//! Commands about the executions of jobs with a schedule. One command records an execution and creates its
+//! tasks. So each due time starts the job exactly once, even if a leader fails or a command arrives twice.
 
 use crate::{
     command::NewTask,

@@ -31,7 +31,8 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
     let level = if matches!(news, ImageCheckResult::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
     Rules::for_controllers(level).with_events(move |state| {
         let Ok(service) = find_unchanged(state, id, version) else { return Vec::new() };
-        let (known, now) = (&*service.image_history, state.now());
+        let known = &*service.image_history;
+        let now = state.now();
         let repeat = |earlier: &Option<ImageSetback>, reason: &String| {
             let since = earlier.as_ref().map_or(now, |earlier| earlier.since);
             Some(ImageSetback { since, at: now, reason: reason.clone() })
@@ -47,7 +48,8 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
             }
             ImageCheckResult::Examined(findings) => note_findings(&mut history, findings, now),
             ImageCheckResult::Unanswered(reason) => {
-                (history.checked, history.unanswered) = (now, repeat(&known.unanswered, reason));
+                history.checked = now;
+                history.unanswered = repeat(&known.unanswered, reason);
             }
             ImageCheckResult::Postponed(reason) => history.postponed = repeat(&known.postponed, reason),
         }
@@ -64,12 +66,13 @@ fn note_findings(history: &mut ImageHistory, findings: &ImageFindings, now: Time
     history.candidates = findings.images.iter().map(describe).collect();
     history.excluded.clone_from(&findings.excluded);
     history.restraining_label.clone_from(&findings.restraining_label);
-    (history.checked, history.unanswered) = (now, None);
+    history.checked = now;
+    history.unanswered = None;
     history.postponed.take_if(|_| findings.images.is_empty());
 }
 
-/// Gives a service and its companions a new image, unless one of them has changed since the decision. Each is named by its id and
-/// its version.
+/// Gives a service and its companions a new image, unless one of them has changed since the decision. Each is
+/// named by its id and its version.
 pub(crate) fn update<'a>(
     follower: (ServiceId, u64),
     companions: &'a [(ServiceId, u64)],
@@ -94,7 +97,8 @@ pub(crate) fn update<'a>(
     let level = if companions.is_empty() { Level::SIXTH } else { Level::SEVENTH };
     Rules::for_users(level, check, audit).with_effects(move |state| {
         let stack = &find_unchanged(state, follower.0, follower.1)?.name.stack;
-        let (mut events, mut records) = (update_stack_versions(state, [stack.clone()]), Vec::new());
+        let mut events = update_stack_versions(state, [stack.clone()]);
+        let mut records = Vec::new();
         for (id, version) in list_all() {
             let service = find_unchanged(state, id, version)?;
             if let Some(updated @ Event::ServiceUpdated { template_version, .. }) =
@@ -114,7 +118,8 @@ pub(crate) fn update<'a>(
 
 /// Returns the event that replaces what `note_change` records for an update, which is no user's.
 fn record_installation(state: &State, service: &Service, image: &str, template_version: u64) -> Event {
-    let (mut history, replaced) = ((*service.image_history).clone(), &service.spec.template.container.image);
+    let mut history = (*service.image_history).clone();
+    let replaced = &service.spec.template.container.image;
     if history.declared.is_empty() {
         history.declared.clone_from(replaced);
     }
@@ -139,7 +144,8 @@ fn find_unchanged(state: &State, id: ServiceId, version: u64) -> Result<&Service
 fn replace_image(service: &Service, image: &str) -> ServiceSpec {
     let mut spec = (*service.spec).clone();
     image.clone_into(&mut spec.template.container.image);
-    // After a rollback, a user may have written the template of an admin's spec. The new template must not count as the admin's.
+    // After a rollback, a user may have written the template of an admin's spec. The new template must not
+    // count as the admin's.
     let template = service.templates.get(&service.template_version);
     spec.author = spec.author.or_else(|| template?.author.clone());
     spec

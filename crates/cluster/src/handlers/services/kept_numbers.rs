@@ -1,6 +1,7 @@
 //! Keeps a file that is applied again from resetting the number of tasks that the cluster has chosen.
 //!
-//! The state machine does this itself, so a change by the load between a plan and its `apply` is not undone either.
+//! The state machine does this itself, so a change by the load between a plan and its `apply` is not undone
+//! either.
 
 use crate::{
     model::{Mode, ServiceName, ServiceSpec, StackSpec, TaskTemplate, count_replicas},
@@ -15,8 +16,8 @@ pub fn keep_scaled_numbers(state: &State, spec: &mut StackSpec) {
     }
 }
 
-/// Gives the next spec of a scaled service the present number of tasks, as far as its limits allow. The number in `wanted` only
-/// counts for a service that is new or stopped.
+/// Gives the next spec of a scaled service the present number of tasks, as far as its limits allow. The
+/// number in `wanted` only counts for a service that is new or stopped.
 pub(crate) fn keep_number(current: Option<&ServiceSpec>, wanted: &mut ServiceSpec) {
     let Some(policy) = wanted.scale.as_deref() else { return };
     let replicas = match current {

@@ -1,5 +1,5 @@
-//! Commands about the executions of jobs with parameters. A request adds a waiting execution. One later command gives it a slot
-//! and creates its task, so it starts exactly once.
+//! Commands about the executions of jobs with parameters. A request adds a waiting execution. One later
+//! command gives it a slot and creates its task, so it starts exactly once.
 
 use super::{executions::new_execution, find_service};
 use crate::{
@@ -75,7 +75,9 @@ pub(crate) fn cancel<'a>(name: &'a ServiceName, numbers: &'a BTreeSet<u64>) -> H
 pub(crate) fn start_waiting(id: ServiceId) -> Handler<'static> {
     Rules::for_controllers(Level::SIXTH).with_events(move |state| {
         let Some(job) = state.service(id) else { return Vec::new() };
-        let (mut events, mut started, mut new_tasks) = (Vec::new(), Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut started = Vec::new();
+        let mut new_tasks = Vec::new();
         for (run, slot) in state.list_startable_runs(job) {
             let run = Execution { started: state.now(), since: state.now(), ..run.clone() };
             // The job may have other parameters than at the time of the request.
@@ -114,10 +116,11 @@ fn find_job<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>
     Ok(job)
 }
 
-/// Returns why values do not suit a job. A parameter needs a value unless the job's environment has a default. Other variables are
-/// refused, because they could change which program runs.
+/// Returns why values do not suit a job. A parameter needs a value unless the job's environment has a
+/// default. Other variables are refused, because they could change which program runs.
 fn explain_mismatch(job: &Service, values: &Values) -> Option<String> {
-    let (name, parameters) = (&job.name, &job.spec.parameters);
+    let name = &job.name;
+    let parameters = &job.spec.parameters;
     if let Some(unknown) = values.keys().find(|given| !parameters.contains(*given)) {
         let known = Vec::from_iter(parameters.iter().map(String::as_str)).join(", ");
         return Some(format!("job {name} has no parameter {unknown}; its parameters are: {known}"));

@@ -94,8 +94,8 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
         )));
     }
     ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
-    // A run replaces no service, so the ports of all existing services count. A standalone container occupies its
-    // ports only while it runs, so conflicts are found when it starts.
+    // A run replaces no service, so the ports of all existing services count. A standalone container occupies
+    // its ports only while it runs, so conflicts are found when it starts.
     let keeps_ports = |_: &Service| !is_standalone;
     crate::state::networks::ports::check_conflicts(
         state,
@@ -103,11 +103,12 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
         keeps_ports,
     )?;
     let spec = Arc::new(spec);
-    let (service, task) = (ServiceId(state.next_id()), TaskId(state.next_id() + 1));
+    let service = ServiceId(state.next_id());
+    let task = TaskId(state.next_id() + 1);
     let mut networks = NetworkAllocator::new(state);
     networks.add_run(service, &name, &spec)?;
-    // A removed run with this name may still write to the same data. Standalone containers may share data, as in
-    // Docker.
+    // A removed run with this name may still write to the same data. Standalone containers may share data, as
+    // in Docker.
     let has_to_wait = state.level() >= Level::FOURTH
         && !is_standalone
         && spec.template.container.writes_data()

@@ -11,8 +11,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Changes the number of tasks, unless the service has changed since the decision. The version of the stack stays, because a plan
-/// that was made with the old number is still right.
+/// Changes the number of tasks, unless the service has changed since the decision. The version of the stack
+/// stays, because a plan that was made with the old number is still right.
 pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_events(move |state| {
         let is_possible = state.service(id).is_some_and(|service| {
@@ -26,7 +26,8 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
     })
 }
 
-/// Returns whether another service needs a service that is about to sleep. A run may have begun since the decision.
+/// Returns whether another service needs a service that is about to sleep. A run may have begun since the
+/// decision.
 fn has_become_needed(state: &State, service: &Service) -> bool {
     state.level() >= Level::SEVENTH
         && has_users(state, service)
@@ -50,8 +51,8 @@ pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>, awake_re
     })
 }
 
-/// Checks the number that a user has chosen for a scaled service. 0 stops the service and its scaling, and any other number
-/// continues both.
+/// Checks the number that a user has chosen for a scaled service. 0 stops the service and its scaling, and
+/// any other number continues both.
 pub(super) fn accept_number(name: &ServiceName, spec: &mut ServiceSpec) -> Result<(), Rejection> {
     let replicas = count_replicas(spec);
     let Some(policy) = spec.scale.as_deref_mut() else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! Commands about single services, without the rest of their stacks. Clients of the Docker Engine API create and change
-//! services one by one.
+//! Commands about single services, without the rest of their stacks. Clients of the Docker Engine API create
+//! and change services one by one.
 
 use crate::{
     access::{Action, User, find_operation},
@@ -83,15 +83,16 @@ fn check_version(name: &ServiceName, known: Option<&Service>, expected: u64) -> 
 
 /// Sets the version of a secret or config to that of its current content.
 fn set_file_version(state: &State, file: &mut FileUse) -> Result<(), Rejection> {
-    let (kind, name) = (file.kind, &file.source);
+    let kind = file.kind;
+    let name = &file.source;
     let known = state.file(kind, name);
     let known = known.ok_or_else(|| Rejection::Precondition(format!("{kind} {name} does not exist")))?;
     file.version = known.current.to_string();
     Ok(())
 }
 
-/// Returns whether the stack of a service is removed together with it: clients of the Docker Engine API manage the
-/// service, and the stack contains nothing else. These clients create and remove only services.
+/// Returns whether the stack of a service is removed together with it: clients of the Docker Engine API
+/// manage the service, and the stack contains nothing else. These clients create and remove only services.
 pub(super) fn removes_stack(state: &State, service: &Service) -> bool {
     let name = &*service.name.stack;
     !service.spec.docker_settings.is_empty()

@@ -1,4 +1,5 @@
-//! Commands that apply and remove stacks. Each function returns the events that change the state, or rejects the command.
+//! Commands that apply and remove stacks. Each function returns the events that change the state, or rejects
+//! the command.
 
 use crate::{
     access::{Action, User, check_adopted_volumes, check_existing_ids},
@@ -19,8 +20,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Creates or updates a stack, and removes its services that `spec` does not declare. The command is rejected if the
-/// stack does not have the expected version, which is 0 for a stack that does not exist.
+/// Creates or updates a stack, and removes its services that `spec` does not declare. The command is rejected
+/// if the stack does not have the expected version, which is 0 for a stack that does not exist.
 pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<'_> {
     let check = move |user: User| user.check_stack(spec);
     let audit = move |state: &State| describe_stack(state, spec);
@@ -51,7 +52,8 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
         let mut spec = files::set_file_versions(state, spec)?;
         crate::handlers::keep_scaled_numbers(state, &mut spec);
         let full_name = |short: &str| ServiceName::new(&spec.name, short);
-        // Choose published ports where the user did not. The created services store them as part of their spec.
+        // Choose published ports where the user did not. The created services store them as part of their
+        // spec.
         ports::assign_numbers(
             state,
             spec.services.iter_mut().map(|(short, wanted)| (full_name(short), &mut wanted.template.container)),
@@ -103,8 +105,9 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
     })
 }
 
-/// Returns the services that the stack's last spec declared. All runs (containers of `wharf run` and Docker's API) are in
-/// one stack. If a user's stack has the same name, `services_of` also returns the runs, which no spec declares.
+/// Returns the services that the stack's last spec declared. All runs (containers of `wharf run` and Docker's
+/// API) are in one stack. If a user's stack has the same name, `services_of` also returns the runs, which no
+/// spec declares.
 fn find_declared_services<'a>(
     state: &'a State,
     stack: &str,
@@ -133,7 +136,8 @@ fn check_ports(state: &State, spec: &StackSpec) -> Result<(), Rejection> {
     )
 }
 
-/// Rejects a limit for ports that an old agent has published already, because that agent would keep them open.
+/// Rejects a limit for ports that an old agent has published already, because that agent would keep them
+/// open.
 fn check_new_limits(state: &State, service: &Service, wanted: &ServiceSpec) -> Result<(), Rejection> {
     let allowed = &wanted.allowed_sources;
     if allowed.is_empty() || *allowed == service.spec.allowed_sources {

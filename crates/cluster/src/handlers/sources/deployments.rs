@@ -1,4 +1,5 @@
-//! Steps of deployments. A step that changes a stack records that in the same command, so no leader repeats or loses it.
+//! Steps of deployments. A step that changes a stack records that in the same command, so no leader repeats
+//! or loses it.
 //!
 //! # States
 //!
@@ -131,16 +132,19 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
         };
         let found =
             found.filter(|deployment| deployment.number == number).ok_or_else(|| refuse_late(name))?;
-        let (mut draft, mut next) = (Draft::new(state, source), (**found).clone());
+        let mut draft = Draft::new(state, source);
+        let mut next = (**found).clone();
         let mut events = Vec::new();
         next.message.clear();
         match step {
             DeploymentStep::Delay { commit, message } => {
-                (next.commit, next.message) = (commit.clone(), message.clone());
+                next.commit = commit.clone();
+                next.message = message.clone();
             }
             DeploymentStep::Refuse { commit, message } => {
-                (next.state, next.commit, next.message) =
-                    (DeploymentState::Failed, commit.clone(), message.clone());
+                next.state = DeploymentState::Failed;
+                next.commit = commit.clone();
+                next.message = message.clone();
             }
             DeploymentStep::Skip { prepared } | DeploymentStep::Recheck { prepared }
                 if !stack.is_unchanged_by(found, &prepared.fingerprint) =>
@@ -181,7 +185,8 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
             }
         }
         let stored = draft.store(name, number, next);
-        // After an outage that the commit has not caused, the stack keeps it, and the next commit can return to it.
+        // After an outage that the commit has not caused, the stack keeps it, and the next commit can return
+        // to it.
         let is_kept = matches!(step, DeploymentStep::Conclude { .. }) && phase != TrialPhase::RollingBack;
         if is_kept || matches!(stored.state, DeploymentState::Deployed | DeploymentState::Unchanged) {
             draft.edit_stack(name).running = Some(stored);
@@ -196,7 +201,8 @@ fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
     Trial { since: state.now(), fallback: None, earlier_services: None, phase }
 }
 
-/// Returns the last state of a deployment with its message. `failure` is the reason of its rollback, if it has one.
+/// Returns the last state of a deployment with its message. `failure` is the reason of its rollback, if it
+/// has one.
 fn conclude(name: &str, phase: TrialPhase, failure: &str, outage: Option<&str>) -> (DeploymentState, String) {
     match (phase, outage) {
         (TrialPhase::Applied, None) => (DeploymentState::Deployed, String::new()),
@@ -262,13 +268,13 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
         .map(|service| (service.name.service.to_string(), service.spec.clone()))
         .collect();
     let changed = draft.edit_stack(name);
-    (changed.services, changed.stack_created) =
-        (Some(services), after.stack(name).map(|found| found.created));
+    changed.services = Some(services);
+    changed.stack_created = after.stack(name).map(|found| found.created);
     Ok(events)
 }
 
-/// Returns the events with which a stack returns to what it was before its trial. From feature level 7 on, the deployment
-/// then lasts until the stack runs again.
+/// Returns the events with which a stack returns to what it was before its trial. From feature level 7 on,
+/// the deployment then lasts until the stack runs again.
 fn end_failed_trial(
     draft: &mut Draft<'_>,
     name: &str,
@@ -290,12 +296,14 @@ fn end_failed_trial(
                 return Ok(convert_to_rollback(state, events));
             }
             Ok(events) => {
-                (deployment.state, stack.services) = (DeploymentState::RolledBack, earlier_services);
+                deployment.state = DeploymentState::RolledBack;
+                stack.services = earlier_services;
                 return Ok(events);
             }
             Err(reason) => deployment.message = format!("{}; it can't go back: {reason}", deployment.message),
         }
     }
-    (deployment.state, stack.running) = (DeploymentState::Failed, None);
+    deployment.state = DeploymentState::Failed;
+    stack.running = None;
     Ok(Vec::new())
 }

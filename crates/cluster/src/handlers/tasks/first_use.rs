@@ -1,6 +1,6 @@
-//! Decides what belongs to a node after the first reports about a task. The placement of a task assigns its new volumes
-//! and directories to the node, so that other tasks follow them. If the task ends before it has started, they contain no
-//! data, and the next task may run on another node.
+//! Decides what belongs to a node after the first reports about a task. The placement of a task assigns its
+//! new volumes and directories to the node, so that other tasks follow them. If the task ends before it has
+//! started, they contain no data, and the next task may run on another node.
 
 use crate::{
     event::Event,
@@ -14,10 +14,11 @@ use std::{
     sync::Arc,
 };
 
-/// Returns the effects of accepted reports, which are among `events`, on the volumes and directories of their tasks.
+/// Returns the effects of accepted reports, which are among `events`, on the volumes and directories of their
+/// tasks.
 pub(super) fn settle(state: &State, events: &[Event]) -> Vec<Event> {
-    // After a failure of its machine, a node may not know whether a task has started. Such a task counts as started, as does
-    // one that an earlier report describes as started.
+    // After a failure of its machine, a node may not know whether a task has started. Such a task counts as
+    // started, as does one that an earlier report describes as started.
     let mut tasks: BTreeMap<TaskId, (&Arc<Task>, bool)> = BTreeMap::new();
     for event in events {
         let Event::TaskReported { report } = event else { continue };
@@ -80,8 +81,8 @@ fn find_unused_volumes(state: &State, task: &Task, node: NodeId) -> Vec<Arc<str>
     unused.map(|volume| volume.name.clone()).collect()
 }
 
-/// Returns the effects on the directories that `node` got with a task of this slot. They are released unless the task has
-/// started.
+/// Returns the effects on the directories that `node` got with a task of this slot. They are released unless
+/// the task has started.
 fn settle_directories(state: &State, task: &Task, node: NodeId, has_started: bool) -> Vec<Event> {
     let Some(template) = state.template_of(task) else { return Vec::new() };
     let keys = state.data_directories(Candidate { template, service: task.service, slot: task.slot });
@@ -89,9 +90,12 @@ fn settle_directories(state: &State, task: &Task, node: NodeId, has_started: boo
         let directory = state.directory(key);
         directory.is_some_and(|found| found.node == node && found.evidence == DirectoryEvidence::Placed)
     };
-    let settle = |key| match has_started {
-        true => Event::DirectoryAssigned { key, node, evidence: DirectoryEvidence::Started },
-        false => Event::DirectoryReleased { key },
+    let settle = |key| {
+        if has_started {
+            Event::DirectoryAssigned { key, node, evidence: DirectoryEvidence::Started }
+        } else {
+            Event::DirectoryReleased { key }
+        }
     };
     keys.into_iter().filter(is_new).map(settle).collect()
 }

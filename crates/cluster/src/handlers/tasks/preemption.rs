@@ -1,5 +1,6 @@
-//! Command that stops tasks, so that tasks with a higher priority fit on their node. The state may have changed since the
-//! scheduler's decision, so each preemption is checked again: it happens completely, or not at all.
+//! Command that stops tasks, so that tasks with a higher priority fit on their node. The state may have
+//! changed since the scheduler's decision, so each preemption is checked again: it happens completely, or not
+//! at all.
 
 use crate::{
     command::Preemption,

@@ -1,6 +1,6 @@
-//! Commands that move a running task to another node. The task belongs to its old node until `EndTaskMove` completes the move.
-//! This one step decides which of the two nodes lets the container run, so there are never two
-//! (`controller/src/features/volume_jobs/task_moves.rs`).
+//! Commands that move a running task to another node. The task belongs to its old node until `EndTaskMove`
+//! completes the move. This one step decides which of the two nodes lets the container run, so there are
+//! never two (`controller/src/features/volume_jobs/task_moves.rs`).
 
 use crate::{
     access::{Action, User},
@@ -38,7 +38,8 @@ pub(crate) fn start(id: TaskId, to: NodeId) -> Handler<'static> {
         AuditEntry::for_task(state, "task.move", id).with_detail(format!("to {}", state.node_name(to)))
     };
     Rules::for_users(Level::FIFTH, check, audit).with_effects(move |state| {
-        let (running, to) = (RunningTask::find(state, id)?, find_node(state, to)?);
+        let running = RunningTask::find(state, id)?;
+        let to = find_node(state, to)?;
         running.check_can_leave(to)?;
         running.check_memory_can_move()?;
         let number = state.next_id();
@@ -55,8 +56,8 @@ pub(crate) fn start(id: TaskId, to: NodeId) -> Handler<'static> {
     })
 }
 
-/// Ends the move with this `number`. A complete move is rejected if the task or the new node has changed so that it is no longer
-/// possible. An incomplete one also ends for the volumes of a task that was deleted.
+/// Ends the move with this `number`. A complete move is rejected if the task or the new node has changed so
+/// that it is no longer possible. An incomplete one also ends for the volumes of a task that was deleted.
 pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static> {
     Rules::for_controllers(Level::FIFTH).with_effects(move |state| {
         let moving =
@@ -73,7 +74,8 @@ pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static
             (None, false) => Vec::new(),
             (Some(_), false) => vec![Event::TaskMoving { id, moving: None }],
             (Some(moving), true) => {
-                let (running, to) = (RunningTask::find(state, id)?, find_node(state, moving.to)?);
+                let running = RunningTask::find(state, id)?;
+                let to = find_node(state, moving.to)?;
                 // Other tasks may have taken the room meanwhile.
                 let (mut events, _) = running.place(&state.with_events(&volume_events), to)?;
                 events.push(Event::TaskMoved { id, node: to.id });
@@ -85,14 +87,16 @@ pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static
     })
 }
 
-/// Stops a task, and places its successor on `node`. The orchestrator starts the successor when the slot is free.
+/// Stops a task, and places its successor on `node`. The orchestrator starts the successor when the slot is
+/// free.
 pub(crate) fn restart_on(id: TaskId, node: NodeId) -> Handler<'static> {
     let check = move |user: User| user.check_task(Action::Deploy, id);
     let audit = move |state: &State| {
         AuditEntry::for_task(state, "task.move", id).with_detail(format!("to {}", state.node_name(node)))
     };
     Rules::for_users(Level::FIFTH, check, audit).with_effects(move |state| {
-        let (running, to) = (RunningTask::find(state, id)?, find_node(state, node)?);
+        let running = RunningTask::find(state, id)?;
+        let to = find_node(state, node)?;
         running.check_can_leave(to)?;
         if !matches!(running.service.spec.mode, Mode::Replicated { .. }) {
             return Err(running.reject("belongs to no replicated service, so nothing would start it again"));
@@ -104,7 +108,8 @@ pub(crate) fn restart_on(id: TaskId, node: NodeId) -> Handler<'static> {
         // A task that is to run keeps its CSI volumes on its node.
         let stop = Event::TaskDesired { id, desired: DesiredState::Shutdown };
         let (placement, allocation) = running.place(&state.with_events(std::slice::from_ref(&stop)), to)?;
-        let (successor, desired) = (TaskId(state.next_id()), DesiredState::Ready);
+        let successor = TaskId(state.next_id());
+        let desired = DesiredState::Ready;
         let mut events = vec![
             stop,
             Event::TaskCreated { id: successor, service, slot, template_version, desired, hold_until: None },
@@ -151,7 +156,8 @@ impl<'a> RunningTask<'a> {
     }
 
     fn check_memory_can_move(&self) -> Result<(), Rejection> {
-        let (state, container) = (self.state, &self.template.container);
+        let state = self.state;
+        let container = &self.template.container;
         let is_cni = |name: &&str| {
             state.network(name).is_some_and(|network| network.spec.driver == NetworkDriver::Cni)
         };
@@ -183,7 +189,8 @@ impl<'a> RunningTask<'a> {
 
     /// Returns the volumes that move with the task. Rejects the move if one cannot.
     fn list_own_volumes(&self, to: &Node) -> Result<Vec<Arc<str>>, Rejection> {
-        let (state, mut names) = (self.state, Vec::new());
+        let state = self.state;
+        let mut names = Vec::new();
         for name in state.volumes_of(self.task) {
             let reject = |reason: String| self.reject(&format!("cannot move with its memory: {reason}"));
             let volume = state.volume(&name).ok_or_else(|| reject(format!("there is no volume {name}")))?;
@@ -198,7 +205,8 @@ impl<'a> RunningTask<'a> {
         Ok(names)
     }
 
-    /// Checks that the task can run on `to` in `state`. Returns the events for its networks there, and its allocation.
+    /// Checks that the task can run on `to` in `state`. Returns the events for its networks there, and its
+    /// allocation.
     fn place(&self, state: &State, to: &Node) -> Result<(Vec<Event>, Option<Arc<Allocation>>), Rejection> {
         // The task may have joined and left networks since it was created.
         let mut template = self.template.clone();
@@ -215,8 +223,8 @@ impl<'a> RunningTask<'a> {
         Ok((locations.add_placement(candidate, to.id), allocation))
     }
 
-    /// Returns the task's addresses in networks that span nodes. An agent may report any address, so only those count that
-    /// belong to the task.
+    /// Returns the task's addresses in networks that span nodes. An agent may report any address, so only
+    /// those count that belong to the task.
     fn list_portable_addresses(&self) -> Vec<(u32, Ipv4Addr)> {
         let networks =
             self.task.network_names(&self.template.container).filter_map(|name| self.state.network(name));
@@ -229,7 +237,8 @@ impl<'a> RunningTask<'a> {
     }
 }
 
-/// Returns the source of a bind mount with data that the container may change. Another node would show it other files.
+/// Returns the source of a bind mount with data that the container may change. Another node would show it
+/// other files.
 fn find_writable_bind_mount(container: &ContainerSpec) -> Option<&str> {
     container.mounts.iter().find_map(|mount| match &mount.kind {
         MountKind::Bind { source, .. } if mount.holds_writable_data() => Some(source.as_str()),

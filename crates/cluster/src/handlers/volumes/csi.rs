@@ -1,5 +1,5 @@
-//! Commands about the volumes of CSI drivers. The leader decides on their records ([`crate::csi`]), and a change counts only
-//! if the record is still the one that the leader has read.
+//! Commands about the volumes of CSI drivers. The leader decides on their records ([`crate::csi`]), and a
+//! change counts only if the record is still the one that the leader has read.
 
 use super::find_volume;
 use crate::{
@@ -36,8 +36,9 @@ pub(crate) fn forget<'a>(name: &'a str, identity: &'a str) -> Handler<'a> {
     })
 }
 
-/// Starts the removal of a volume. `force` deletes the record of a volume whose removal has begun before. The first request
-/// never does, because Docker's clients always use force, and the data would stay in the driver.
+/// Starts the removal of a volume. `force` deletes the record of a volume whose removal has begun before. The
+/// first request never does, because Docker's clients always use force, and the data would stay in the
+/// driver.
 pub(super) fn remove(state: &State, volume: &Volume, force: bool) -> Vec<Event> {
     match (volume.removing, force) {
         (false, _) => vec![Event::VolumeRemoving { name: volume.name.clone() }],
@@ -46,7 +47,8 @@ pub(super) fn remove(state: &State, volume: &Volume, force: bool) -> Vec<Event> 
     }
 }
 
-/// Returns the events that delete a volume's record, and the secrets that have outlived their stack only for this volume.
+/// Returns the events that delete a volume's record, and the secrets that have outlived their stack only for
+/// this volume.
 fn derive_deletion(state: &State, volume: &Volume) -> Vec<Event> {
     let kind = FileKind::Secret;
     let is_own =
@@ -92,7 +94,8 @@ pub(super) fn check_declaration(
         snapshot_options: BTreeMap::new(),
         ..spec.csi.as_deref().cloned().unwrap_or_default()
     };
-    let (old, new) = (select_fixed(&volume.spec), select_fixed(wanted));
+    let old = select_fixed(&volume.spec);
+    let new = select_fixed(wanted);
     // The record is made for one of the two kinds of volumes, before the driver has answered.
     let changes_id = volume.csi.is_some() && old.existing_id != new.existing_id;
     let leaves_plugin = volume.csi.is_none() && volume.spec.csi.is_none() && wanted.csi.is_some();

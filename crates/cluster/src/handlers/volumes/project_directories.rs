@@ -18,7 +18,8 @@ impl State {
     }
 }
 
-/// Returns whether a directory gets the node that has reported its data. A node reports it once a container has written to it.
+/// Returns whether a directory gets the node that has reported its data. A node reports it once a container
+/// has written to it.
 pub(super) fn follows_data(state: &State, volume: &Volume, node: NodeId) -> bool {
     let is_first = || {
         volume.nodes.is_empty() && state.nodes_with_volume_data(&volume.name).all(|other| other.id == node)

@@ -56,7 +56,8 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
             return Err(create_conflict());
         }
     }
-    // A writer creates the volumes that it lacks, and after a recovery only its report shows that it has them.
+    // A writer creates the volumes that it lacks, and after a recovery only its report shows that it has
+    // them.
     let node = find_node(state, writer)?;
     if node.status.state != NodeState::Ready || node.volumes.awaits_report {
         return Err(create_conflict());
@@ -110,7 +111,8 @@ fn refuse(unit: &Unit<'_>, obstacle: &Obstacle) -> Rejection {
 }
 
 fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult {
-    let (record, order) = (unit.record, &unit.record.order);
+    let record = unit.record;
+    let order = &unit.record.order;
     let next = match (step, order.phase) {
         (StandbyStep::Choose(node), StandbyPhase::Steady) if *node != order.writer => {
             let standby = Some(find_node(state, *node)?.id);
@@ -140,10 +142,12 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
 }
 
 fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: u64) -> EventsResult {
-    let (order, from) = (&unit.record.order, unit.record.order.writer);
+    let order = &unit.record.order;
+    let from = unit.record.order.writer;
     let to = unit.check_switch(state).map_err(|obstacle| refuse(unit, &obstacle))?;
     let is_handover = order.phase == StandbyPhase::Handover;
-    let (mut events, mut tasks) = (Vec::new(), BTreeSet::<TaskId>::new());
+    let mut events = Vec::new();
+    let mut tasks = BTreeSet::<TaskId>::new();
     for volume in &unit.volumes {
         let name = || volume.name.clone();
         let failover = (!is_handover).then(|| Failover {
@@ -174,7 +178,8 @@ fn find_unit<'a>(state: &'a State, volume: &Volume) -> Option<Unit<'a>> {
     state.find_standby_unit(&volume.standby.as_ref()?.order.unit)
 }
 
-/// Returns the effects of a user's request to move a volume, if it is in a unit. All its volumes move, and only to their standby.
+/// Returns the effects of a user's request to move a volume, if it is in a unit. All its volumes move, and
+/// only to their standby.
 pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)?;
     let order = &unit.record.order;
@@ -192,7 +197,8 @@ pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<E
     Some(take_step(state, &unit, &StandbyStep::HandOver))
 }
 
-/// Returns the effects of a user's choice of a node for a volume, if that is its standby and has a copy: a takeover with any loss.
+/// Returns the effects of a user's choice of a node for a volume, if that is its standby and has a copy: a
+/// takeover with any loss.
 pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)
         .filter(|unit| unit.record.order.standby == Some(node) && unit.record.has_copy)?;
@@ -212,7 +218,8 @@ pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Op
 pub(super) fn check_no_waiting_copy(state: &State, volume: &Volume) -> Result<(), Rejection> {
     let record = volume.standby.as_ref().filter(|record| record.has_copy);
     let Some(standby) = record.and_then(|record| state.node(record.order.standby?)) else { return Ok(()) };
-    let (name, standby) = (&volume.name, &standby.name);
+    let name = &volume.name;
+    let standby = &standby.name;
     Err(Rejection::Precondition(format!(
         "the standby {standby} has a copy of volume {name}; use that copy first: wharf volume use {name} \
          --node {standby}; if that node is lost: wharf node rm {standby}"

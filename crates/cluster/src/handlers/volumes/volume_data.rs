@@ -1,6 +1,6 @@
-//! Commands about the data that nodes have of volumes: reports of nodes, the deletion of data that is not in use, and
-//! the choice between nodes that have data of the same volume. A node that awaits a report (`awaits_report`) has not
-//! reported its volumes since the cluster was restored from a backup.
+//! Commands about the data that nodes have of volumes: reports of nodes, the deletion of data that is not in
+//! use, and the choice between nodes that have data of the same volume. A node that awaits a report
+//! (`awaits_report`) has not reported its volumes since the cluster was restored from a backup.
 
 use super::{backups, find_volume, project_directories};
 use crate::{
@@ -18,8 +18,8 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Returns the effects of a node's report of the volumes that it has data of. `held` is `None` if its agent does not
-/// report them. Returns nothing if the state already matches.
+/// Returns the effects of a node's report of the volumes that it has data of. `held` is `None` if its agent
+/// does not report them. Returns nothing if the state already matches.
 pub(crate) fn report(id: NodeId, held: Option<&[String]>) -> Handler<'_> {
     Rules::for_controllers(Level::FOURTH).with_events(move |state| derive_report(state, id, held))
 }
@@ -86,7 +86,8 @@ fn handle_missing_volumes(state: &State, id: NodeId, held: &BTreeSet<Arc<str>>) 
     let on_node = state.volumes().filter(|volume| volume.nodes.contains_key(&id) && !volume.removing);
     // The data of a volume with mount options or a plugin is elsewhere, so it is not missing.
     let missing = on_node.filter(|volume| !held.contains(&volume.name) && volume.spec.is_directory());
-    let (mut events, mut tasks) = (Vec::new(), BTreeSet::new());
+    let mut events = Vec::new();
+    let mut tasks = BTreeSet::new();
     for volume in missing {
         events.extend(backups::pause(state, volume));
         events.push(Event::VolumeUnplaced { name: volume.name.clone(), node: id });
@@ -195,10 +196,12 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
     })
 }
 
-/// Lets the backups of a volume go on with the data on a node. A volume without a node in the cluster is assigned to this node.
+/// Lets the backups of a volume go on with the data on a node. A volume without a node in the cluster is
+/// assigned to this node.
 pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
-        let (volume, node) = (find_volume(state, name)?, find_node(state, id)?);
+        let volume = find_volume(state, name)?;
+        let node = find_node(state, id)?;
         let mut events = Vec::new();
         if !volume.nodes.contains_key(&id) {
             crate::handlers::volumes::standbys::check_no_waiting_copy(state, volume)?;

@@ -1,5 +1,5 @@
-//! Commands that keep tasks away from volumes while their data is copied or replaced. A new leader releases all volumes,
-//! because nobody continues the work on them.
+//! Commands that keep tasks away from volumes while their data is copied or replaced. A new leader releases
+//! all volumes, because nobody continues the work on them.
 
 use super::{find_volume, volume_data::check_not_busy};
 use crate::{
@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 /// Starts the hold of all volumes, or of none.
 pub(crate) fn hold(names: &[String], number: u64) -> Handler<'_> {
     Rules::for_controllers(Level::FIFTH).with_effects(move |state| {
-        let (mut events, mut tasks) = (Vec::new(), BTreeSet::new());
+        let mut events = Vec::new();
+        let mut tasks = BTreeSet::new();
         for name in names {
             let volume = find_volume(state, name)?;
             check_not_busy(state, volume)?;

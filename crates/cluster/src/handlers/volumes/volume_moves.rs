@@ -1,6 +1,6 @@
-//! Commands that start and end the move of a volume to another node. The leader copies most data before, and the last
-//! changes in between (`controller/src/features/volume_jobs/moves.rs`). No task may use the volume during that time. The volume
-//! stays on its old node until the copy is complete and checked.
+//! Commands that start and end the move of a volume to another node. The leader copies most data before, and
+//! the last changes in between (`controller/src/features/volume_jobs/moves.rs`). No task may use the volume
+//! during that time. The volume stays on its old node until the copy is complete and checked.
 
 use super::{
     find_volume,
@@ -51,7 +51,8 @@ pub(crate) fn start(name: &str, to: NodeId) -> Handler<'_> {
     })
 }
 
-/// Checks that the data of a volume can be copied to the node `to`. Returns the node with the data, if there is any.
+/// Checks that the data of a volume can be copied to the node `to`. Returns the node with the data, if there
+/// is any.
 pub(crate) fn check_movable<'a>(
     state: &'a State,
     volume: &'a Volume,
@@ -116,8 +117,8 @@ pub(crate) fn check_movable<'a>(
     Ok(Some(from))
 }
 
-/// Returns the only node with the volume's data, or `None` if there is no data. Rejects the move if several nodes have
-/// different data, or the node has left.
+/// Returns the only node with the volume's data, or `None` if there is no data. Rejects the move if several
+/// nodes have different data, or the node has left.
 fn find_source<'a>(state: &'a State, volume: &'a Volume) -> Result<Option<&'a Arc<Node>>, Rejection> {
     let name = &volume.name;
     if state.is_volume_lost(volume) {
@@ -125,9 +126,10 @@ fn find_source<'a>(state: &'a State, volume: &'a Volume) -> Result<Option<&'a Ar
             "volume {name} was on a node that has left the cluster"
         )));
     }
-    let nodes: Vec<&Arc<Node>> = match volume.nodes.is_empty() {
-        true => state.nodes_with_copies(volume).collect(),
-        false => volume.nodes.keys().filter_map(|node| state.node(*node)).collect(),
+    let nodes: Vec<&Arc<Node>> = if volume.nodes.is_empty() {
+        state.nodes_with_copies(volume).collect()
+    } else {
+        volume.nodes.keys().filter_map(|node| state.node(*node)).collect()
     };
     if nodes.len() > 1 {
         let nodes: Vec<&str> = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.name.as_str()).collect();
@@ -193,8 +195,8 @@ pub(crate) fn finish(name: &str, number: u64, complete: bool) -> Handler<'_> {
             events.push(Event::VolumeUnplaced { name: name(), node: moving.from });
             events.push(Event::VolumePlaced { name: name(), node: moving.to });
         }
-        // One copy becomes the volume, the other is deleted. After an incomplete move, only what the move copied is
-        // deleted.
+        // One copy becomes the volume, the other is deleted. After an incomplete move, only what the move
+        // copied is deleted.
         let (surplus_node, copied_by_move) =
             if complete { (moving.from, None) } else { (moving.to, Some(number)) };
         if state.node(surplus_node).is_some() {

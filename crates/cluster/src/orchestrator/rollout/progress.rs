@@ -1,7 +1,9 @@
-//! Calculates the progress of a rollout from the tasks of its slots, and whether too many new tasks have failed.
+//! Calculates the progress of a rollout from the tasks of its slots, and whether too many new tasks have
+//! failed.
 //!
-//! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by themselves and have no
-//! successor yet. `context.current` contains the tasks that match the current template and need no replacement.
+//! The `wanted` tasks of a slot should run and have not ended. The `unreplaced` ones have ended by themselves
+//! and have no successor yet. `context.current` contains the tasks that match the current template and need
+//! no replacement.
 
 use super::ReconciledSlot;
 use crate::{
@@ -19,14 +21,16 @@ use std::sync::Arc;
 /// Progress of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SlotProgress {
-    /// The slot is done: its new task has run for the `batch_time` of the update settings, or a new task has ended.
+    /// The slot is done: its new task has run for the `batch_time` of the update settings, or a new task has
+    /// ended.
     Updated,
     /// The new task does not run yet, or has run for less than the `batch_time` of the update settings.
     InProgress {
         /// Time at which the new task will have run for this time; `None` if it does not run yet.
         until: Option<Timestamp>,
     },
-    /// The new task waits for a node, and the rollout has stopped no task for it. Other slots are updated meanwhile.
+    /// The new task waits for a node, and the rollout has stopped no task for it. Other slots are updated
+    /// meanwhile.
     AwaitingNode,
     /// A new task failed, and another attempt is in progress, or a task of the slot is being replaced for
     /// another reason than the rollout.
@@ -51,8 +55,8 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
     let slot = &reconciled.slot;
     let new_tasks: Vec<&Arc<Task>> = find_rollout_tasks(context, reconciled).collect();
     let has_ended_task = new_tasks.iter().any(|task| ended_by_itself(task) && !has_caused_end(context, task));
-    // Returns `None` if the rollout has no task in this slot yet, if such a task has ended by itself, or if the first
-    // one started longer ago than the `batch_time` of the update settings.
+    // Returns `None` if the rollout has no task in this slot yet, if such a task has ended by itself, or if
+    // the first one started longer ago than the `batch_time` of the update settings.
     let in_progress = || {
         if has_ended_task {
             return None;
@@ -102,7 +106,8 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
     // updated.
     match slot.unreplaced().next() {
         Some(ended) if is_rollout_task(context, ended) => SlotProgress::Updated,
-        // The two templates differ at most in their placement rules, which do not matter for a task that has ended.
+        // The two templates differ at most in their placement rules, which do not matter for a task that has
+        // ended.
         Some(ended)
             if ended.template_version != target
                 && context.current.is_equivalent_version(ended.template_version) =>
@@ -118,8 +123,8 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
     }
 }
 
-/// Returns whether a task cannot start because no node is suitable, or because a node that is down has its data, and its
-/// slot would be empty without the rollout too.
+/// Returns whether a task cannot start because no node is suitable, or because a node that is down has its
+/// data, and its slot would be empty without the rollout too.
 fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
     let is_blocked_by_lost_node = || {
         let blocking = context.state.find_blocking_task(task.into());
@@ -133,7 +138,8 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
 
 /// Returns why the rollout has failed, or `None` if no more slots failed than the update settings tolerate.
 pub(super) fn find_failure(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> Option<String> {
-    // The rollout completes without slots that cannot get a new task now, for example because their node is down.
+    // The rollout completes without slots that cannot get a new task now, for example because their node is
+    // down.
     let slots: Vec<&ReconciledSlot<'_>> = slots.iter().filter(|reconciled| reconciled.can_update).collect();
     let mut failed_slots: u64 = 0;
     let mut first_failed: Option<&Task> = None;
@@ -181,14 +187,14 @@ fn find_rollout_tasks<'a>(
 fn is_rollout_task(context: &Context<'_>, task: &Task) -> bool {
     let target = context.service.template_version;
     let is_new = task.template_version == target && task.created >= context.rollout_start(target);
-    // If the node of a task with the new template no longer meets the placement rules, the rollout has to replace the
-    // task too.
+    // If the node of a task with the new template no longer meets the placement rules, the rollout has to
+    // replace the task too.
     is_new && (!task.is_wanted() || context.current.contains(task))
 }
 
-/// Returns whether the end of a task counts as a failure of the rollout that created it. The task must have ended before
-/// it ran, or within the `monitor` time of the update settings after its start. Trouble of its node, such as a full disk,
-/// says nothing about the new template.
+/// Returns whether the end of a task counts as a failure of the rollout that created it. The task must have
+/// ended before it ran, or within the `monitor` time of the update settings after its start. Trouble of its
+/// node, such as a full disk, says nothing about the new template.
 fn is_failure(context: &Context<'_>, task: &Task) -> bool {
     let has_failed = match task.status.state {
         TaskState::Failed | TaskState::Rejected => true,

@@ -8,8 +8,8 @@ use crate::{
 };
 
 impl State {
-    /// Returns whether a slot has a task that prevents another one from running, by the rule that applies below feature
-    /// level 4. `except` is the task that is to run, if it exists already.
+    /// Returns whether a slot has a task that prevents another one from running, by the rule that applies
+    /// below feature level 4. `except` is the task that is to run, if it exists already.
     pub(crate) fn is_occupied(&self, service: ServiceId, slot: Slot, except: Option<TaskId>) -> bool {
         let Some(service) = self.service(service) else { return false };
         let mut tasks = self.slot_tasks(service.id, slot);
@@ -17,9 +17,9 @@ impl State {
             && tasks.any(|task| self.blocks_below_level_4(service, task, except))
     }
 
-    /// Returns whether `task` prevents another task of its slot from running, by the rule that applies below feature
-    /// level 4. Tasks that have ended or whose node is down do not. With start-first updates, only tasks that are to
-    /// stop do.
+    /// Returns whether `task` prevents another task of its slot from running, by the rule that applies below
+    /// feature level 4. Tasks that have ended or whose node is down do not. With start-first updates, only
+    /// tasks that are to stop do.
     pub(crate) fn blocks_below_level_4(
         &self,
         service: &Service,

@@ -8,8 +8,8 @@ use crate::{
 use std::collections::BTreeMap;
 
 impl State {
-    /// Checks whether a standalone container can publish its ports now. Finds only conflicts with ports that are
-    /// published on every node. The container's node finds conflicts on the node itself.
+    /// Checks whether a standalone container can publish its ports now. Finds only conflicts with ports that
+    /// are published on every node. The container's node finds conflicts on the node itself.
     ///
     /// # Errors
     /// When another service publishes one of the ports, and one of the two publishes it on every node.
@@ -19,8 +19,8 @@ impl State {
         check_conflicts(self, wanted.into_iter(), keeps_ports)
     }
 
-    /// Returns whether a service occupies the ports that it publishes. A standalone container does so only while
-    /// it runs.
+    /// Returns whether a service occupies the ports that it publishes. A standalone container does so only
+    /// while it runs.
     fn occupies_ports(&self, service: &Service) -> bool {
         !service.is_standalone() || self.tasks_of(service.id).any(|task| is_active(task))
     }
@@ -42,9 +42,9 @@ fn list_possible_ports(container: &ContainerSpec) -> impl Iterator<Item = (u16, 
     })
 }
 
-/// Rejects ports of the services `wanted` that another service also publishes, if one of the two publishes them on
-/// every node. `keeps_ports` returns false for existing services whose ports do not count, because the command replaces
-/// or removes them.
+/// Rejects ports of the services `wanted` that another service also publishes, if one of the two publishes
+/// them on every node. `keeps_ports` returns false for existing services whose ports do not count, because
+/// the command replaces or removes them.
 pub(crate) fn check_conflicts<'a>(
     state: &'a State,
     wanted: impl Iterator<Item = (&'a ServiceName, &'a ContainerSpec)>,
@@ -60,14 +60,16 @@ pub(crate) fn check_conflicts<'a>(
             }
         }
     }
-    // A port that another service publishes on every node always conflicts. The state has an index of these ports.
+    // A port that another service publishes on every node always conflicts. The state has an index of these
+    // ports.
     for ((number, protocol), (name, _)) in &taken {
         let other = state.publishing_service(*number, *protocol).and_then(|id| state.service(id));
         if let Some(other) = other.filter(|other| keeps_ports(other)) {
             return Err(conflict_error(*number, *protocol, name, &other.name));
         }
     }
-    // Ports that others publish on single nodes conflict only with those that `wanted` publishes on every node.
+    // Ports that others publish on single nodes conflict only with those that `wanted` publishes on every
+    // node.
     taken.retain(|_, (_, mode)| *mode == PortMode::Ingress);
     if taken.is_empty() {
         return Ok(());

@@ -18,7 +18,8 @@ pub(crate) fn list_other_versions(service: &Service, rollout: &Rollout, version:
         .collect()
 }
 
-/// Begins or ends the canary of a service whose spec has just changed. `previous` is its rollout before the change.
+/// Begins or ends the canary of a service whose spec has just changed. `previous` is its rollout before the
+/// change.
 pub(super) fn follow_change(
     state: &mut State,
     id: ServiceId,
@@ -51,8 +52,9 @@ pub(super) fn follow_change(
     });
 }
 
-/// Returns the running versions with which the canary of a service's new template is compared. Returns none if the update needs no
-/// canary, because its version is known to work. `previous` is the rollout before this update.
+/// Returns the running versions with which the canary of a service's new template is compared. Returns none
+/// if the update needs no canary, because its version is known to work. `previous` is the rollout before this
+/// update.
 pub(crate) fn list_versions_to_compare(
     state: &State,
     service: &Service,
@@ -60,7 +62,8 @@ pub(crate) fn list_versions_to_compare(
 ) -> BTreeSet<u64> {
     let was_canary =
         |version: u64| previous.is_some_and(|rollout| rollout.canary_versions.contains(&version));
-    // A return to the version before the last update must be fast, also if it is made with a file or a commit.
+    // A return to the version before the last update must be fast, also if it is made with a file or a
+    // commit.
     let is_return = previous.is_some_and(|rollout| {
         rollout.from == service.template_version
             && matches!(

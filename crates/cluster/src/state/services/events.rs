@@ -24,7 +24,8 @@ use std::{
     sync::Arc,
 };
 
-/// Number of a service's latest templates that are kept for rollbacks. Older ones stay only while tasks use them.
+/// Number of a service's latest templates that are kept for rollbacks. Older ones stay only while tasks use
+/// them.
 const TEMPLATES_KEPT: usize = 10;
 
 /// Events about stacks, services and rollouts.
@@ -68,7 +69,8 @@ impl Domain for Services {
                     state.remove_placement_rules(&service);
                     state.remove_published_ports(*id, &service.spec);
                 }
-                // Below feature level 4, some controllers may have a version that does not change the time here.
+                // Below feature level 4, some controllers may have a version that does not change the time
+                // here.
                 let removal_time = (state.level >= Level::FOURTH).then_some(state.now);
                 if let Some(service) = get_mut(&mut state.services, id) {
                     service.removing = true;
@@ -224,8 +226,8 @@ fn update_stack(state: &mut State, name: &Arc<str>, volumes: &BTreeMap<String, V
     }
 }
 
-/// Returns the author of the template that a service gets with `spec`. After a rollback, it can differ from that of the spec, and
-/// stays so when the service is scaled or restarted.
+/// Returns the author of the template that a service gets with `spec`. After a rollback, it can differ from
+/// that of the spec, and stays so when the service is scaled or restarted.
 fn find_template_author(
     service: &Service,
     spec: &ServiceSpec,
@@ -290,7 +292,8 @@ fn record_execution(service: &mut Service, execution: &Execution) {
     executions.drain(..executions.len().saturating_sub(KEPT_EXECUTIONS));
 }
 
-/// Records an execution of a job with parameters, and forgets the one that has ended first if there are too many.
+/// Records an execution of a job with parameters, and forgets the one that has ended first if there are too
+/// many.
 fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Execution) {
     match executions.binary_search_by_key(&execution.number, |known| known.number) {
         Ok(position) => executions[position].clone_from(execution),
@@ -305,8 +308,8 @@ fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Executio
     }
 }
 
-/// Prepares a service for the schedule of a new spec. New times count from now on, so that those of the past are not taken
-/// for missed ones.
+/// Prepares a service for the schedule of a new spec. New times count from now on, so that those of the past
+/// are not taken for missed ones.
 fn change_schedule(service: &mut Service, spec: &ServiceSpec, now: Timestamp) {
     let get_times = |spec: &ServiceSpec| {
         spec.active_schedule().map(|schedule| (schedule.cron.clone(), schedule.time_zone.clone()))
@@ -321,8 +324,8 @@ fn change_schedule(service: &mut Service, spec: &ServiceSpec, now: Timestamp) {
     }
 }
 
-/// Gives a service a new spec, whose tasks should run this template version. `rollout` is `None` if the version stays
-/// the same.
+/// Gives a service a new spec, whose tasks should run this template version. `rollout` is `None` if the
+/// version stays the same.
 fn update_service(
     state: &mut State,
     id: ServiceId,
@@ -395,8 +398,8 @@ fn update_service(
         .collect();
 }
 
-/// Returns the version that a rollback from `to` restores: the previous version, or the one before it if the update to
-/// the previous version was never completed. The result is never `to` itself.
+/// Returns the version that a rollback from `to` restores: the previous version, or the one before it if the
+/// update to the previous version was never completed. The result is never `to` itself.
 fn find_rollback_version(service: &Service, to: u64) -> u64 {
     match &service.rollout {
         Some(rollout)

@@ -19,7 +19,8 @@ use std::sync::Arc;
 const MAX_SKIPPED: usize = 32;
 
 impl State {
-    /// Returns the labels of other tools that make services follow new images; `None` if an admin has not chosen any.
+    /// Returns the labels of other tools that make services follow new images; `None` if an admin has not
+    /// chosen any.
     #[must_use]
     pub fn image_labels(&self) -> Option<&ImageLabels> {
         self.cluster.as_ref()?.image_labels.as_deref()
@@ -28,13 +29,16 @@ impl State {
 
 /// Records that a user or a rollback is about to give a service the spec `next`.
 pub(super) fn note_change(service: &mut Service, next: &ServiceSpec, rollout: Option<NewRollout>) {
-    let (old, new) = (&service.spec.template.container.image, &next.template.container.image);
+    let old = &service.spec.template.container.image;
+    let new = &next.template.container.image;
     let has_followed = service.spec.image_policy.is_some() || !is_default(&service.image_history);
     if !has_followed || old == new && service.spec.image_policy == next.image_policy {
         return;
     }
     let history = Arc::make_mut(&mut service.image_history);
-    (history.checked, history.unanswered, history.postponed) = (Timestamp(0), None, None);
+    history.checked = Timestamp(0);
+    history.unanswered = None;
+    history.postponed = None;
     if old == new {
         return;
     }
@@ -42,7 +46,8 @@ pub(super) fn note_change(service: &mut Service, next: &ServiceSpec, rollout: Op
     history.skipped.retain(|skipped| !has_same_digest(skipped, new));
     history.skipped.drain(..history.skipped.len().saturating_sub(MAX_SKIPPED));
     if rollout != Some(NewRollout::Rollback) {
-        (history.declared, history.installed) = (new.clone(), None);
+        history.declared = new.clone();
+        history.installed = None;
     }
 }
 

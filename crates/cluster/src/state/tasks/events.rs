@@ -1,4 +1,5 @@
-//! Applies the events about tasks, and keeps the loads of their nodes and the index of tasks without a node up to date.
+//! Applies the events about tasks, and keeps the loads of their nodes and the index of tasks without a node
+//! up to date.
 
 use super::{network_changes, standalone};
 use crate::{
@@ -110,7 +111,8 @@ impl Domain for Tasks {
             }
             Event::TaskMoving { id, moving: None } => Content::new("task", task(*id), "not moved", ""),
             Event::TaskMoved { id, node: to } => Content::new("task", task(*id), "moved", &node(*to)),
-            // The task of a standalone container stays `running`, so the phases of its container are recorded instead.
+            // The task of a standalone container stays `running`, so the phases of its container are recorded
+            // instead.
             Event::TaskReported { report } if report.container.is_some() => {
                 let container = report.container.as_ref()?;
                 let known = state.task(report.task).and_then(|task| task.status.container.as_ref());
@@ -120,7 +122,8 @@ impl Domain for Tasks {
                     .then(|| Content::new("task", task(report.task), container.phase.name(), message))?
             }
             Event::TaskReported { report } if report.state >= TaskState::Running => {
-                // Below feature level 5, no task has a reason for its stop, and the message is that of the report.
+                // Below feature level 5, no task has a reason for its stop, and the message is that of the
+                // report.
                 let known = state.task(report.task).filter(|_| report.state.is_final());
                 let message = known.map_or_else(
                     || report.message.to_string(),
@@ -340,10 +343,11 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
     }
 }
 
-/// Returns `Task::restarts` for a task that is created now: the number of consecutive restarts in its slot with the
-/// same template version.
+/// Returns `Task::restarts` for a task that is created now: the number of consecutive restarts in its slot
+/// with the same template version.
 fn count_restarts(state: &State, service: ServiceId, slot: Slot, template_version: u64) -> u32 {
-    // Below this level, some controllers may have a version without the field, and all must have the same state.
+    // Below this level, some controllers may have a version without the field, and all must have the same
+    // state.
     if state.level() < Level::FOURTH {
         return 0;
     }
@@ -356,16 +360,18 @@ fn count_restarts(state: &State, service: ServiceId, slot: Slot, template_versio
     restarted_task.map_or(0, |task| task.restarts.saturating_add(1))
 }
 
-/// Stores the state that an agent reported. Values that the report does not contain stay, except for standalone
-/// containers.
+/// Stores the state that an agent reported. Values that the report does not contain stay, except for
+/// standalone containers.
 fn report_task(state: &mut State, report: &TaskReport) {
-    let (now, level) = (state.now, state.level);
+    let now = state.now;
+    let level = state.level;
     if report.state.is_final() {
         remove_from_load(state, report.task);
     }
     let Some(task) = get_mut(&mut state.tasks, &report.task) else { return };
     let status = &mut task.status;
-    // The task of a standalone container stays `running`, and its visible state follows the container's program.
+    // The task of a standalone container stays `running`, and its visible state follows the container's
+    // program.
     let before = status.visible_state();
     if status.started.is_none() && matches!(report.state, TaskState::Starting | TaskState::Running) {
         status.started = Some(report.at);
@@ -438,7 +444,8 @@ fn remove_from_load(state: &mut State, id: TaskId) {
     let Some((task, node, template)) = find_placed_task(state, id) else { return };
     let Some(load) = state.loads.get_mut(&node) else { return };
     let was_live = load.tasks.contains(&id);
-    // `load.remove_task` subtracts the networks of the template. The task may have joined or left networks since it started.
+    // `load.remove_task` subtracts the networks of the template. The task may have joined or left networks
+    // since it started.
     if !task.connections.is_empty() && was_live {
         load.change_networks(task.network_names(&template.container), template.container.network_names());
     }

@@ -7,8 +7,8 @@ use crate::{
 };
 use std::{net::Ipv4Addr, sync::Arc};
 
-/// Records that a task has joined a network. `names` are the names that only this task has there, and `address` is its
-/// fixed address.
+/// Records that a task has joined a network. `names` are the names that only this task has there, and
+/// `address` is its fixed address.
 pub(super) fn connect(
     state: &mut State,
     id: TaskId,
@@ -33,8 +33,8 @@ pub(super) fn disconnect(state: &mut State, id: TaskId, network: &Arc<str>) {
     task.kept_addresses.retain(|(other, _)| Some(*other) != vni);
 }
 
-/// Stores the names of a task in a network, or `None` if the task has left it. Updates the load of the task's node.
-/// Returns the task, if it still exists.
+/// Stores the names of a task in a network, or `None` if the task has left it. Updates the load of the task's
+/// node. Returns the task, if it still exists.
 fn set_connection<'a>(
     state: &'a mut State,
     id: TaskId,

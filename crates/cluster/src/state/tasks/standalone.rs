@@ -11,8 +11,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Replaces a task's status by that of a report about a standalone container. Unlike other tasks, these containers can
-/// be started again, so no value of the previous start is kept.
+/// Replaces a task's status by that of a report about a standalone container. Unlike other tasks, these
+/// containers can be started again, so no value of the previous start is kept.
 pub(super) fn update_status(status: &mut TaskStatus, report: &TaskReport, container: &Arc<ContainerState>) {
     status.container = Some(container.clone());
     // After the first start, the time of each report is that of the last start.
@@ -62,7 +62,8 @@ pub(in crate::state) fn rename(
         let Some(task) = get_mut(&mut state.tasks, task) else { continue };
         let connections = task.connections.iter().map(|(network, aliases)| {
             let mut aliases = aliases.clone();
-            let (before, now) = (local_name(&before.service), local_name(&name.service));
+            let before = local_name(&before.service);
+            let now = local_name(&name.service);
             replace_alias(aliases.iter_mut().flatten(), before, now);
             (network.clone(), aliases)
         });

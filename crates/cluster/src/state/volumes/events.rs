@@ -1,6 +1,6 @@
-//! Applies events about volumes. `Volume::nodes` are the nodes that a volume is on, which limit where its tasks run.
-//! `Node::volumes` is the data that a node has, according to its agent. The two can differ: a volume may have left a node
-//! that still has its data.
+//! Applies events about volumes. `Volume::nodes` are the nodes that a volume is on, which limit where its
+//! tasks run. `Node::volumes` is the data that a node has, according to its agent. The two can differ: a
+//! volume may have left a node that still has its data.
 
 use crate::{
     event::Event,
@@ -29,15 +29,16 @@ impl Domain for Volumes {
                     Some(volume) => {
                         // A new schedule causes no backup for the past.
                         if find_schedule(&volume.spec) != find_schedule(spec) {
-                            (volume.backups.handled_until, volume.backups.attempts) = (now, 0);
+                            volume.backups.handled_until = now;
+                            volume.backups.attempts = 0;
                         }
                         if find_repository(&volume.spec) != find_repository(spec) {
                             volume.backups.check = None;
                         }
                         volume.global &= volume.spec.driver == spec.driver;
                         volume.spec = spec.clone();
-                        // A volume that was known only from a node's report belongs to no stack yet. One with backups belongs
-                        // to the stack that has their secrets.
+                        // A volume that was known only from a node's report belongs to no stack yet. One with
+                        // backups belongs to the stack that has their secrets.
                         if std::mem::take(&mut volume.found)
                             || spec.backup.is_some()
                             || spec.directory.is_some()
@@ -117,9 +118,10 @@ impl Domain for Volumes {
             Event::VolumeDeletionConfirmed { name, node } => clear_volume_data(state, name, *node),
             Event::VolumeConflictsChanged { name, node, paths } => {
                 if let Some(node) = get_mut(&mut state.nodes, node) {
-                    match paths.is_empty() {
-                        true => node.volumes.conflicts.remove(name),
-                        false => node.volumes.conflicts.insert(name.clone(), paths.clone()),
+                    if paths.is_empty() {
+                        node.volumes.conflicts.remove(name);
+                    } else {
+                        node.volumes.conflicts.insert(name.clone(), paths.clone());
                     };
                 }
             }

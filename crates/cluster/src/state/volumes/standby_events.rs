@@ -28,8 +28,8 @@ pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
     });
 }
 
-/// Ends all units of a recovered state, whose roles may be out of date. The reports of the nodes show where the volumes are,
-/// and the leader then forms new units.
+/// Ends all units of a recovered state, whose roles may be out of date. The reports of the nodes show where
+/// the volumes are, and the leader then forms new units.
 pub(crate) fn forget_units(state: &mut State) {
     let in_units = state
         .volumes()
@@ -92,8 +92,8 @@ impl Domain for Standbys {
                 Some(Content::new("volume", name, "failed over", &message))
             }
             Event::StandbyChanged { name, standby: Some(next) } => {
-                let (known, standby) =
-                    (state.volume(name)?.standby.as_ref()?, state.node_name(next.order.standby?));
+                let known = state.volume(name)?.standby.as_ref()?;
+                let standby = state.node_name(next.order.standby?);
                 let action = match (known.order.phase, next.order.phase) {
                     _ if next.has_copy && !known.has_copy => "copied to standby",
                     (before, after) if before == after => return None,

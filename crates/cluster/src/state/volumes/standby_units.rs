@@ -1,4 +1,5 @@
-//! Queries about units, the sets of volumes that share a standby: which nodes can be their standby, and whether it can take over.
+//! Queries about units, the sets of volumes that share a standby: which nodes can be their standby, and
+//! whether it can take over.
 
 use super::{check_not_moved_or_held, check_users_start_again};
 use crate::{
@@ -32,7 +33,8 @@ fn check_engine(node: &Node) -> Result<(), Obstacle> {
 }
 
 impl Unit<'_> {
-    /// Returns the milliseconds of writes that an automatic failover may lose. A volume without the setting consents to none.
+    /// Returns the milliseconds of writes that an automatic failover may lose. A volume without the setting
+    /// consents to none.
     #[must_use]
     pub fn find_max_loss(&self) -> u64 {
         let limits =
@@ -107,7 +109,8 @@ impl State {
         self.list_standby_units().into_iter().find(|unit| *unit.record.order.unit == *id)
     }
 
-    /// Returns the node of a volume that should be in a unit. Tasks on that node wait until the volume is in it.
+    /// Returns the node of a volume that should be in a unit. Tasks on that node wait until the volume is in
+    /// it.
     #[must_use]
     pub fn find_standby_writer(&self, volume: &Volume) -> Option<NodeId> {
         let is_wanted = volume.spec.standby.is_some() && !volume.removing && volume.nodes.len() == 1;
@@ -166,7 +169,8 @@ impl State {
     }
 
     fn check_follows_standby(&self, service: &Service, node: &Node) -> Result<(), Obstacle> {
-        let (name, template) = (&service.name, &service.spec.template);
+        let name = &service.name;
+        let template = &service.spec.template;
         if service.spec.mode.is_global() {
             return Err(Obstacle(format!("{name} is a global service, whose tasks never change their node")));
         }
@@ -186,7 +190,8 @@ impl State {
         checked.map_err(|reason| Obstacle(format!("{name} cannot run on {}: {reason}", node.name)))
     }
 
-    /// Returns each node beside the writer, or the reason why it cannot become the standby of these volumes now.
+    /// Returns each node beside the writer, or the reason why it cannot become the standby of these volumes
+    /// now.
     pub(crate) fn list_standby_candidates<'a>(
         &'a self,
         volumes: &[&Volume],
@@ -209,7 +214,8 @@ impl State {
         })
     }
 
-    /// Returns why a volume that declares a standby can have none that takes over. A volume without a node needs none yet.
+    /// Returns why a volume that declares a standby can have none that takes over. A volume without a node
+    /// needs none yet.
     #[must_use]
     pub fn explain_missing_standby(&self, volume: &Volume) -> Option<Obstacle> {
         volume.spec.standby.filter(|_| !volume.removing)?;
@@ -242,7 +248,8 @@ impl State {
         if let Some(order) = volume.standby.as_ref().map(|record| &record.order)
             && let Some(standby) = order.standby.filter(|_| order.phase != StandbyPhase::Steady)
         {
-            let (name, standby) = (&volume.name, self.node_name(standby));
+            let name = &volume.name;
+            let standby = self.node_name(standby);
             return Err(Obstacle(format!("volume {name} is changing to its standby {standby}")));
         }
         // Without a suitable node, a service runs without a standby rather than not at all.

@@ -54,7 +54,8 @@ fn a_permit_names_its_server_and_a_star_allows_only_public_addresses() {
 #[test]
 fn private_addresses_and_those_of_the_cluster_are_not_public() {
     let mut world = World::at_newest_level(0);
-    let (name, address) = ("c1".to_owned(), "203.0.113.1:7400".to_owned());
+    let name = "c1".to_owned();
+    let address = "203.0.113.1:7400".to_owned();
     world.propose(Command::SetControllerAddress { controller: ControllerId(9), name, address }).unwrap();
     let is_public = |address: &str| Reach::Public.includes(&world.state, address.parse().unwrap());
     let others = "0.0.0.0 127.0.0.2 10.1.2.3 100.127.0.1 169.254.0.9 172.31.0.1 192.168.0.1 224.0.0.1 255.255.255.255 \

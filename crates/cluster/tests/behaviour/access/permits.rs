@@ -81,7 +81,8 @@ fn each_way_to_root_on_a_node_needs_its_own_permit() {
         }),
     ];
     for (needed, change) in cases {
-        let (mut world, service) = (World::at_newest_level(1), create_service(change));
+        let mut world = World::at_newest_level(1);
+        let service = create_service(change);
         let others: Vec<&str> =
             cases.iter().map(|(other, _)| *other).filter(|other| *other != needed).collect();
         permit(&mut world, "shop", &others);

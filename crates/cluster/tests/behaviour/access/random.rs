@@ -1,5 +1,5 @@
-//! Random commands of a user without permits, mixed with those of an admin and the leader's reactions, never give the user a task,
-//! route, port or volume that the user could not have requested.
+//! Random commands of a user without permits, mixed with those of an admin and the leader's reactions, never
+//! give the user a task, route, port or volume that the user could not have requested.
 
 use super::{
     apply,
@@ -21,7 +21,8 @@ use wharf_cluster::{
     routing::Routing,
 };
 
-/// Environment variable with the writer of a template, so that the checks do not depend on what the cluster records.
+/// Environment variable with the writer of a template, so that the checks do not depend on what the cluster
+/// records.
 const WRITER: &str = "WRITER";
 const VOLUMES: [&str; 4] = ["shop_data", "pgdata", "shop_{{.Service.Labels.name}}", "shop_eu_data"];
 
@@ -36,7 +37,8 @@ enum Step {
     Wait(u64),
 }
 
-/// Generates a spec. Most are those that the user may write, so that the later steps have something to work on.
+/// Generates a spec. Most are those that the user may write, so that the later steps have something to work
+/// on.
 fn generate_spec(writer: &'static str) -> impl Strategy<Value = ServiceSpec> {
     let sometimes = || prop::bool::weighted(0.3);
     let privileged = prop::bool::weighted(if writer == USER { 0.05 } else { 0.7 });
@@ -58,8 +60,8 @@ fn generate_spec(writer: &'static str) -> impl Strategy<Value = ServiceSpec> {
                 }));
             });
             let order = if starts_first { Order::StartFirst } else { Order::StopFirst };
-            (spec.mode, spec.update) =
-                (Mode::Replicated { replicas }, update_config(1, order, FailureAction::Rollback));
+            spec.mode = Mode::Replicated { replicas };
+            spec.update = update_config(1, order, FailureAction::Rollback);
             spec.labels.insert("name".to_owned(), "eu_data".to_owned());
             if writer == USER {
                 spec.labels.insert("wharf.backup.before".to_owned(), "true".to_owned());

@@ -1,4 +1,5 @@
-//! A simulated cluster with the leader's loop for CSI volumes, and a driver that panics at each call in a wrong order.
+//! A simulated cluster with the leader's loop for CSI volumes, and a driver that panics at each call in a
+//! wrong order.
 
 use crate::world::{
     World,
@@ -140,10 +141,13 @@ impl Rig {
 
     /// Takes one step of each volume. Returns false if there was none.
     fn take_steps(&mut self) -> bool {
-        let (state, now, mut has_stepped) = (self.world.state.clone(), self.world.now, false);
+        let state = self.world.state.clone();
+        let now = self.world.now;
+        let mut has_stepped = false;
         let users = state.list_csi_users();
         for volume in state.csi_volumes_of(DRIVER) {
-            let (name, users) = (&*volume.name, users.get(&*volume.name).cloned().unwrap_or_default());
+            let name = &*volume.name;
+            let users = users.get(&*volume.name).cloned().unwrap_or_default();
             let plan = csi::plan_volume(&state, volume, &users, self.has_job, now);
             let mut retries = self.retries.remove(name).unwrap_or_default();
             let due = retries.select_due(&state, volume, &plan.calls, now).first().copied();
@@ -172,7 +176,8 @@ impl Rig {
     }
 
     fn answer(&mut self, call: &Call, is_single: bool) -> CsiHandle {
-        let (id, mut answer) = (call.id.clone(), CsiHandle::default());
+        let id = call.id.clone();
+        let mut answer = CsiHandle::default();
         match &call.action {
             Action::Create { origin, place, .. } => {
                 if let CsiOrigin::SnapshotOf(source) | CsiOrigin::FromSnapshot(source) = origin {

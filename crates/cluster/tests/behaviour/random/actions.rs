@@ -98,8 +98,8 @@ pub struct ServiceVariant {
     update: UpdateConfig,
 }
 
-/// Services of the stack: replicated, global, replicated job and global job. The one named `agent` is unrelated to Wharf's
-/// agents.
+/// Services of the stack: replicated, global, replicated job and global job. The one named `agent` is
+/// unrelated to Wharf's agents.
 pub const SERVICES: [&str; 4] = ["web", "agent", "job", "global-job"];
 
 impl ServiceVariant {
@@ -302,9 +302,10 @@ pub fn generate_action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// Runs `action`. Actions that are impossible in the current state are rejected or have no effect. `World::request` executes
-/// the command of a client, and then its retry. `World::propose` executes a command of the leader, which has no retries.
-/// `delayed` holds the commands between `DelayCommands` and `ProposeDelayed`.
+/// Runs `action`. Actions that are impossible in the current state are rejected or have no effect.
+/// `World::request` executes the command of a client, and then its retry. `World::propose` executes a command
+/// of the leader, which has no retries. `delayed` holds the commands between `DelayCommands` and
+/// `ProposeDelayed`.
 pub fn run_action(world: &mut World, action: &Action, delayed: &mut Vec<Command>) {
     match action {
         Action::Apply(services) => {
@@ -427,9 +428,10 @@ pub fn run_action(world: &mut World, action: &Action, delayed: &mut Vec<Command>
             let running: Vec<_> = running.map(|task| task.id).collect();
             let Some(task) = running.get(index % running.len().max(1)).copied() else { return };
             let network = NETWORK.to_owned();
-            let _ = world.request(match connect {
-                true => Command::ConnectTask { task, network, aliases: Vec::new(), address: None },
-                false => Command::DisconnectTask { task, network },
+            let _ = world.request(if connect {
+                Command::ConnectTask { task, network, aliases: Vec::new(), address: None }
+            } else {
+                Command::DisconnectTask { task, network }
             });
         }
     }

@@ -83,8 +83,9 @@ fn check_service(state: &State, service: &Service) {
                 Some(node) => {
                     let node = state.node(node).expect("nodes of tasks exist");
                     let candidate = Candidate { template, service: service.id, slot: task.slot };
-                    // A task on an unsuitable node is kept until its successor has a node, and a task of a replicated
-                    // job until it completes. For a current task of an older version, only the newest rules count.
+                    // A task on an unsuitable node is kept until its successor has a node, and a task of a
+                    // replicated job until it completes. For a current task of an older version, only the
+                    // newest rules count.
                     let is_waiting = !service.unplaced.is_empty();
                     let is_kept = is_waiting || current.contains(task) || service.spec.mode.is_job();
                     assert!(is_kept || check_placement_rules(candidate, node) == Ok(()), "{task:?}");

@@ -14,8 +14,8 @@ use wharf_cluster::{
 pub struct AssignedTask {
     pub desired: DesiredState,
     pub image: String,
-    /// True for a standalone container. Its task is `Running` as soon as the container is prepared, even before its
-    /// program starts. Tests report the program's start and end themselves.
+    /// True for a standalone container. Its task is `Running` as soon as the container is prepared, even
+    /// before its program starts. Tests report the program's start and end themselves.
     pub is_standalone: bool,
 }
 
@@ -58,14 +58,16 @@ impl Agent {
         for id in &state.load(self.node).tasks {
             let task = state.task(*id).expect("tasks of a node's load exist");
             let container = &state.template_of(task).expect("templates in use are kept").container;
-            let (image, is_standalone) = (container.image.clone(), container.is_standalone());
+            let image = container.image.clone();
+            let is_standalone = container.is_standalone();
             assignment.insert(*id, AssignedTask { desired: task.desired, image, is_standalone });
         }
         self.tasks.retain(|id, _| assignment.contains_key(id));
         self.assignment = assignment;
     }
 
-    /// Advances each task by one state. Returns false if no task changed. `failing` is explained at [`next_state`].
+    /// Advances each task by one state. Returns false if no task changed. `failing` is explained at
+    /// [`next_state`].
     pub fn step(&mut self, now: Timestamp, failing: bool) -> bool {
         let mut changed = false;
         for (id, assigned) in self.assignment.clone() {
@@ -113,8 +115,8 @@ impl Agent {
     }
 }
 
-/// Returns the state that follows, if any. With `failing`, pulls of `missing…` images fail, and `failing…` images
-/// fail when they start. `job…` images complete.
+/// Returns the state that follows, if any. With `failing`, pulls of `missing…` images fail, and `failing…`
+/// images fail when they start. `job…` images complete.
 fn next_state(state: TaskState, assigned: &AssignedTask, failing: bool) -> Option<TaskState> {
     if state.is_final() {
         return None;

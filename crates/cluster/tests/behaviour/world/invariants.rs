@@ -86,8 +86,8 @@ impl Invariants {
         }
     }
 
-    /// Checks that each slot runs at most one task, except during updates that start new tasks first and after the
-    /// loss of a node.
+    /// Checks that each slot runs at most one task, except during updates that start new tasks first and
+    /// after the loss of a node.
     fn check_slots(&mut self, state: &State, agents: &BTreeMap<NodeId, Agent>) {
         let starts_first = state.services().filter(|service| {
             service.spec.update.order == Order::StartFirst
@@ -177,7 +177,8 @@ fn check_capacity(state: &State) {
 fn check_volumes(state: &State) {
     for task in state.tasks().filter(|task| !task.is_final()) {
         let Some(node) = task.node else { continue };
-        // The volume of a task that is stopping may have been removed. Below feature level 3, only agents manage volumes.
+        // The volume of a task that is stopping may have been removed. Below feature level 3, only agents
+        // manage volumes.
         let is_checked = task.is_wanted() && state.level() >= Level::THIRD;
         for name in state.volumes_of(task).iter().filter(|_| is_checked) {
             // A project's directory may get its node after its tasks. Their own tests check what they see.
@@ -256,7 +257,8 @@ fn check_subnets(state: &State) {
     }
 }
 
-/// Checks that services and tasks have addresses in their networks. The networks of a stopped container may be gone.
+/// Checks that services and tasks have addresses in their networks. The networks of a stopped container may
+/// be gone.
 fn check_networks(state: &State) {
     let is_stopped = |service: &Service| {
         let is_active = |task: &Arc<Task>| {
@@ -284,8 +286,8 @@ fn check_networks(state: &State) {
     }
 }
 
-/// Checks the node of a new placement. `later` contains the tasks that the same command placed after this one. They do
-/// not count towards the maximum per node.
+/// Checks the node of a new placement. `later` contains the tasks that the same command placed after this
+/// one. They do not count towards the maximum per node.
 fn check_placement(state: &State, id: TaskId, node: NodeId, later: &BTreeSet<TaskId>) {
     let task = state.task(id).expect("a placed task exists");
     let template = state.template_of(task).expect("templates in use are kept");

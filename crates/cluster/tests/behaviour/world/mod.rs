@@ -182,7 +182,8 @@ impl World {
         self.invariants = Invariants::default();
     }
 
-    /// Checks that a snapshot contains the complete state. Replaces the replica by one that is restored from it.
+    /// Checks that a snapshot contains the complete state. Replaces the replica by one that is restored from
+    /// it.
     pub fn recreate_replica(&mut self) {
         // At feature level 1, a snapshot contains the state as a single value.
         if self.state.level().is_first() {

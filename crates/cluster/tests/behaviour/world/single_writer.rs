@@ -35,7 +35,8 @@ impl SingleWriter {
             let writes = state.service(task.service).is_some_and(|service| {
                 service.writes_data(task.template_version) && !service.is_standalone()
             });
-            // The node of an orphaned task has left the cluster or was down for too long, so nobody can stop the container.
+            // The node of an orphaned task has left the cluster or was down for too long, so nobody can stop
+            // the container.
             writes && task.status.state != TaskState::Orphaned
         });
         for (index, first) in running.iter().enumerate() {
@@ -48,13 +49,15 @@ impl SingleWriter {
     /// Returns whether two tasks that write data, given with their nodes, must not run at the same time.
     fn has_conflict(&self, state: &State, first: (&Task, NodeId), second: (&Task, NodeId)) -> bool {
         let name = |task: &Task| state.service(task.service).map(|service| service.name.clone());
-        // A removed service is compared by name only, because its tasks and those of the new one may write to the same data.
-        let is_same_slot = match first.0.service == second.0.service {
-            true => first.0.slot == second.0.slot,
-            false => name(first.0) == name(second.0),
+        // A removed service is compared by name only, because its tasks and those of the new one may write to
+        // the same data.
+        let is_same_slot = if first.0.service == second.0.service {
+            first.0.slot == second.0.slot
+        } else {
+            name(first.0) == name(second.0)
         };
-        // `shared` is data on a network file system. Otherwise, each node has its own data, and a task on a lost node may
-        // continue beside its successor on another node.
+        // `shared` is data on a network file system. Otherwise, each node has its own data, and a task on a
+        // lost node may continue beside its successor on another node.
         let shared = state.writes_shared_data(first.0) && state.writes_shared_data(second.0);
         let is_lost = self.lost.contains(&first.0.id) || self.lost.contains(&second.0.id);
         is_same_slot && (first.1 == second.1 || shared || !is_lost)

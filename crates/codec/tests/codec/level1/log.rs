@@ -1,5 +1,5 @@
-//! Commands of the log in `fixtures/level1`, which a version of feature level 1 has written: all commands of that
-//! level. The tests compare them with the fixture, so the texts must not change.
+//! Commands of the log in `fixtures/level1`, which a version of feature level 1 has written: all commands of
+//! that level. The tests compare them with the fixture, so the texts must not change.
 
 use std::collections::BTreeMap;
 use wharf_cluster::{
@@ -413,8 +413,8 @@ fn removal_commands() -> Vec<Command> {
         Command::RemoveService { service: ServiceName::new("shop", "once"), volumes: false },
         Command::ForgetService { service: ONCE },
         Command::RemoveStack { stack: "other".to_owned() },
-        // The services 9 to 12 belong to the stack `other`. The last two are not forgotten, so the snapshot of the final state
-        // also contains services that are being removed.
+        // The services 9 to 12 belong to the stack `other`. The last two are not forgotten, so the snapshot
+        // of the final state also contains services that are being removed.
         forget(9),
         forget(10),
         // Rejected: the stack does not exist.

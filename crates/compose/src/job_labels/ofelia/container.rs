@@ -68,7 +68,8 @@ pub(super) fn parse_run(labels: &mut JobLabels<'_>) -> Result<ContainerSpec, Lab
 
 /// Converts the settings that all kinds of jobs have.
 fn parse_process(labels: &mut JobLabels<'_>) -> Result<ContainerSpec, LabelProblem> {
-    // ofelia's default is root, not the user of the image. The number also works for images without `/etc/passwd`.
+    // ofelia's default is root, not the user of the image. The number also works for images without
+    // `/etc/passwd`.
     let user = labels.take_value("user").filter(|user| !user.is_empty()).unwrap_or("0");
     let mut container = ContainerSpec {
         user: Some(user.to_owned()),

@@ -10,8 +10,8 @@ const DEFAULT_RETRIES: u32 = 3;
 /// Docker's default for the interval during the start period, in milliseconds.
 const DEFAULT_START_INTERVAL: u64 = 5_000;
 
-/// Converts a health check. Settings that are absent get Docker's defaults. A check without a test is disabled: callers
-/// have already considered the check of the image.
+/// Converts a health check. Settings that are absent get Docker's defaults. A check without a test is
+/// disabled: callers have already considered the check of the image.
 pub(crate) fn convert_health_check(check: &Healthcheck) -> Result<v1::HealthCheck, ApiError> {
     let disabled = || v1::HealthCheck { test: vec!["NONE".to_owned()], ..v1::HealthCheck::default() };
     let words = check.test.as_deref().unwrap_or_default();

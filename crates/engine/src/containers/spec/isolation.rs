@@ -17,7 +17,8 @@ use crate::{
 const CONTAINER: &str = "container:";
 /// Kind of a GPU that is requested by its number without a driver, as in Docker.
 const DEFAULT_GPU_KIND: &str = "nvidia.com/gpu";
-/// Capabilities that select parts of a GPU's driver. They are ignored, because nodes provide the whole driver.
+/// Capabilities that select parts of a GPU's driver. They are ignored, because nodes provide the whole
+/// driver.
 const DRIVER_CAPABILITIES: [&str; 8] =
     ["compat32", "compute", "display", "graphics", "ngx", "nvidia", "utility", "video"];
 
@@ -26,8 +27,8 @@ pub(in crate::containers) fn parse_namespace_owner(mode: &str) -> Option<&str> {
     mode.strip_prefix(CONTAINER)
 }
 
-/// Returns the mode for the namespace of another container. Adds that container's service to `beside`, because both
-/// containers have to be on the same node. Fails if the other container is a task of a service.
+/// Returns the mode for the namespace of another container. Adds that container's service to `beside`,
+/// because both containers have to be on the same node. Fails if the other container is a task of a service.
 pub(super) fn share_namespace(owner: &Container, beside: &mut BTreeSet<String>) -> Result<String, ApiError> {
     let name = owner.run_name().ok_or_else(|| {
         ApiError::invalid(format!("{}: namespaces of a service's tasks cannot be shared", owner.name()))
@@ -111,8 +112,8 @@ fn set_security(isolation: &mut v1::Isolation, host: &HostConfig) -> Result<(), 
             _ => return Err(invalid()),
         }
     }
-    // `docker run --security-opt systempaths=unconfined` sends two empty lists instead of the option. The module
-    // `unsupported` rejects lists with other paths than the default ones.
+    // `docker run --security-opt systempaths=unconfined` sends two empty lists instead of the option. The
+    // module `unsupported` rejects lists with other paths than the default ones.
     if let (Some(masked), Some(read_only)) = (&host.masked_paths, &host.readonly_paths) {
         isolation.unmasked |= masked.is_empty() && read_only.is_empty();
     }

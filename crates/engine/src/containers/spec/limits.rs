@@ -1,4 +1,5 @@
-//! Limits of CPUs, memory, processes, block devices and system resources. Most error messages have Docker's wording.
+//! Limits of CPUs, memory, processes, block devices and system resources. Most error messages have Docker's
+//! wording.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -16,8 +17,8 @@ const MIN_MEMORY: u64 = 6 << 20;
 const CPU_PERIODS: RangeInclusive<i64> = 1000..=1_000_000;
 const MIN_CPU_QUOTA: i64 = 1000;
 
-/// Converts the limits of CPUs, memory and processes. The scheduler considers only reservations, which standalone containers
-/// do not have: `MemoryReservation` is checked as in Docker, but has no effect.
+/// Converts the limits of CPUs, memory and processes. The scheduler considers only reservations, which
+/// standalone containers do not have: `MemoryReservation` is checked as in Docker, but has no effect.
 pub(in crate::containers) fn convert_scheduler_limits(host: &HostConfig) -> Result<v1::Resources, ApiError> {
     let memory = check_not_negative("Memory", host.memory)?;
     reject_if(memory > 0 && memory < MIN_MEMORY, "Minimum memory limit allowed is 6MB")?;

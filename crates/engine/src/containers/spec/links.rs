@@ -1,5 +1,5 @@
-//! Links to other containers (`docker run --link`): host names with the other container's address, and variables that
-//! describe its ports and settings.
+//! Links to other containers (`docker run --link`): host names with the other container's address, and
+//! variables that describe its ports and settings.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +17,11 @@ const PRIVATE_VARIABLES: [&str; 2] = ["HOME", "PATH"];
 /// Text before the name of a container in place of a host's address. Nodes look up the address by this name.
 const NAME_PREFIX: &str = "name:";
 
-/// Returns the containers whose addresses a request needs: the name or id of each, and its name in this container.
+/// Returns the containers whose addresses a request needs: the name or id of each, and its name in this
+/// container.
 ///
-/// In user-defined networks, links need no address: they are only additional names, and the linked container may not exist
-/// yet.
+/// In user-defined networks, links need no address: they are only additional names, and the linked container
+/// may not exist yet.
 pub(in crate::containers) fn parse_address_links(
     definition: &Definition,
 ) -> impl Iterator<Item = (&str, &str)> {
@@ -41,10 +42,11 @@ pub(in crate::containers) fn parse_link(link: &str) -> (&str, &str) {
     (name.trim_start_matches('/'), alias.rsplit('/').next().unwrap_or(alias))
 }
 
-/// Returns the host names for links in user-defined networks. The node's name server answers requests for them with the
-/// address of the linked container.
+/// Returns the host names for links in user-defined networks. The node's name server answers requests for
+/// them with the address of the linked container.
 fn list_named_links(definition: &Definition) -> impl Iterator<Item = v1::HostEntry> {
-    // Without another name, a link needs no entry: the name server resolves the names of all containers in a network.
+    // Without another name, a link needs no entry: the name server resolves the names of all containers in a
+    // network.
     let links: BTreeSet<_> = parse_links(definition).filter(|(name, alias)| name != alias).collect();
     let entry = |(name, alias): (&str, &str)| v1::HostEntry {
         name: alias.to_owned(),
@@ -59,8 +61,8 @@ pub(in crate::containers) fn replace_named_links(hosts: &mut Vec<v1::HostEntry>,
     hosts.extend(list_named_links(definition));
 }
 
-/// Adds the host names and variables of all links. Adds the service of a container whose address is needed to `beside`:
-/// both containers have to be on the same node.
+/// Adds the host names and variables of all links. Adds the service of a container whose address is needed to
+/// `beside`: both containers have to be on the same node.
 pub(super) fn add_links(
     container: &mut v1::ContainerSpec,
     definition: &Definition,
@@ -86,8 +88,8 @@ pub(super) fn add_links(
     Ok(())
 }
 
-/// Returns the variables that describe a linked container. In place of its address they have its host name, which stays
-/// valid when the container gets another address.
+/// Returns the variables that describe a linked container. In place of its address they have its host name,
+/// which stays valid when the container gets another address.
 fn link_variables(alias: &str, target: &Container) -> Vec<(String, String)> {
     let prefix = alias.to_uppercase().replace('-', "_");
     let mut variables = vec![(format!("{prefix}_NAME"), format!("/{}/{alias}", target.name()))];

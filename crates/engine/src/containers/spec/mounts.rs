@@ -41,17 +41,18 @@ pub(super) struct Mounts {
     pub(super) volumes: BTreeMap<String, v1::VolumeSpec>,
 }
 
-/// Returns all mounts of the container. Adds the services of containers whose volumes it uses to `beside`: they must
-/// be on the same node.
+/// Returns all mounts of the container. Adds the services of containers whose volumes it uses to `beside`:
+/// they must be on the same node.
 pub(super) fn convert_mounts(
     definition: &Definition,
     references: &References<'_>,
     beside: &mut BTreeSet<String>,
 ) -> Result<Mounts, ApiError> {
-    let (config, host) = (&definition.config, &definition.host_config);
+    let config = &definition.config;
+    let host = &definition.host_config;
     let mut new_volumes = find_defined_volumes(host.mounts.iter().flatten())?;
-    // The volumes of a container that is removed after its exit are removed together with its task, and need no name.
-    // Only volumes with a name can have a plugin.
+    // The volumes of a container that is removed after its exit are removed together with its task, and need
+    // no name. Only volumes with a name can have a plugin.
     let plugin = volumes::find_plugin(&host.volume_driver);
     let mut name_anonymous_volume = || {
         let name = (!host.auto_remove || !plugin.is_empty()).then(ids::random_id)?;
@@ -120,8 +121,8 @@ fn find_volume_name(mount: &v1::Mount) -> Option<String> {
     }
 }
 
-/// Returns the volumes that mounts define together with their use, by name. They have to exist before, because the use
-/// of a missing volume would create it without these settings.
+/// Returns the volumes that mounts define together with their use, by name. They have to exist before,
+/// because the use of a missing volume would create it without these settings.
 pub(crate) fn find_defined_volumes<'a>(
     mounts: impl IntoIterator<Item = &'a MountRequest>,
 ) -> Result<BTreeMap<String, v1::VolumeSpec>, ApiError> {
@@ -164,10 +165,12 @@ fn parse_bind(
         [source, target, options] => (source, target, options),
         _ => return Err(invalid()),
     };
-    let (mut nocopy, mut propagation) = (false, None);
+    let mut nocopy = false;
+    let mut propagation = None;
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option {
-            // `ro` is read below. The others have no effect: they are for SELinux, or for Docker in a virtual machine.
+            // `ro` is read below. The others have no effect: they are for SELinux, or for Docker in a virtual
+            // machine.
             "ro" | "rw" | "z" | "Z" | "consistent" | "cached" | "delegated" | "default" => {}
             "nocopy" => nocopy = true,
             option if PROPAGATIONS.contains(&option) => propagation = Some(option.to_owned()),
@@ -185,8 +188,8 @@ fn parse_bind(
 }
 
 /// Converts an entry of `Mounts`, as from `docker run --mount`. `socket` replaces Docker's socket, and
-/// `name_anonymous_volume` returns the name for a volume to which the request gives none. [`find_defined_volumes`]
-/// handles the settings of volumes.
+/// `name_anonymous_volume` returns the name for a volume to which the request gives none.
+/// [`find_defined_volumes`] handles the settings of volumes.
 pub(crate) fn convert_mount(
     mount: &MountRequest,
     socket: &str,
@@ -229,7 +232,8 @@ pub(crate) fn convert_mount(
     new_mount(&mount.target, mount.read_only, kind)
 }
 
-/// Returns the keyword for the treatment of mounts below the source, as from `docker run --mount bind-recursive=…`.
+/// Returns the keyword for the treatment of mounts below the source, as from
+/// `docker run --mount bind-recursive=…`.
 fn find_recursion(options: &BindOptions, read_only: bool) -> Result<&'static str, ApiError> {
     let BindOptions { non_recursive, read_only_non_recursive, read_only_force_recursive, .. } = options;
     let conflict = match (read_only_non_recursive, read_only_force_recursive) {
@@ -273,7 +277,8 @@ fn create_bind_mount(
 }
 
 fn check_volume_name(name: &str) -> Result<String, ApiError> {
-    // Volumes of a node's users have names such as `data@a1` in the cluster, which rejects new names of this form.
+    // Volumes of a node's users have names such as `data@a1` in the cluster, which rejects new names of this
+    // form.
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | SEPARATOR);
     if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_valid) {
         return Ok(name.to_owned());

@@ -14,7 +14,8 @@ use crate::{
     error::ApiError,
 };
 
-/// Start of the names of driver options with a meaning in Docker. Its drivers ignore all others, as Wharf does.
+/// Start of the names of driver options with a meaning in Docker. Its drivers ignore all others, as Wharf
+/// does.
 const DOCKER_OPTIONS: &str = "com.docker.network.";
 
 /// Returns whether every node has the network of this name. An empty name and `default` mean `bridge`.
@@ -30,15 +31,16 @@ pub(in crate::containers) fn requested_networks(definition: &Definition) -> BTre
     names.filter(|name| !is_predefined(name)).collect()
 }
 
-/// Sets the networks of a container. If it uses the network of another container or links to one, both have to be on the
-/// same node. The other container is then added to `beside`, by the name of its service.
+/// Sets the networks of a container. If it uses the network of another container or links to one, both have
+/// to be on the same node. The other container is then added to `beside`, by the name of its service.
 pub(super) fn set_networks(
     container: &mut v1::ContainerSpec,
     definition: &Definition,
     references: &References<'_>,
     beside: &mut BTreeSet<String>,
 ) -> Result<(), ApiError> {
-    let (config, host) = (&definition.config, &definition.host_config);
+    let config = &definition.config;
+    let host = &definition.host_config;
     container.mac_address = super::non_empty(&config.mac_address);
     match host.network_mode.as_str() {
         _ if config.network_disabled => "none".clone_into(&mut container.network_mode),
@@ -47,7 +49,8 @@ pub(super) fn set_networks(
             if let Some(owner) = parse_namespace_owner(mode) {
                 container.network_mode = share_namespace(references.container(owner)?, beside)?;
             } else {
-                // In Wharf's spec, this mode means that the container has addresses of its own, also in other networks.
+                // In Wharf's spec, this mode means that the container has addresses of its own, also in other
+                // networks.
                 "bridge".clone_into(&mut container.network_mode);
                 join_networks(container, definition, references)?;
             }
@@ -87,7 +90,8 @@ fn join_networks(
             container.mac_address = Some(endpoint.mac_address.clone());
         }
     }
-    // As in Docker, the settings for `default` have no effect. `docker run --ip` sends them if it names no network.
+    // As in Docker, the settings for `default` have no effect. `docker run --ip` sends them if it names no
+    // network.
     let predefined = definition.networks.iter().filter(|(name, _)| is_predefined(name) && *name != "default");
     // Since version 1.44, clients send the hardware address only in these settings.
     if container.mac_address.is_none() {
@@ -133,8 +137,8 @@ pub(crate) fn convert_endpoint(name: &str, endpoint: &Endpoint) -> Result<v1::Ne
     })
 }
 
-/// Returns whether the container has a network of its own, in which it can publish ports. Docker ignores published
-/// ports of other containers.
+/// Returns whether the container has a network of its own, in which it can publish ports. Docker ignores
+/// published ports of other containers.
 pub(super) fn can_publish_ports(container: &v1::ContainerSpec) -> bool {
     container.network_mode == "bridge"
 }

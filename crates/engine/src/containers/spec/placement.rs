@@ -1,5 +1,6 @@
-//! Rules for the choice of a node, for containers that are created at the cluster's endpoint of Docker's API. Users set the
-//! rules with labels, or with variables as in classic Swarm. A node's own endpoint creates all containers on this node.
+//! Rules for the choice of a node, for containers that are created at the cluster's endpoint of Docker's API.
+//! Users set the rules with labels, or with variables as in classic Swarm. A node's own endpoint creates all
+//! containers on this node.
 
 use wharf_proto::v1;
 
@@ -9,7 +10,8 @@ use crate::{containers::request::Config, engine::Scope, error::ApiError, local_n
 const CONSTRAINTS_LABEL: &str = "wharf.constraints";
 /// Label whose value `spread` allows the containers of a Compose project to be on different nodes.
 const PLACEMENT_LABEL: &str = "wharf.placement";
-/// Label that GitLab's runner gives to all containers of a job. Some connect to others by their address on the node.
+/// Label that GitLab's runner gives to all containers of a job. Some connect to others by their address on
+/// the node.
 const GITLAB_JOB_LABEL: &str = "com.gitlab.gitlab-runner.job.id";
 /// Prefix of a variable with a constraint, as in classic Swarm: `constraint:node==a1`.
 const CONSTRAINT_VARIABLE: &str = "constraint:";
@@ -31,8 +33,8 @@ pub(super) fn create_placement(config: &Config, scope: &Scope) -> Result<v1::Pla
     Ok(v1::Placement { constraints, ..v1::Placement::default() })
 }
 
-/// Converts a constraint of classic Swarm: `node==a1` selects a name, `disk==ssd` a label. An attribute in Wharf's form, such
-/// as `node.labels.disk==ssd`, stays as it is.
+/// Converts a constraint of classic Swarm: `node==a1` selects a name, `disk==ssd` a label. An attribute in
+/// Wharf's form, such as `node.labels.disk==ssd`, stays as it is.
 fn convert_constraint(text: &str) -> String {
     match text.strip_prefix("node") {
         Some(rest) if rest.starts_with(['=', '!']) => format!("node.hostname{rest}"),
@@ -41,8 +43,8 @@ fn convert_constraint(text: &str) -> String {
     }
 }
 
-/// Returns the label of the Compose project or of the job, so that its containers are on the same node if possible.
-/// Returns an empty text if there is none, or its containers may be on different nodes.
+/// Returns the label of the Compose project or of the job, so that its containers are on the same node if
+/// possible. Returns an empty text if there is none, or its containers may be on different nodes.
 pub(super) fn find_project_label(config: &Config, scope: &Scope) -> String {
     let may_spread = config.labels.get(PLACEMENT_LABEL).is_some_and(|value| value == "spread");
     if *scope != Scope::Cluster || may_spread {

@@ -31,7 +31,8 @@ pub(in crate::containers) fn definition(request: &Value) -> Definition {
     }
 }
 
-/// Converts a request, with the command `sh` if it has none. All networks in it exist, but only the container `db`.
+/// Converts a request, with the command `sh` if it has none. All networks in it exist, but only the container
+/// `db`.
 fn try_convert(scope: &Scope, mut request: Value) -> Result<ConvertedRequest, ApiError> {
     if request.get("Cmd").is_none() {
         request["Cmd"] = json!(["sh"]);
@@ -340,7 +341,8 @@ fn invalid_values_are_rejected_before_the_start() {
 
 #[test]
 fn settings_for_the_default_network_are_ignored() {
-    // `docker run --ip` sends such settings for `default` if it names no network. For `bridge`, they are an error.
+    // `docker run --ip` sends such settings for `default` if it names no network. For `bridge`, they are an
+    // error.
     let endpoint = json!({ "IPAMConfig": { "IPv4Address": "1.2.3.4" } });
     let request = |name: &str| json!({ "NetworkingConfig": { "EndpointsConfig": { name: endpoint } } });
     assert!(

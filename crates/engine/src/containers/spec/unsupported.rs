@@ -1,4 +1,5 @@
-//! Settings that Wharf does not support. They are rejected if the container would behave differently without them.
+//! Settings that Wharf does not support. They are rejected if the container would behave differently without
+//! them.
 
 use wharf_cluster::model::{MASKED_PATHS, READONLY_PATHS};
 
@@ -9,7 +10,8 @@ const THERMAL_THROTTLE: &str = "/thermal_throttle";
 
 /// Rejects settings that are not supported, and returns warnings about settings without effect.
 pub(super) fn check(host: &HostConfig) -> Result<Vec<String>, ApiError> {
-    // Tools send the default paths when they create a container again. Two empty lists unmask all paths (see `isolation.rs`).
+    // Tools send the default paths when they create a container again. Two empty lists unmask all paths (see
+    // `isolation.rs`).
     let is_set = |list: &Option<Vec<String>>| {
         let mut paths = list.iter().flatten();
         paths.any(|path| {

@@ -1,5 +1,5 @@
-//! Describes the progress of a build as Docker's classic builder does, which runs one instruction after the other.
-//! Wharf builds stages in parallel, and has steps only for instructions that change files.
+//! Describes the progress of a build as Docker's classic builder does, which runs one instruction after the
+//! other. Wharf builds stages in parallel, and has steps only for instructions that change files.
 
 use std::collections::BTreeMap;
 
@@ -87,7 +87,8 @@ impl Steps {
         json!({ "errorDetail": { "code": code, "message": text }, "error": text })
     }
 
-    /// Returns the command of the current step with its shell. Returns `None` if the Dockerfile selects another shell.
+    /// Returns the command of the current step with its shell. Returns `None` if the Dockerfile selects
+    /// another shell.
     fn find_command(&self) -> Option<String> {
         let (_, instruction) = self.names.get(&self.current)?.split_once(" : ")?;
         let mut command = instruction.strip_prefix("RUN ")?.trim_start();
@@ -109,8 +110,8 @@ impl Steps {
             None => Vec::new(),
         };
         if lines.is_empty() {
-            // The Dockerfile has no line for this step: it pulls an image from which files are copied, or the base image has a
-            // trigger.
+            // The Dockerfile has no line for this step: it pulls an image from which files are copied, or the
+            // base image has a trigger.
             lines.push(text.to_owned());
         }
         let name = lines.iter().rfind(|line| !line.starts_with(' ')).cloned().unwrap_or_default();
@@ -128,14 +129,16 @@ impl Steps {
         }
         let index = progress.stage? as usize;
         let last = self.stages.get(index)?.content.instructions.len().checked_sub(1)?;
-        // The triggers (`ONBUILD`) of the base image come first, and are not in the Dockerfile. Position 0 is `FROM`.
+        // The triggers (`ONBUILD`) of the base image come first, and are not in the Dockerfile. Position 0 is
+        // `FROM`.
         Some((index, last.checked_sub(progress.remaining as usize).filter(|position| *position > 0)?))
     }
 
     /// Returns lines for the instructions of a stage before `end` that the client has not seen.
     fn show(&mut self, index: usize, end: usize) -> Vec<String> {
         let Some(stage) = self.stages.get(index) else { return Vec::new() };
-        let (end, mut lines) = (end.min(stage.content.instructions.len()), Vec::new());
+        let end = end.min(stage.content.instructions.len());
+        let mut lines = Vec::new();
         for (position, text) in stage.content.instructions.iter().enumerate().take(end).skip(stage.shown) {
             lines.push(self.describe_instruction(stage.offset + position, text));
             if position == 0 && !stage.content.image_id.is_empty() {

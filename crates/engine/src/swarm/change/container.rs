@@ -1,5 +1,5 @@
-//! Changes the container spec of a service's tasks as clients of Docker's API request it. Settings that a client did not
-//! change stay as they are, including those that the API cannot express.
+//! Changes the container spec of a service's tasks as clients of Docker's API request it. Settings that a
+//! client did not change stay as they are, including those that the API cannot express.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -21,8 +21,8 @@ use crate::{
 /// Permission bits of a file's mode. Clients may add Go's bits for its type.
 const PERMISSIONS: u32 = 0o777;
 
-/// Applies the changes of a client to a container: `before` is the spec that the API showed, and `after` the one that the
-/// client has sent.
+/// Applies the changes of a client to a container: `before` is the spec that the API showed, and `after` the
+/// one that the client has sent.
 pub(super) fn apply_changes(
     container: &mut v1::ContainerSpec,
     before: &ContainerSpec,
@@ -116,14 +116,15 @@ fn check_targets(files: &[v1::FileUse]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Returns the entrypoint and the command, which Docker's specs of services call `Command` and `Args`. A new entrypoint does
-/// not get the image's command.
+/// Returns the entrypoint and the command, which Docker's specs of services call `Command` and `Args`. A new
+/// entrypoint does not get the image's command.
 fn convert_command(container: &ContainerSpec) -> (Option<v1::StringList>, Option<v1::StringList>) {
     let list = |words: &Option<Vec<String>>| {
         let items = words.clone().filter(|words| !words.is_empty());
         items.map(|items| v1::StringList { items })
     };
-    let (entrypoint, command) = (list(&container.command), list(&container.args));
+    let entrypoint = list(&container.command);
+    let command = list(&container.args);
     let command = if entrypoint.is_some() { Some(command.unwrap_or_default()) } else { command };
     (entrypoint, command)
 }
@@ -132,7 +133,8 @@ fn convert_stop_timeout(nanos: Option<i64>) -> Result<u64, ApiError> {
     nanos.map_or(Ok(STOP_TIMEOUT), |nanos| to_millis("ContainerSpec.StopGracePeriod", nanos))
 }
 
-/// Converts a health check. Without a command, it changes settings of the image's check, whose other settings stay.
+/// Converts a health check. Without a command, it changes settings of the image's check, whose other settings
+/// stay.
 fn convert_health(check: Option<&Healthcheck>) -> Result<Option<v1::HealthCheck>, ApiError> {
     let Some(check) = check else { return Ok(None) };
     if check.test.as_ref().is_some_and(|test| !test.is_empty()) {

@@ -31,8 +31,9 @@ pub(super) fn convert(
             return Ok(known.clone());
         }
         let mut mount = mount.clone();
-        // `convert_mount` rejects names with placeholders, which only nodes can replace. So such a name is removed from the
-        // mount. The closure returns it as the name of a volume without a source, which is not checked.
+        // `convert_mount` rejects names with placeholders, which only nodes can replace. So such a name is
+        // removed from the mount. The closure returns it as the name of a volume without a source, which is
+        // not checked.
         let name = has_placeholder(&mount.source).then(|| std::mem::take(&mut mount.source));
         convert_mount(&mount, socket, &mut || name.clone())
     };
@@ -50,8 +51,8 @@ pub(in crate::swarm) fn new_volumes(
 ) -> Result<BTreeMap<String, v1::VolumeSpec>, ApiError> {
     let container = spec.task_template.container_spec.as_ref();
     let mounts = container.iter().flat_map(|container| &container.mounts);
-    // Nodes create the volumes with placeholders in their names, so the result does not contain them. The labels that
-    // clients set for these volumes are ignored.
+    // Nodes create the volumes with placeholders in their names, so the result does not contain them. The
+    // labels that clients set for these volumes are ignored.
     let (for_nodes, fixed): (Vec<&MountRequest>, Vec<&MountRequest>) =
         mounts.partition(|mount| has_placeholder(&mount.source));
     let has_driver = |mount: &&&MountRequest| {

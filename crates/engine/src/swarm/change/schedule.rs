@@ -10,8 +10,8 @@ use crate::{
     swarm::schema::{Mode, Replicated, ServiceSpec},
 };
 
-/// Gives `spec` the schedule in the labels of `after`, and returns a warning for the user. A schedule that does not come
-/// from labels stays as it is.
+/// Gives `spec` the schedule in the labels of `after`, and returns a warning for the user. A schedule that
+/// does not come from labels stays as it is.
 pub(super) fn apply_labels(
     spec: &mut v1::ServiceSpec,
     before: &ServiceSpec,
@@ -50,12 +50,13 @@ pub(super) fn apply_labels(
     Ok(job.warning.map(|warning| warning.to_string()))
 }
 
-/// Returns the mode that clients read, if they wrote a service with the labels of swarm-cronjob. It has no replicas,
-/// because `docker` would wait until they run.
+/// Returns the mode that clients read, if they wrote a service with the labels of swarm-cronjob. It has no
+/// replicas, because `docker` would wait until they run.
 pub(super) fn find_shown_mode(written: &ServiceSpec) -> Option<Mode> {
     cronjob::parse(&written.labels).ok()??;
-    Some(match written.mode.global.is_some() || written.mode.global_job.is_some() {
-        true => written.mode.clone(),
-        false => Mode { replicated: Some(Replicated { replicas: Some(0) }), ..Mode::default() },
+    Some(if written.mode.global.is_some() || written.mode.global_job.is_some() {
+        written.mode.clone()
+    } else {
+        Mode { replicated: Some(Replicated { replicas: Some(0) }), ..Mode::default() }
     })
 }

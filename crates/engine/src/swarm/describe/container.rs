@@ -161,7 +161,8 @@ fn convert_file(file: &v1::FileUse, references: &References) -> FileReference {
         gid: file.gid.to_string(),
         mode: file.mode,
     };
-    let (id, name) = (references.file_id(&file.kind, &file.source), file.source.clone());
+    let id = references.file_id(&file.kind, &file.source);
+    let name = file.source.clone();
     let reference = FileReference { file: Some(target), ..FileReference::default() };
     if is_secret {
         FileReference { secret_id: id, secret_name: name, ..reference }

@@ -24,7 +24,8 @@ pub(super) fn service(service: &v1::Service, references: &References, with_statu
     let container = wharf_spec.template.as_ref().and_then(|template| template.container.as_ref());
     let ports: Vec<Port> =
         container.iter().flat_map(|container| &container.ports).map(describe_port).collect();
-    // With `dnsrr`, the name of the service resolves to the addresses of its tasks, and its virtual IP is not used.
+    // With `dnsrr`, the name of the service resolves to the addresses of its tasks, and its virtual IP is not
+    // used.
     let addresses = if wharf_spec.endpoint_mode == EndpointMode::Dnsrr.keyword() {
         Vec::new()
     } else {
@@ -68,9 +69,9 @@ pub(super) fn service(service: &v1::Service, references: &References, with_statu
     value
 }
 
-/// Returns the spec with the template before the last update, if that template still exists. Other settings have no
-/// history, so they are the current ones. As in a swarm, an update that was rolled back automatically leaves no previous spec:
-/// that would be the one that failed.
+/// Returns the spec with the template before the last update, if that template still exists. Other settings
+/// have no history, so they are the current ones. As in a swarm, an update that was rolled back automatically
+/// leaves no previous spec: that would be the one that failed.
 pub(super) fn previous_spec(service: &v1::Service, references: &References) -> Option<ServiceSpec> {
     if !has_replaced_tasks(service) {
         return None;
@@ -87,8 +88,8 @@ pub(in crate::swarm) fn is_job(service: &v1::Service) -> bool {
     service.mode.ends_with("-job")
 }
 
-/// Returns the template version of a task. If it differs from the current one of the service only in the placement
-/// rules, returns the current version, because the task need not be replaced.
+/// Returns the template version of a task. If it differs from the current one of the service only in the
+/// placement rules, returns the current version, because the task need not be replaced.
 pub(in crate::swarm) fn effective_template_version(service: &v1::Service, task: &v1::Task) -> u64 {
     if service.is_equivalent_version(task.template) { service.template } else { task.template }
 }
@@ -102,8 +103,8 @@ fn count_desired_tasks(service: &v1::Service, spec: &v1::ServiceSpec) -> u32 {
     }
 }
 
-/// Returns whether the last change of a service has replaced its tasks, or an update is still in progress. Scaling, for
-/// example, replaces none.
+/// Returns whether the last change of a service has replaced its tasks, or an update is still in progress.
+/// Scaling, for example, replaces none.
 pub(super) fn has_replaced_tasks(service: &v1::Service) -> bool {
     service.rollout.as_ref().is_some_and(|rollout| {
         let is_over = matches!(rollout.state(), Some(RolloutState::Completed | RolloutState::RolledBack));

@@ -1,5 +1,5 @@
-//! Creates, changes and removes the jobs that a service declares with ofelia's labels. The cluster itself removes them with
-//! their service.
+//! Creates, changes and removes the jobs that a service declares with ofelia's labels. The cluster itself
+//! removes them with their service.
 
 use wharf_cluster::model::{self, ServiceName};
 use wharf_compose::job_labels::{
@@ -40,8 +40,8 @@ pub(super) struct ServiceChange<'a> {
 }
 
 impl JobChanges {
-    /// Compares the jobs in the labels before and after a change, and removes their labels from `spec`. Jobs of
-    /// `wharf apply` are in neither of them, so they stay.
+    /// Compares the jobs in the labels before and after a change, and removes their labels from `spec`. Jobs
+    /// of `wharf apply` are in neither of them, so they stay.
     pub(super) async fn plan(
         engine: &Engine,
         call: &Call,
@@ -69,7 +69,8 @@ impl JobChanges {
                 find_service: &find_service,
             })
         };
-        let (before, after): (OfeliaJobs, OfeliaJobs) = (parse(change.before), parse(change.after));
+        let before: OfeliaJobs = parse(change.before);
+        let after: OfeliaJobs = parse(change.after);
         after.remove_labels(&mut spec.labels);
         after.remove_labels(
             &mut spec.template.get_or_insert_default().container.get_or_insert_default().labels,

@@ -64,14 +64,15 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
     }
     let posted = ServiceSpec { name: current_name, ..posted };
     let (spec, jobs, warnings) = convert(engine, &call, &service.name, Some(&service), posted).await?;
-    // The jobs come first: after a failure, the service still has its previous labels, so the next attempt finds the changes.
+    // The jobs come first: after a failure, the service still has its previous labels, so the next attempt
+    // finds the changes.
     jobs.apply(engine).await?;
     store_service(engine, service.name, spec, service.version).await?;
     reply::json(StatusCode::OK, &json!({ "Warnings": warnings }))
 }
 
-/// Converts the spec that a client posted, and returns warnings for the user, too. Only settings that differ from what the
-/// API shows of `service` are changed, because the API cannot express all settings.
+/// Converts the spec that a client posted, and returns warnings for the user, too. Only settings that differ
+/// from what the API shows of `service` are changed, because the API cannot express all settings.
 async fn convert(
     engine: &Engine,
     call: &Call,
@@ -92,7 +93,8 @@ async fn convert(
     if service.is_some() {
         keep_newer_settings(call.version, &shown, &mut posted)?;
     }
-    let (before, after) = (container_spec(&shown), container_spec(&posted));
+    let before = container_spec(&shown);
+    let after = container_spec(&posted);
     let mut warnings = Vec::new();
     let mut context = Context { references: &references, socket: &engine.socket, image: String::new() };
     // A forced update uses the image that has the tag now.
@@ -137,8 +139,8 @@ pub(super) async fn store_service(
     response.service.ok_or_else(|| ApiError::internal("the cluster did not return the service"))
 }
 
-/// Returns to the tasks before the last update. Other settings have no history, so a change that replaced no tasks cannot be
-/// undone: going back to earlier tasks would undo an older update.
+/// Returns to the tasks before the last update. Other settings have no history, so a change that replaced no
+/// tasks cannot be undone: going back to earlier tasks would undo an older update.
 async fn roll_back(engine: &Engine, service: v1::Service) -> Reply {
     if !has_replaced_tasks(&service) {
         return Err(ApiError::invalid(format!(

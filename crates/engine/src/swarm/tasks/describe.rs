@@ -76,7 +76,8 @@ impl<'a> Describer<'a> {
         if !node.is_empty() {
             value["NodeID"] = json!(node);
         }
-        // In Docker, the slots of jobs start at 0. Tasks of global services have no slots, which is 0 in Wharf.
+        // In Docker, the slots of jobs start at 0. Tasks of global services have no slots, which is 0 in
+        // Wharf.
         match task.slot {
             0 => {}
             slot if is_job(service) => value["Slot"] = json!(slot - 1),
@@ -125,8 +126,8 @@ impl<'a> Describer<'a> {
     }
 }
 
-/// Returns the desired state of a task. As in a swarm, tasks of jobs have `complete` instead of `running`, and tasks that have
-/// ended or are on a lost node have `shutdown`. Prometheus keeps all others as targets.
+/// Returns the desired state of a task. As in a swarm, tasks of jobs have `complete` instead of `running`,
+/// and tasks that have ended or are on a lost node have `shutdown`. Prometheus keeps all others as targets.
 pub(super) fn desired_state<'a>(task: &'a v1::Task, service: &v1::Service) -> &'a str {
     let has_ended = match task.state() {
         Some(TaskState::Complete) => !is_job(service),
@@ -140,7 +141,8 @@ pub(super) fn desired_state<'a>(task: &'a v1::Task, service: &v1::Service) -> &'
     }
 }
 
-/// Describes the state of a task. Clients show `Err` as the reason why a task does not run, also if the cluster has stopped it.
+/// Describes the state of a task. Clients show `Err` as the reason why a task does not run, also if the
+/// cluster has stopped it.
 fn describe_status(task: &v1::Task) -> Value {
     let has_failed =
         matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected | TaskState::Orphaned));

@@ -1,5 +1,5 @@
-//! Server for tests that does the part of a controller that this crate needs: it signs certificates for members that
-//! join or renew, over real TLS connections.
+//! Server for tests that does the part of a controller that this crate needs: it signs certificates for
+//! members that join or renew, over real TLS connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Gets the manifests and the configuration of an image.
 //!
-//! They come from the registry as long as it answers, so that it decides who may have the image. Neighbours replace it only when
-//! it is unreachable, or lacks a pinned image.
+//! They come from the registry as long as it answers, so that it decides who may have the image. Neighbours
+//! replace it only when it is unreachable, or lacks a pinned image.
 
 use std::io;
 
@@ -16,7 +16,8 @@ use crate::formats::reference::ImageName;
 use crate::registry::{FetchedManifest, RegistryError};
 
 impl Pull {
-    /// Downloads a manifest or an index. `index` is the digest that the image's name refers to, if `name` is an entry of it.
+    /// Downloads a manifest or an index. `index` is the digest that the image's name refers to, if `name` is
+    /// an entry of it.
     pub(super) async fn fetch_manifest(
         &self,
         name: &ImageName,

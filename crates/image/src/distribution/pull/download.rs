@@ -39,8 +39,8 @@ pub(super) struct LayerSharing {
 }
 
 impl Download {
-    /// Makes sure that the blob exists locally. Sends `None` to `started` if it already exists, or else a reader of the
-    /// running download, with which the caller can unpack the layer while it arrives.
+    /// Makes sure that the blob exists locally. Sends `None` to `started` if it already exists, or else a
+    /// reader of the running download, with which the caller can unpack the layer while it arrives.
     pub(super) async fn run(&self, started: oneshot::Sender<Option<PartialBlobReader>>) -> PullResult<()> {
         let inner: &Inner = &self.images.inner;
         let Descriptor { digest, size, .. } = self.layer;
@@ -52,7 +52,8 @@ impl Download {
             return Ok(());
         }
         let _permit = inner.download_permits.acquire().await.map_err(|_| PullError::Stopped)?;
-        // Neighbours learn of the download only now. So nobody waits for one that is itself waiting for a permit.
+        // Neighbours learn of the download only now. So nobody waits for one that is itself waiting for a
+        // permit.
         let ingest = self.start_ingest().await;
         self.listeners.layer(digest, LayerPhase::Downloading, ingest.received(), size);
         let _ = started.send(ingest.reader());
@@ -77,7 +78,8 @@ impl Download {
         ingest
     }
 
-    /// Tries one neighbour after the other, each where the previous one has stopped. Returns the unfinished blob if none is left.
+    /// Tries one neighbour after the other, each where the previous one has stopped. Returns the unfinished
+    /// blob if none is left.
     async fn fetch_from_neighbours(
         &self,
         sharing: &LayerSharing,
@@ -149,8 +151,9 @@ impl Download {
     async fn fetch_from_registry(&self, ingest: Ingest) -> PullResult<()> {
         let resumed = ingest.received();
         match self.fetch(ingest).await {
-            // A neighbour has sent wrong bytes, or the partial download of a previous process was not completely synced to disk.
-            // The reader that the caller got fails too, and the caller unpacks the layer again when the download is complete.
+            // A neighbour has sent wrong bytes, or the partial download of a previous process was not
+            // completely synced to disk. The reader that the caller got fails too, and the caller unpacks the
+            // layer again when the download is complete.
             Err(PullError::Layer { cause, .. })
                 if resumed > 0 && matches!(*cause, ContentError::DigestMismatch(_)) =>
             {
@@ -165,7 +168,8 @@ impl Download {
         PullError::Layer { layer: self.layer.digest, cause: Box::new(cause) }
     }
 
-    /// Returns whether the blob exists. If its size differs, either the file is corrupt and is removed, or the manifest is wrong.
+    /// Returns whether the blob exists. If its size differs, either the file is corrupt and is removed, or
+    /// the manifest is wrong.
     async fn is_present(&self) -> PullResult<bool> {
         let Descriptor { digest, size, .. } = self.layer;
         let stored_size = self.images.run_blocking(move |inner| match inner.content.size(&digest)? {
@@ -187,7 +191,8 @@ impl Download {
     async fn fetch(&self, ingest: Ingest) -> PullResult<()> {
         let Descriptor { digest, size, .. } = self.layer;
         let on_progress = |done| self.listeners.layer(digest, LayerPhase::Downloading, done, size);
-        let (registry, credentials) = (self.images.registry(), self.credentials.as_ref());
+        let registry = self.images.registry();
+        let credentials = self.credentials.as_ref();
         let downloaded =
             registry.download_blob(&self.name, &self.layer, credentials, ingest, on_progress).await;
         downloaded.map_err(|e| match e {

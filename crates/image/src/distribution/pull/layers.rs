@@ -1,5 +1,5 @@
-//! Downloads and unpacks the layers of an image in parallel. Unpacking starts while a layer is still being downloaded.
-//! A layer is committed when it is complete and verified and all layers below it are committed.
+//! Downloads and unpacks the layers of an image in parallel. Unpacking starts while a layer is still being
+//! downloaded. A layer is committed when it is complete and verified and all layers below it are committed.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -68,8 +68,8 @@ impl Pull {
         outcome.map(drop)
     }
 
-    /// Downloads and unpacks one layer, unless it is unpacked already. Reports its progress to the layer above
-    /// through `stage`.
+    /// Downloads and unpacks one layer, unless it is unpacked already. Reports its progress to the layer
+    /// above through `stage`.
     async fn fetch_layer(
         &self,
         job: UnpackJob,
@@ -101,14 +101,16 @@ impl Pull {
                     let (first_attempt, completed) = futures::join!(first_attempt, completed);
                     completed?;
                     if let Err(error) = first_attempt {
-                        // The first attempt also fails if the download was restarted while the layer was unpacked. If
-                        // the error has another cause, the second attempt fails with the same error.
+                        // The first attempt also fails if the download was restarted while the layer was
+                        // unpacked. If the error has another cause, the second attempt fails with the same
+                        // error.
                         tracing::debug!(layer = %digest, %error, "unpacking the complete layer again");
                         job.run(permit, LayerSource::Stored).await?;
                     }
                 }
                 _ => {
-                    // The blob was complete already, the download has failed, or layers are not unpacked here.
+                    // The blob was complete already, the download has failed, or layers are not unpacked
+                    // here.
                     completed.await?;
                     if self.inner().snapshots.is_some() {
                         job.run(job.acquire_permit(&stage).await?, LayerSource::Stored).await?;
@@ -147,20 +149,20 @@ struct UnpackJob {
     threads: TaskTracker,
 }
 
-/// Lock on a layer and permit to unpack it. The layer is unpacked only once, and the number of parallel unpacks is
-/// limited.
+/// Lock on a layer and permit to unpack it. The layer is unpacked only once, and the number of parallel
+/// unpacks is limited.
 type UnpackPermit = Arc<(OwnedMutexGuard<()>, OwnedSemaphorePermit)>;
 
 impl UnpackJob {
-    /// Waits for the layer's lock and permit. Both are held until the layer is committed, because layers above it may
-    /// wait for it while they hold theirs.
+    /// Waits for the layer's lock and permit. Both are held until the layer is committed, because layers
+    /// above it may wait for it while they hold theirs.
     async fn acquire_permit(&self, stage: &watch::Sender<LayerStage>) -> PullResult<UnpackPermit> {
         let Some(chain_id) = self.chain_ids.last() else { return Err(PullError::Stopped) };
         let inner = &self.images.inner;
         let lock = inner.layer_locks.lock(*chain_id).await;
         if let Some(mut below) = self.below.clone() {
-            // A layer must not take a permit before the layers below it, because it would wait for them while it holds
-            // the permit.
+            // A layer must not take a permit before the layers below it, because it would wait for them while
+            // it holds the permit.
             below.wait_for(|s| *s >= LayerStage::Started).await.map_err(|_| PullError::Stopped)?;
         }
         let permit = inner.unpack_permits.clone().acquire_owned().await.map_err(|_| PullError::Stopped)?;
@@ -171,9 +173,12 @@ impl UnpackJob {
     /// Unpacks the layer on a separate thread, unless it is already unpacked.
     async fn run(&self, permit: UnpackPermit, source: LayerSource) -> PullResult<()> {
         let Some((chain_id, below)) = self.chain_ids.split_last() else { return Ok(()) };
-        let (job, chain_id, below) = (self.clone(), *chain_id, below.to_vec());
+        let job = self.clone();
+        let chain_id = *chain_id;
+        let below = below.to_vec();
         let runtime = Handle::current();
-        // The thread owns the lock, the permit and the pins, because it continues even if its caller is cancelled.
+        // The thread owns the lock, the permit and the pins, because it continues even if its caller is
+        // cancelled.
         let thread = self.threads.spawn_blocking(move || {
             let done = match &job.images.inner.snapshots {
                 #[cfg(target_os = "linux")]
@@ -188,7 +193,8 @@ impl UnpackJob {
         thread.await.unwrap_or(Err(PullError::Stopped))
     }
 
-    /// Unpacks the layer and commits it as `chain_id`, after the layers with the chain IDs `below` are committed.
+    /// Unpacks the layer and commits it as `chain_id`, after the layers with the chain IDs `below` are
+    /// committed.
     #[cfg(target_os = "linux")]
     fn unpack(
         &self,
@@ -210,7 +216,8 @@ impl UnpackJob {
             }
             Ok(())
         };
-        // Called when the first entry needs the layers below. Until then, this layer is unpacked in parallel with them.
+        // Called when the first entry needs the layers below. Until then, this layer is unpacked in parallel
+        // with them.
         let find_directories = || -> Result<Vec<PathBuf>, UnpackError> {
             wait_for_layers_below()?;
             snapshots.layer_paths(below).map_err(|e| match e {
@@ -222,7 +229,8 @@ impl UnpackJob {
         let staged = snapshots.stage_layer()?;
         let unpacked = match source {
             LayerSource::Stored => {
-                let (file, listeners) = (inner.content.open_blob(&self.layer.digest)?, &self.listeners);
+                let file = inner.content.open_blob(&self.layer.digest)?;
+                let listeners = &self.listeners;
                 let reader = ProgressReader { file, done: 0, layer: &self.layer, listeners };
                 unpack_over(reader, staged.path(), &layers, inner.unpack_limits).map_err(failed)?
             }

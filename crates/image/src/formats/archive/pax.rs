@@ -1,5 +1,6 @@
-//! Parses PAX extended headers, which precede an entry of a tar archive. They consist of records `LENGTH KEY=VALUE\n`
-//! whose values may be any bytes. `LENGTH` is the size of the whole record in bytes, including its own digits.
+//! Parses PAX extended headers, which precede an entry of a tar archive. They consist of records
+//! `LENGTH KEY=VALUE\n` whose values may be any bytes. `LENGTH` is the size of the whole record in bytes,
+//! including its own digits.
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -41,8 +42,8 @@ impl Pax {
             b"uid" => self.uid = parse_number(value)?,
             b"gid" => self.gid = parse_number(value)?,
             b"mtime" => self.mtime = Some(parse_time(value).context("a PAX header has an invalid mtime")?),
-            // Sparse files have three formats. The header has two records for each segment (0.0), or the whole map in one
-            // record (0.1), or no map, because the map is before the file's data (1.0).
+            // Sparse files have three formats. The header has two records for each segment (0.0), or the
+            // whole map in one record (0.1), or no map, because the map is before the file's data (1.0).
             b"GNU.sparse.name" => self.sparse.name = parse_name(value)?,
             b"GNU.sparse.realsize" | b"GNU.sparse.size" => self.sparse.size = parse_number(value)?,
             b"GNU.sparse.major" => self.sparse.major = parse_number(value)?,

@@ -1,6 +1,6 @@
-//! Sparse files in tar archives: files with holes, of which the archive contains only the data and a map of its
-//! positions. Reads GNU's old header format and the three PAX formats of GNU tar (0.0, 0.1 and 1.0), and writes format
-//! 1.0.
+//! Sparse files in tar archives: files with holes, of which the archive contains only the data and a map of
+//! its positions. Reads GNU's old header format and the three PAX formats of GNU tar (0.0, 0.1 and 1.0), and
+//! writes format 1.0.
 
 use std::fmt::Write;
 use std::fs::{File, Metadata};
@@ -37,8 +37,8 @@ impl PaxSparse {
 }
 
 impl<R: Read> ArchiveReader<R> {
-    /// Reads the segment map in a GNU header and the extension blocks after it. Returns the file size, including holes,
-    /// and the segments.
+    /// Reads the segment map in a GNU header and the extension blocks after it. Returns the file size,
+    /// including holes, and the segments.
     pub(super) fn read_gnu_sparse_map(
         &mut self,
         header: &tar::GnuHeader,
@@ -74,8 +74,8 @@ impl<R: Read> ArchiveReader<R> {
         Ok(())
     }
 
-    /// Returns the file size, including holes, and the segment map of a PAX header. Format 1.0 stores the map before
-    /// the data.
+    /// Returns the file size, including holes, and the segment map of a PAX header. Format 1.0 stores the map
+    /// before the data.
     pub(super) fn read_pax_sparse_map(
         &mut self,
         sparse: &PaxSparse,
@@ -103,7 +103,8 @@ impl<R: Read> ArchiveReader<R> {
         }
         let mut segments = Vec::new();
         for _ in 0..count {
-            let (offset, length) = (numbers.next(self)?, numbers.next(self)?);
+            let offset = numbers.next(self)?;
+            let length = numbers.next(self)?;
             segments.push(Segment { offset, length });
         }
         Ok(segments)
@@ -166,7 +167,8 @@ pub(crate) fn find_data_segments(path: &Path, metadata: &Metadata) -> io::Result
         segments = merge_small_holes(segments, max_hole);
         max_hole *= 2;
     }
-    // This empty segment marks the end of the file, because readers may take the file size from the last segment.
+    // This empty segment marks the end of the file, because readers may take the file size from the last
+    // segment.
     segments.push(Segment { offset: size, length: 0 });
     Ok(Some(segments))
 }

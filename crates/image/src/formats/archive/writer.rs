@@ -18,8 +18,8 @@ use crate::rootfs::file_copy::{FileHandle, IdMaps};
 pub(crate) enum Times {
     /// Start of 1970 for all files.
     Epoch,
-    /// The file's own time. Later times than this value, in seconds since 1970, are replaced by it. `None` keeps all
-    /// times.
+    /// The file's own time. Later times than this value, in seconds since 1970, are replaced by it. `None`
+    /// keeps all times.
     NotAfter(Option<i64>),
 }
 
@@ -123,8 +123,8 @@ impl<W: Write> TreeWriter<W> {
         self.add(&file.path(), name, file.metadata())
     }
 
-    /// Adds the file at `path` as `name`. A further hard link to a file is stored as a link to the first one. Sockets
-    /// are skipped, because a copy cannot be connected to.
+    /// Adds the file at `path` as `name`. A further hard link to a file is stored as a link to the first one.
+    /// Sockets are skipped, because a copy cannot be connected to.
     pub(crate) fn add(&mut self, path: &Path, name: &Path, metadata: &Metadata) -> io::Result<()> {
         let kind = metadata.file_type();
         if kind.is_socket() {
@@ -213,8 +213,8 @@ impl<W: Write> TreeWriter<W> {
 /// Key and value of a PAX record.
 type Record = (String, Vec<u8>);
 
-/// Returns the name for a header, and a PAX record with the full name if it differs. Headers cannot have names such as
-/// `/a` and `./a`, because the `tar` crate rejects or shortens them.
+/// Returns the name for a header, and a PAX record with the full name if it differs. Headers cannot have
+/// names such as `/a` and `./a`, because the `tar` crate rejects or shortens them.
 fn encode_header_name(name: &Path) -> (&Path, Option<Record>) {
     let is_current_directory = name.starts_with(".") && name.components().count() == 1;
     if is_current_directory || !(name.starts_with("/") || name.starts_with(".")) {
@@ -224,8 +224,8 @@ fn encode_header_name(name: &Path) -> (&Path, Option<Record>) {
     (Path::new("file"), Some(("path".to_owned(), name.as_os_str().as_bytes().to_vec())))
 }
 
-/// Formats seconds with a fraction. The kernel counts nanoseconds forward from the whole second below, so -2 seconds
-/// and 750,000,000 nanoseconds are `-1.25`.
+/// Formats seconds with a fraction. The kernel counts nanoseconds forward from the whole second below, so -2
+/// seconds and 750,000,000 nanoseconds are `-1.25`.
 fn format_time(seconds: i64, nanos: i64) -> String {
     if seconds < 0 && nanos > 0 {
         format!("-{}.{:09}", -(seconds + 1), 1_000_000_000 - nanos)
@@ -239,16 +239,18 @@ pub(crate) fn read_image_attributes(path: &Path) -> io::Result<Vec<(String, Vec<
     read_attributes(path, is_image_attribute)
 }
 
-/// Returns the extended attributes that belong to an image and all `user.` and `trusted.` attributes, sorted. Exact copies
-/// of volumes also keep overlayfs's own attributes, because no layer is created from them. Symbolic links are followed.
+/// Returns the extended attributes that belong to an image and all `user.` and `trusted.` attributes, sorted.
+/// Exact copies of volumes also keep overlayfs's own attributes, because no layer is created from them.
+/// Symbolic links are followed.
 pub(crate) fn read_all_attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     read_attributes(path, |name| {
         is_image_attribute(name) || name.starts_with(b"user.") || name.starts_with(b"trusted.")
     })
 }
 
-/// Returns the extended attributes that programs have stored, such as Samba's `security.NTACL`, sorted. The labels of the node's
-/// security modules and the properties of its file system are left out, because another node has its own.
+/// Returns the extended attributes that programs have stored, such as Samba's `security.NTACL`, sorted. The
+/// labels of the node's security modules and the properties of its file system are left out, because another
+/// node has its own.
 pub(crate) fn read_stored_attributes(path: &Path) -> io::Result<Vec<(OsString, Vec<u8>)>> {
     const OF_THE_NODE: [&[u8]; 4] = [b"apparmor", b"evm", b"ima", b"selinux"];
     read_raw_attributes(path, |name| match name.strip_prefix(b"security.") {
@@ -286,12 +288,12 @@ fn read_raw_attributes(
     Ok(attributes)
 }
 
-/// Attribute with the access control list that new files in a directory inherit. It is set after the directory's files were
-/// unpacked, so that they have only the lists that the archive contains.
+/// Attribute with the access control list that new files in a directory inherit. It is set after the
+/// directory's files were unpacked, so that they have only the lists that the archive contains.
 pub(crate) const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
-/// Returns whether an extended attribute belongs to an image. Overlayfs's own attributes must never come from an
-/// archive, because they change how overlayfs merges layers.
+/// Returns whether an extended attribute belongs to an image. Overlayfs's own attributes must never come from
+/// an archive, because they change how overlayfs merges layers.
 pub(crate) fn is_image_attribute(name: &[u8]) -> bool {
     (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
         || matches!(name, b"security.capability" | b"system.posix_acl_access" | b"system.posix_acl_default")

@@ -1,5 +1,5 @@
-//! Finds the image for one platform in an index. An index lists the manifests of an image for several platforms, and
-//! can refer to further indexes.
+//! Finds the image for one platform in an index. An index lists the manifests of an image for several
+//! platforms, and can refer to further indexes.
 
 use crate::formats::manifest::{Descriptor, Document, Index, MAX_DOCUMENT_SIZE};
 use crate::formats::platform::Platform;
@@ -44,9 +44,9 @@ impl<'a> ImageSearch<'a> {
     }
 }
 
-/// Searches a content store for the image of one platform, starting with `top`: a manifest or an index. Returns the
-/// first result of `select`, which gets the documents with the best ones first. Documents that are missing or invalid
-/// are skipped.
+/// Searches a content store for the image of one platform, starting with `top`: a manifest or an index.
+/// Returns the first result of `select`, which gets the documents with the best ones first. Documents that
+/// are missing or invalid are skipped.
 ///
 /// # Errors
 /// If `select` accepts no document. The error lists the platforms in the indexes.

@@ -1,5 +1,6 @@
-//! Copies a directory tree with owners, modes, times, extended attributes and hard links. Other processes may change the
-//! target at the same time, so no link in it is followed, and no existing file is opened for writing.
+//! Copies a directory tree with owners, modes, times, extended attributes and hard links. Other processes may
+//! change the target at the same time, so no link in it is followed, and no existing file is opened for
+//! writing.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -132,7 +133,8 @@ impl Attributes {
         for (name, value) in &mut extended {
             map_embedded_ids(name, value, ids);
         }
-        let (owner, times) = (find_owner(metadata, ids), find_times(metadata));
+        let owner = find_owner(metadata, ids);
+        let times = find_times(metadata);
         Ok(Attributes {
             owner,
             mode: metadata.mode() & 0o7777,
@@ -142,8 +144,8 @@ impl Attributes {
         })
     }
 
-    /// Sets the owner, the mode and the extended attributes. Returns false, and changes nothing, if the file system
-    /// refuses the owner: the mode is meant for that owner.
+    /// Sets the owner, the mode and the extended attributes. Returns false, and changes nothing, if the file
+    /// system refuses the owner: the mode is meant for that owner.
     pub(super) fn set_access(&self, file: &File) -> io::Result<bool> {
         // The owner is set first, because changing the owner clears set-user-ID bits and capabilities.
         if !is_accepted(fchown(file, Some(self.owner.0), Some(self.owner.1)))? {
@@ -158,7 +160,8 @@ impl Attributes {
 
     /// Returns whether a file has the owner, the mode and the time of modification already.
     pub(super) fn are_set_on(&self, file: &File) -> io::Result<bool> {
-        let (metadata, time) = (file.metadata()?, self.times.last_modification);
+        let metadata = file.metadata()?;
+        let time = self.times.last_modification;
         Ok((metadata.uid(), metadata.gid()) == (self.owner.0.as_raw(), self.owner.1.as_raw())
             && metadata.mode() & 0o7777 == self.mode
             && (metadata.mtime(), metadata.mtime_nsec()) == (time.tv_sec, time.tv_nsec))
@@ -170,7 +173,8 @@ impl Attributes {
 
     fn set_on_copy(&self, copy: &File) -> io::Result<()> {
         if !self.set_access(copy)? {
-            // Programs must not run as the wrong owner, and this process must still be able to move a directory.
+            // Programs must not run as the wrong owner, and this process must still be able to move a
+            // directory.
             let mode = if self.is_directory { self.mode | 0o700 } else { self.mode & 0o777 };
             is_accepted(fchmod(copy, Mode::from_raw_mode(mode)))?;
         }
@@ -178,8 +182,8 @@ impl Attributes {
     }
 }
 
-/// Returns false if the file system does not support or permit an operation. For example, NFS with `root_squash` refuses
-/// owners, and many file systems have no extended attributes.
+/// Returns false if the file system does not support or permit an operation. For example, NFS with
+/// `root_squash` refuses owners, and many file systems have no extended attributes.
 pub(super) fn is_accepted(result: Result<(), Errno>) -> io::Result<bool> {
     match result {
         Ok(()) => Ok(true),

@@ -3,9 +3,10 @@
 //! renames decide:
 //!
 //! 1. Each process copies the files to a hidden directory of its own in the target.
-//! 2. If the target is still empty, the process renames its copy to [`COMPLETE`]. This fails if another one was faster.
-//! 3. Each process that finds [`COMPLETE`] moves its entries up, without replacing any. So the next process finishes the work
-//!    of one that has crashed.
+//! 2. If the target is still empty, the process renames its copy to [`COMPLETE`]. This fails if another one
+//!    was faster.
+//! 3. Each process that finds [`COMPLETE`] moves its entries up, without replacing any. So the next process
+//!    finishes the work of one that has crashed.
 //! 4. Once the target has content, incomplete copies are deleted.
 
 use std::ffi::{CStr, CString};
@@ -34,11 +35,13 @@ const INCOMPLETE_PREFIX: &str = ".wharf-copy-";
 const LOST_AND_FOUND: &str = "lost+found";
 /// Number of entries of the target that are read. A large directory would delay each start of a container.
 const MAX_LISTED: usize = 1000;
-/// Largest number of attempts to delete incomplete copies. Processes that delete the same copy make each other fail.
+/// Largest number of attempts to delete incomplete copies. Processes that delete the same copy make each
+/// other fail.
 const MAX_DELETE_ATTEMPTS: usize = 20;
 
-/// Copies the content and the attributes of the directory `source` to `target`, if `target` is empty and writable. Existing
-/// files are never changed. `ids` maps the owners of the source to those of the copies. Blocks.
+/// Copies the content and the attributes of the directory `source` to `target`, if `target` is empty and
+/// writable. Existing files are never changed. `ids` maps the owners of the source to those of the copies.
+/// Blocks.
 ///
 /// # Errors
 /// If a file cannot be copied. The next call tries again.
@@ -55,7 +58,8 @@ fn fill(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Result<()> {
     }
     let attributes = Attributes::read(source, ids)?;
     if source.list_names()?.is_empty() {
-        // The agent takes any later change of a new volume for one by a user, so a second container must not cause one.
+        // The agent takes any later change of a new volume for one by a user, so a second container must not
+        // cause one.
         if attributes.are_set_on(target)? {
             return Ok(());
         }
@@ -136,7 +140,8 @@ fn move_entry(copy: &OwnedFd, name: &CStr, target: &File) -> Result<(), Errno> {
 fn move_entry_without_flag(copy: &OwnedFd, name: &CStr, target: &File) -> Result<(), Errno> {
     // A new link never replaces a file. The old one is deleted with the copy.
     match linkat(copy, name, target, name, AtFlags::empty()) {
-        // The entry is a directory, which can replace at most an empty one, or the file system has no hard links.
+        // The entry is a directory, which can replace at most an empty one, or the file system has no hard
+        // links.
         Err(Errno::PERM | Errno::OPNOTSUPP) => match statat(target, name, AtFlags::SYMLINK_NOFOLLOW) {
             Err(Errno::NOENT) => renameat(copy, name, target, name),
             existing => existing.map(drop),
@@ -188,7 +193,8 @@ fn delete_incomplete_copies(target: &File) {
     }
 }
 
-/// Deletes a copy. If that fails, for example because its process still writes to it, a later call deletes it.
+/// Deletes a copy. If that fails, for example because its process still writes to it, a later call deletes
+/// it.
 fn delete_copy(target: &File, name: &str) {
     // With another name, a partly deleted copy can never become the complete one.
     let new_name = create_incomplete_name();
@@ -204,8 +210,8 @@ fn delete_copy(target: &File, name: &str) {
 static FILLING: Mutex<Vec<(u64, u64)>> = Mutex::new(Vec::new());
 static FILLED: Condvar = Condvar::new();
 
-/// Permission of one thread to fill a directory. Without it, replicas that start together would each need time and space
-/// for a copy.
+/// Permission of one thread to fill a directory. Without it, replicas that start together would each need
+/// time and space for a copy.
 struct FillLock((u64, u64));
 
 impl FillLock {
@@ -234,7 +240,8 @@ mod tests {
     #[test]
     fn entries_replace_nothing_on_file_systems_without_flags_for_renames() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         for directory in [from.join("new-directory"), from.join("directory"), to.join("directory")] {
             fs::create_dir_all(directory).unwrap();
         }
@@ -242,7 +249,8 @@ mod tests {
             fs::write(from.join(file), "image").unwrap();
         }
         fs::write(to.join("file"), "user").unwrap();
-        let (copy, target) = (File::open(&from).unwrap().into(), File::open(&to).unwrap());
+        let copy = File::open(&from).unwrap().into();
+        let target = File::open(&to).unwrap();
         for name in list_names(&copy, usize::MAX).unwrap() {
             let moved = move_entry_without_flag(&copy, &name, &target);
             assert!(matches!(moved, Ok(()) | Err(Errno::EXIST)), "{name:?}: {moved:?}");
@@ -255,7 +263,8 @@ mod tests {
     #[test]
     fn machines_that_fill_a_directory_together_each_see_all_files() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         let files: Vec<String> = (0..30).map(|number| format!("{}/{number}", number % 10)).collect();
         for file in &files {
             fs::create_dir_all(from.join(file).parent().unwrap()).unwrap();
@@ -264,7 +273,8 @@ mod tests {
         fs::create_dir(&to).unwrap();
         let start = std::sync::Barrier::new(4);
         let run_machine = || {
-            let (source, target) = (FileHandle::open_local(&from, false).unwrap(), File::open(&to).unwrap());
+            let source = FileHandle::open_local(&from, false).unwrap();
+            let target = File::open(&to).unwrap();
             start.wait();
             // Without a turn, as on different machines.
             fill(&source, &target, &IdMaps::default()).unwrap();
@@ -283,11 +293,13 @@ mod tests {
     #[test]
     fn an_empty_directory_is_changed_only_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         fs::create_dir(&from).unwrap();
         fs::create_dir(&to).unwrap();
         File::open(&from).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-        let (source, target) = (FileHandle::open_local(&from, false).unwrap(), File::open(&to).unwrap());
+        let source = FileHandle::open_local(&from, false).unwrap();
+        let target = File::open(&to).unwrap();
         fill(&source, &target, &IdMaps::default()).unwrap();
         assert_eq!(target.metadata().unwrap().mtime(), 0);
         let read_change_time = |path: &Path| {

@@ -1,5 +1,5 @@
-//! Computes a digest of a directory tree. Trees with equal digests have the same files, data and attributes. Moves of
-//! volumes between nodes use it to check the copy.
+//! Computes a digest of a directory tree. Trees with equal digests have the same files, data and attributes.
+//! Moves of volumes between nodes use it to check the copy.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -15,14 +15,15 @@ use super::{CopyError, FileHandle};
 use crate::formats::archive::Segment;
 use crate::formats::archive::sparse::find_data_segments;
 
-/// Size of the blocks in which data is hashed. A block that contains only zeros counts as a hole, because file systems
-/// differ in where they create holes.
+/// Size of the blocks in which data is hashed. A block that contains only zeros counts as a hole, because
+/// file systems differ in where they create holes.
 const BLOCK_SIZE: usize = 4096;
 /// Number of bytes read at a time.
 const BUFFER_SIZE: usize = 64 * BLOCK_SIZE;
 
-/// Returns the SHA-256 digest of everything in `start`: names, types, owners, modes, times in seconds, links, devices,
-/// attributes and data. Times of directories are omitted, because `unpack` does not restore all of them.
+/// Returns the SHA-256 digest of everything in `start`: names, types, owners, modes, times in seconds, links,
+/// devices, attributes and data. Times of directories are omitted, because `unpack` does not restore all of
+/// them.
 ///
 /// # Errors
 /// If a file cannot be read.
@@ -189,10 +190,12 @@ mod tests {
     #[test]
     fn a_copy_has_the_same_fingerprint_and_attributes() {
         assert!(rustix::process::geteuid().is_root(), "this test requires root");
-        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let from = tempfile::tempdir().unwrap();
+        let to = tempfile::tempdir().unwrap();
         create_tree(from.path());
         copy_data(&from.path().join("data"), to.path());
-        let (data, copy) = (from.path().join("data"), to.path().join("copy"));
+        let data = from.path().join("data");
+        let copy = to.path().join("copy");
         assert_eq!(hash(&data), hash(&copy));
         let metadata = |path: PathBuf| fs::symlink_metadata(path).unwrap();
         assert_eq!(metadata(copy.join("empty")).mode() & 0o7777, 0o4711);
@@ -229,7 +232,8 @@ mod tests {
             },
         ];
         for (number, change) in changes.into_iter().enumerate() {
-            let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let from = tempfile::tempdir().unwrap();
+            let to = tempfile::tempdir().unwrap();
             create_tree(from.path());
             copy_data(&from.path().join("data"), to.path());
             change(&to.path().join("copy"));

@@ -1,5 +1,5 @@
-//! Handle of one file. All operations use its descriptor, so they refer to the same file even if another process
-//! replaces its path.
+//! Handle of one file. All operations use its descriptor, so they refer to the same file even if another
+//! process replaces its path.
 
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
@@ -44,8 +44,8 @@ impl FileHandle {
         Ok(FileHandle { fd: file.into(), metadata })
     }
 
-    /// Opens a file of this process's own file system. A link at the end of the path is only followed if `follow` is
-    /// set.
+    /// Opens a file of this process's own file system. A link at the end of the path is only followed if
+    /// `follow` is set.
     ///
     /// # Errors
     /// If the file does not exist or cannot be inspected.
@@ -67,8 +67,8 @@ impl FileHandle {
         &self.metadata
     }
 
-    /// Returns a path that refers to this file as long as the handle exists. The path cannot be used for symbolic
-    /// links.
+    /// Returns a path that refers to this file as long as the handle exists. The path cannot be used for
+    /// symbolic links.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/self/fd/{}", self.fd.as_raw_fd()))

@@ -1,5 +1,5 @@
-//! Mapping of user and group IDs between a container's user namespace and the host. Files that are copied into or out
-//! of a container keep their owner as seen in the container.
+//! Mapping of user and group IDs between a container's user namespace and the host. Files that are copied
+//! into or out of a container keep their owner as seen in the container.
 
 use std::fs;
 use std::io;
@@ -7,8 +7,8 @@ use std::io;
 /// ID that the kernel shows for unmapped users and groups.
 const OVERFLOW_ID: u32 = 65_534;
 
-/// Mapping of user and group IDs between a container and the host. Without ranges, as for a container without a user
-/// namespace, each ID is mapped to itself.
+/// Mapping of user and group IDs between a container and the host. Without ranges, as for a container without
+/// a user namespace, each ID is mapped to itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IdMaps {
     users: Vec<IdRange>,
@@ -25,15 +25,16 @@ struct IdRange {
 }
 
 impl IdMaps {
-    /// Creates the mapping of a container whose users and groups are `count` IDs of the host from `first_host_id` on.
+    /// Creates the mapping of a container whose users and groups are `count` IDs of the host from
+    /// `first_host_id` on.
     #[must_use]
     pub fn of_range(first_host_id: u32, count: u32) -> Self {
         let range = vec![IdRange { container_start: 0, host_start: first_host_id, count }];
         IdMaps { users: range.clone(), groups: range }
     }
 
-    /// Reads the mapping of a running container's process, relative to the user namespace of this process. It is never
-    /// empty, because the OCI runtime writes it before it starts the program.
+    /// Reads the mapping of a running container's process, relative to the user namespace of this process. It
+    /// is never empty, because the OCI runtime writes it before it starts the program.
     pub(super) fn of_process(pid: i32) -> io::Result<Self> {
         let read =
             |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).map(|text| parse_ranges(&text));

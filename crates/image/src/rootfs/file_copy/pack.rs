@@ -50,8 +50,8 @@ struct OpenDirectory {
 }
 
 /// Writes `start` and everything below it to an archive, under the name `name`. Owners are translated to the
-/// container's IDs. A file `a` in the directory `start` is named `a` if `name` is `./`, `./a` if it is `.`, and `/a` if
-/// it is `/`.
+/// container's IDs. A file `a` in the directory `start` is named `a` if `name` is `./`, `./a` if it is `.`,
+/// and `/a` if it is `/`.
 ///
 /// # Errors
 /// If a file cannot be read or the archive cannot be written.
@@ -68,8 +68,9 @@ pub fn pack(
     writer.finish().map_err(|error| CopyError::Write(Arc::new(error)))
 }
 
-/// Writes `start` and everything below it to an archive, under the name `name`. Preserves all attributes, times to the
-/// nanosecond, and holes, so that the copy is identical. Volumes are moved to other nodes like this.
+/// Writes `start` and everything below it to an archive, under the name `name`. Preserves all attributes,
+/// times to the nanosecond, and holes, so that the copy is identical. Volumes are moved to other nodes like
+/// this.
 ///
 /// # Errors
 /// If a file cannot be read or the archive cannot be written.
@@ -80,7 +81,8 @@ pub fn pack_exactly(start: FileHandle, name: &Path, out: impl Write) -> Result<(
     writer.finish().map_err(|error| CopyError::Write(Arc::new(error)))
 }
 
-/// Calls `visit` for `start` and everything below it, sorted by name. Paths are relative to `start`, whose own is empty.
+/// Calls `visit` for `start` and everything below it, sorted by name. Paths are relative to `start`, whose
+/// own is empty.
 ///
 /// # Errors
 /// If a directory cannot be read, or `visit` fails.
@@ -125,8 +127,8 @@ pub(super) fn walk(
             directories.pop();
             continue;
         };
-        // Below `./`, an entry is named `a`, and below `.` it is named `./a`. The texts are compared, because `Path`
-        // treats `./` and `.` as equal.
+        // Below `./`, an entry is named `a`, and below `.` it is named `./a`. The texts are compared, because
+        // `Path` treats `./` and `.` as equal.
         let name = if current.name.as_os_str() == "./" {
             PathBuf::from(&file_name)
         } else {
@@ -150,8 +152,8 @@ pub(super) fn walk(
     Ok(())
 }
 
-/// Passes one file to `sink`. If the file is a directory whose entries must be visited, returns that directory. With
-/// `own_mount`, files in other mounts than the one with this ID are skipped.
+/// Passes one file to `sink`. If the file is a directory whose entries must be visited, returns that
+/// directory. With `own_mount`, files in other mounts than the one with this ID are skipped.
 fn add_file(
     sink: &mut impl FileSink,
     file: FileHandle,
@@ -200,7 +202,8 @@ mod tests {
             let mut bytes = Vec::new();
             pack(file, Path::new(name), &IdMaps::default(), MountedContent::Included, &mut bytes).unwrap();
             let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-            let (mut names, mut links) = (Vec::new(), Vec::new());
+            let mut names = Vec::new();
+            let mut links = Vec::new();
             for entry in tar::Archive::new(&bytes[..]).entries().unwrap() {
                 let entry = entry.unwrap();
                 names.push(text(&entry.path_bytes()));

@@ -1,5 +1,5 @@
-//! Handle of one file on systems that cannot open a file without reading it. It holds only the path. That suffices for
-//! the client, which packs the files of its own user.
+//! Handle of one file on systems that cannot open a file without reading it. It holds only the path. That
+//! suffices for the client, which packs the files of its own user.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
@@ -94,7 +94,8 @@ mod tests {
         let expected = handle::FileHandle::open_local(&link, true).unwrap();
         assert_eq!(found.list_names().unwrap(), ["broken", "file"]);
         for name in expected.list_names().unwrap() {
-            let (child, expected) = (found.open_child(&name).unwrap(), expected.open_child(&name).unwrap());
+            let child = found.open_child(&name).unwrap();
+            let expected = expected.open_child(&name).unwrap();
             assert_eq!(child.metadata().ino(), expected.metadata().ino());
             assert_eq!(child.read_link().ok(), expected.read_link().ok());
             assert_eq!(fs::read(child.path()).ok(), fs::read(expected.path()).ok());

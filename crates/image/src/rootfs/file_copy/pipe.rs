@@ -1,5 +1,5 @@
-//! Pipes between async connections and the blocking code that reads and writes archives. If one end is slower, the
-//! other end waits for it.
+//! Pipes between async connections and the blocking code that reads and writes archives. If one end is
+//! slower, the other end waits for it.
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -9,7 +9,8 @@ use tokio::sync::mpsc;
 /// Maximum number of chunks in a pipe.
 const QUEUE_LENGTH: usize = 8;
 
-/// Creates a writer whose data is received in chunks of `size` bytes. It blocks, so it must not be used in async code.
+/// Creates a writer whose data is received in chunks of `size` bytes. It blocks, so it must not be used in
+/// async code.
 #[must_use]
 pub fn chunk_writer(size: usize) -> (BufWriter<ChunkWriter>, mpsc::Receiver<Bytes>) {
     let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);
@@ -32,8 +33,8 @@ impl Write for ChunkWriter {
     }
 }
 
-/// Creates a reader of chunks and the sender for them. `None` marks the end of the data; if the sender is dropped
-/// without it, reading fails.
+/// Creates a reader of chunks and the sender for them. `None` marks the end of the data; if the sender is
+/// dropped without it, reading fails.
 #[must_use]
 pub fn chunk_reader() -> (mpsc::Sender<Option<Bytes>>, ChunkReader) {
     let (sender, chunks) = mpsc::channel(QUEUE_LENGTH);

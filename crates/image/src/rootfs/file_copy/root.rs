@@ -41,8 +41,8 @@ impl AsFd for Root {
 }
 
 impl Root {
-    /// Opens the root directory of a process, including everything mounted in it. Links are resolved as in that
-    /// process.
+    /// Opens the root directory of a process, including everything mounted in it. Links are resolved as in
+    /// that process.
     ///
     /// # Errors
     /// If the process does not exist.
@@ -53,7 +53,8 @@ impl Root {
         Ok(Root { fd, follows_links: true, ids: IdMaps::of_process(pid)? })
     }
 
-    /// Uses an open directory as the root. Links are resolved as if it were `/`. `ids` maps the owners of its files.
+    /// Uses an open directory as the root. Links are resolved as if it were `/`. `ids` maps the owners of its
+    /// files.
     #[must_use]
     #[cfg(target_os = "linux")]
     pub fn from_directory(directory: OwnedFd, ids: IdMaps) -> Self {

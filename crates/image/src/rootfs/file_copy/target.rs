@@ -1,5 +1,5 @@
-//! Chooses where the files of a copy go, by the same rules as `docker cp`. The functions in this module do not access
-//! the file system.
+//! Chooses where the files of a copy go, by the same rules as `docker cp`. The functions in this module do
+//! not access the file system.
 
 use thiserror::Error;
 
@@ -10,7 +10,8 @@ pub struct CopyPath {
     pub path: Vec<u8>,
     /// The path ends with a slash: it means a directory, and a link to a directory is followed.
     pub has_trailing_slash: bool,
-    /// The last part of the path is `.`, as in `/etc/.` and `/etc/./`: it means the contents of the directory.
+    /// The last part of the path is `.`, as in `/etc/.` and `/etc/./`: it means the contents of the
+    /// directory.
     pub contents_only: bool,
 }
 
@@ -106,8 +107,8 @@ pub enum TargetError {
     MissingDirectory,
 }
 
-/// Returns whether the source is copied into the target, rather than to `name` in the target's parent, and the mapping
-/// of names. `name` is the last component of the target path.
+/// Returns whether the source is copied into the target, rather than to `name` in the target's parent, and
+/// the mapping of names. `name` is the last component of the target path.
 ///
 /// # Errors
 /// If the target cannot receive the source.
@@ -165,10 +166,8 @@ mod tests {
         let resolve = |source: CopySource, target, has_trailing_slash| {
             super::resolve_target(&source, target, has_trailing_slash, b"dst")
         };
-        let (first, below) = (
-            |name: &[u8]| NameMapping::ReplaceFirst(name.to_vec()),
-            |name: &[u8]| NameMapping::AddPrefix(name.to_vec()),
-        );
+        let first = |name: &[u8]| NameMapping::ReplaceFirst(name.to_vec());
+        let below = |name: &[u8]| NameMapping::AddPrefix(name.to_vec());
         let file = || source(false, false);
         assert_eq!(resolve(file(), TargetKind::Missing, false), Ok((false, first(b"dst"))));
         assert_eq!(resolve(file(), TargetKind::Missing, true), Err(TargetError::MissingDirectory));

@@ -1,5 +1,5 @@
-//! Unpacks archives into a root directory. Other processes may change the directory at the same time, and both the
-//! archive and the directory may be hostile.
+//! Unpacks archives into a root directory. Other processes may change the directory at the same time, and
+//! both the archive and the directory may be hostile.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,8 +24,8 @@ use crate::rootfs::unpack::{join_name, split_name};
 const BUFFER_SIZE: usize = 128 * 1024;
 /// Maximum number of bytes after the end of an archive. Tools pad archives to their record size.
 const MAX_TRAILER: u64 = 64 << 20;
-/// Maximum total length of the directory names that are remembered to set their times, in bytes. Further directories
-/// keep the time at which they were written.
+/// Maximum total length of the directory names that are remembered to set their times, in bytes. Further
+/// directories keep the time at which they were written.
 const MAX_NAMES: usize = 64 << 20;
 
 /// Owner and permissions of unpacked files.
@@ -37,8 +37,8 @@ pub enum Ownership {
     Root,
     /// This user and group of the root directory's user namespace.
     User(u32, u32),
-    /// Owners from the archive, as IDs of the root directory's user namespace. Only those extended attributes are set
-    /// that images can contain.
+    /// Owners from the archive, as IDs of the root directory's user namespace. Only those extended attributes
+    /// are set that images can contain.
     Archive,
     /// Like `Archive`, with all extended attributes. Fails if any of them cannot be set.
     Exact,
@@ -80,7 +80,8 @@ pub fn unpack(
 }
 
 struct Unpacker<'a> {
-    /// Directory that contains all unpacked files. [`Root::open`] never leaves it, whatever links the path contains.
+    /// Directory that contains all unpacked files. [`Root::open`] never leaves it, whatever links the path
+    /// contains.
     root: &'a Root,
     target_directory: &'a [u8],
     mapping: &'a NameMapping,
@@ -89,8 +90,8 @@ struct Unpacker<'a> {
     times: BTreeMap<Vec<u8>, Timespec>,
     /// Default access control lists of directories. They are set at the end (see [`DEFAULT_ACL`]).
     default_acls: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Total length of the names in `times`, and of the names and lists in `default_acls` except those of exact copies, in
-    /// bytes.
+    /// Total length of the names in `times`, and of the names and lists in `default_acls` except those of
+    /// exact copies, in bytes.
     names_length: usize,
     buffer: Vec<u8>,
 }
@@ -198,7 +199,8 @@ impl Unpacker<'_> {
                     if self.ownership != Ownership::Caller
                         && let Some((uid, gid)) = self.root.id_maps().to_host((0, 0))
                     {
-                        let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+                        let uid = Some(Uid::from_raw(uid));
+                        let gid = Some(Gid::from_raw(gid));
                         chownat(&directory, &path[start..end], uid, gid, AtFlags::SYMLINK_NOFOLLOW)
                             .map_err(convert_error)?;
                     }
@@ -384,7 +386,8 @@ impl Unpacker<'_> {
                 continue;
             }
             let is_user_attribute = name.starts_with(b"user.");
-            // Capabilities and access control lists depend on the owner, so they are only set together with it.
+            // Capabilities and access control lists depend on the owner, so they are only set together with
+            // it.
             let is_kept =
                 is_image_attribute(name) && (is_user_attribute || self.ownership == Ownership::Archive);
             if !is_kept {

@@ -16,7 +16,8 @@ use crate::rootfs::file_copy::{NameMapping, Ownership, Root, unpack};
 
 /// Archive with the new and changed files.
 const ARCHIVE: &str = "files.tar";
-/// Paths of the image that are in the way, each with a NUL after it. A path with a slash at its end stays if it is a directory.
+/// Paths of the image that are in the way, each with a NUL after it. A path with a slash at its end stays if
+/// it is a directory.
 const REMOVED: &str = "removed-files";
 
 /// Saves the `changes` of `rootfs` in `directory`. No process may write to it meanwhile. Blocks.
@@ -24,7 +25,8 @@ const REMOVED: &str = "removed-files";
 /// # Errors
 /// If a file cannot be read or written.
 pub fn save_changed_files(rootfs: &Path, changes: &[Change], directory: &Path) -> io::Result<()> {
-    let (root, mut removed) = (Root::open_directory(rootfs)?, Vec::new());
+    let root = Root::open_directory(rootfs)?;
+    let mut removed = Vec::new();
     let mut archive = BufWriter::new(File::create(directory.join(ARCHIVE))?);
     let mut writer = TreeWriter::new(&mut archive, None, Times::NotAfter(None)).preserve_all();
     for Change { kind, path } in changes {
@@ -41,7 +43,8 @@ pub fn save_changed_files(rootfs: &Path, changes: &[Change], directory: &Path) -
     fs::write(directory.join(REMOVED), removed)
 }
 
-/// Applies what [`save_changed_files`] has saved to an unchanged root filesystem. No path leads out of it. Blocks.
+/// Applies what [`save_changed_files`] has saved to an unchanged root filesystem. No path leads out of it.
+/// Blocks.
 ///
 /// # Errors
 /// If a file cannot be read or written.

@@ -20,7 +20,8 @@ const MAX_CHANGES: usize = 1_000_000;
 /// Type of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// The file exists in a layer, with other content or attributes. Also set for a directory with changed contents.
+    /// The file exists in a layer, with other content or attributes. Also set for a directory with changed
+    /// contents.
     Changed,
     /// The file exists in no layer.
     Added,
@@ -39,8 +40,8 @@ pub struct Change {
 
 /// Comparison of a root filesystem with its layers.
 pub(super) struct Comparison<'a> {
-    /// The root filesystem is a copy, which contains all files. Otherwise it is the upper directory of an overlay,
-    /// which contains only changes.
+    /// The root filesystem is a copy, which contains all files. Otherwise it is the upper directory of an
+    /// overlay, which contains only changes.
     pub is_copy: bool,
     /// Translates file owners to the container's IDs.
     pub ids: &'a IdMaps,
@@ -105,8 +106,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Adds a directory and the changes in it, or nothing if there are none. `below` is the metadata of the file with
-    /// the same name in the layers, if there is one.
+    /// Adds a directory and the changes in it, or nothing if there are none. `below` is the metadata of the
+    /// file with the same name in the layers, if there is one.
     fn compare_subdirectory(
         &self,
         child: &FileHandle,
@@ -125,7 +126,8 @@ impl Comparison<'_> {
             if is_merged { find_lower_directories(lowers, Path::new(file_name))? } else { Vec::new() };
         let is_complete = self.is_copy || is_opaque(&child.path())?;
         self.compare_directory(child, path, &lower_directories, is_complete, depth + 1, found)?;
-        // The kernel also copies directories to the upper layer for mount points in them. These are not changes.
+        // The kernel also copies directories to the upper layer for mount points in them. These are not
+        // changes.
         let is_unchanged = below
             .is_some_and(|below| below.is_dir() && !owner_or_mode_differs(self.ids, child.metadata(), below));
         if is_unchanged && found.len() == own_index + 1 {
@@ -134,8 +136,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Returns whether a file in a copy differs from the one in the layers. Files in a copy start with the times of the
-    /// layers, so changed data shows in the size or the time.
+    /// Returns whether a file in a copy differs from the one in the layers. Files in a copy start with the
+    /// times of the layers, so changed data shows in the size or the time.
     fn differs(&self, file: &FileHandle, below: &Metadata) -> bool {
         let upper = file.metadata();
         owner_or_mode_differs(self.ids, upper, below)
@@ -145,7 +147,8 @@ impl Comparison<'_> {
     }
 }
 
-/// Returns the metadata of the file `file_name` in the layers' directories `lowers`, or none if they do not contain it.
+/// Returns the metadata of the file `file_name` in the layers' directories `lowers`, or none if they do not
+/// contain it.
 fn find_in_layers(lowers: &[PathBuf], file_name: &OsStr) -> io::Result<Option<Metadata>> {
     for lower in lowers {
         if let Some(found) = if_exists(fs::symlink_metadata(lower.join(file_name)))? {

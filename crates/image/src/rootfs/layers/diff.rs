@@ -1,5 +1,5 @@
-//! Writes the changes over some layers as an archive in the format of the OCI image spec: with whiteouts for deleted
-//! files, and with directories only if they are new, changed, or contain changes.
+//! Writes the changes over some layers as an archive in the format of the OCI image spec: with whiteouts for
+//! deleted files, and with directories only if they are new, changed, or contain changes.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,13 +15,14 @@ use crate::formats::archive::writer::{Times, TreeWriter, read_image_attributes};
 use crate::rootfs::file_copy::FileHandle;
 use crate::rootfs::overlay::{is_opaque, is_whiteout};
 
-/// Attributes that the kernel sets when it stores references to lower layers instead of content. A layer that is created
-/// from such files would be incomplete.
+/// Attributes that the kernel sets when it stores references to lower layers instead of content. A layer that
+/// is created from such files would be incomplete.
 const REFERENCE_ATTRIBUTES: [&str; 2] = ["trusted.overlay.redirect", "trusted.overlay.metacopy"];
 
-/// Writes the contents of the overlay's directory `upper` over `lowers` (topmost first). Times later than `latest_time`
-/// (in seconds since 1970) are set to `latest_time`, both in the archive and in `upper`. A container may write to
-/// `upper` at the same time, so each file is accessed by its descriptor. Returns whether there are any changes.
+/// Writes the contents of the overlay's directory `upper` over `lowers` (topmost first). Times later than
+/// `latest_time` (in seconds since 1970) are set to `latest_time`, both in the archive and in `upper`. A
+/// container may write to `upper` at the same time, so each file is accessed by its descriptor. Returns
+/// whether there are any changes.
 pub(super) fn archive(
     upper: &Path,
     lowers: &[PathBuf],
@@ -68,8 +69,8 @@ struct DiffWriter<'a, W: Write> {
 }
 
 impl<W: Write> DiffWriter<'_, W> {
-    /// Writes the changes in the directory `name`. `lowers` holds the same directory in the layers below, topmost
-    /// first.
+    /// Writes the changes in the directory `name`. `lowers` holds the same directory in the layers below,
+    /// topmost first.
     fn write_directory(
         &mut self,
         directory: &FileHandle,
@@ -78,7 +79,8 @@ impl<W: Write> DiffWriter<'_, W> {
     ) -> Result<(), FsError> {
         let path = self.root.join(name);
         for file_name in directory.list_names().context("read", &path)? {
-            let (name, path) = (name.join(&file_name), path.join(&file_name));
+            let name = name.join(&file_name);
+            let path = path.join(&file_name);
             // The contents of a mount do not belong to the root filesystem.
             if self.view.mounts.contains(&name) {
                 continue;
@@ -147,7 +149,8 @@ impl<W: Write> DiffWriter<'_, W> {
     }
 
     fn write_file(&mut self, name: &Path, file: &FileHandle) -> Result<(), FsError> {
-        let (path, metadata) = (self.root.join(name), file.metadata());
+        let path = self.root.join(name);
+        let metadata = file.metadata();
         for attribute in REFERENCE_ATTRIBUTES {
             if metadata.is_file() || metadata.is_dir() {
                 let found = xattr::get_deref(file.path(), attribute).context("read attributes of", &path)?;
@@ -159,7 +162,8 @@ impl<W: Write> DiffWriter<'_, W> {
         }
         self.writer.add_open_file(file, name).context("archive", &path)?;
         self.has_changes = true;
-        // `latest_time` is only set for builds, whose commands have ended. So the path still leads to the same file.
+        // `latest_time` is only set for builds, whose commands have ended. So the path still leads to the
+        // same file.
         if let Some(latest_time) = self.latest_time.filter(|latest_time| *latest_time < metadata.mtime()) {
             let time = Timespec { tv_sec: latest_time, tv_nsec: 0 };
             let times = Timestamps { last_access: time, last_modification: time };

@@ -27,8 +27,8 @@ impl Images {
         Ok(self.run_blocking(move |inner| Ok(inner.records.insert(record)?)).await?)
     }
 
-    /// Creates an image for an index from local layers. Unlike [`Images::create_image`], the image is not stored under
-    /// its name, so only `pins` protects it from garbage collection.
+    /// Creates an image for an index from local layers. Unlike [`Images::create_image`], the image is not
+    /// stored under its name, so only `pins` protects it from garbage collection.
     pub async fn create_platform_image(
         &self,
         config: ConfigFile,
@@ -36,7 +36,8 @@ impl Images {
         name: &ImageName,
         pins: &Pins,
     ) -> Result<Arc<ImageRecord>, LayerError> {
-        let (name, pins) = (name.clone(), pins.clone());
+        let name = name.clone();
+        let pins = pins.clone();
         self.run_layer_work(move |inner| {
             let created = store_image_documents(inner, config, layers, name, |digests| pins.add(digests));
             created.map(Arc::new)
@@ -44,15 +45,17 @@ impl Images {
         .await
     }
 
-    /// Creates an index of images for different platforms. The image that matches this machine best, or else the first
-    /// one, is stored as `name`. Returns it and the descriptor of the index.
+    /// Creates an index of images for different platforms. The image that matches this machine best, or else
+    /// the first one, is stored as `name`. Returns it and the descriptor of the index.
     pub async fn create_index(
         &self,
         images: &[Arc<ImageRecord>],
         name: &ImageName,
         pins: &Pins,
     ) -> Result<(Arc<ImageRecord>, Descriptor), LayerError> {
-        let (images, name, pins) = (images.to_vec(), name.clone(), pins.clone());
+        let images = images.to_vec();
+        let name = name.clone();
+        let pins = pins.clone();
         self.run_layer_work(move |inner| {
             let entry = |image: &Arc<ImageRecord>| Descriptor {
                 platform: Some(image.platform.clone()),
@@ -68,7 +71,8 @@ impl Images {
             pins.add([digest]);
             inner.content.insert_as(&digest, &bytes)?;
             let host = Platform::host();
-            // `max_by_key` returns the last of several equal images, so the order is reversed to get the first one.
+            // `max_by_key` returns the last of several equal images, so the order is reversed to get the
+            // first one.
             let best = images.iter().rev().max_by_key(|image| host.match_score(&image.platform));
             let best = best.ok_or_else(|| ImagesError::NotFound(name.familiar()))?;
             let record = ImageRecord { target: digest, ..best.with_name(name) };

@@ -1,5 +1,5 @@
-//! Unpacks missing layers, and mounts root filesystems over unpacked ones. Image builds and `docker commit` use this,
-//! because their layers are not part of a stored image yet.
+//! Unpacks missing layers, and mounts root filesystems over unpacked ones. Image builds and `docker commit`
+//! use this, because their layers are not part of a stored image yet.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ impl Images {
         self.inner.snapshots.as_ref().is_some_and(|snapshots| snapshots.has_layer(chain_id))
     }
 
-    /// Unpacks a layer over the layers `below` (chain IDs, lowest first), unless it is already unpacked. A missing blob
-    /// is downloaded from `from`: an image's repository, with the given credentials or the stored ones. Without `from`, the
-    /// blob must be stored already. `pins` protects the blob and the unpacked layer from garbage collection. Returns the
-    /// layer's chain ID.
+    /// Unpacks a layer over the layers `below` (chain IDs, lowest first), unless it is already unpacked. A
+    /// missing blob is downloaded from `from`: an image's repository, with the given credentials or the
+    /// stored ones. Without `from`, the blob must be stored already. `pins` protects the blob and the
+    /// unpacked layer from garbage collection. Returns the layer's chain ID.
     pub async fn ensure_layer(
         &self,
         layer: &CreatedLayer,

@@ -1,5 +1,5 @@
-//! Provides root filesystems as copies of their layers, for machines on which the kernel cannot mount overlays. Copies
-//! need time and disk space, but no kernel support.
+//! Provides root filesystems as copies of their layers, for machines on which the kernel cannot mount
+//! overlays. Copies need time and disk space, but no kernel support.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -42,7 +42,8 @@ impl Mounter for CopyMounter {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        // Callers pass either one root filesystem or the directory of all containers, which holds `KEY/rootfs`.
+        // Callers pass either one root filesystem or the directory of all containers, which holds
+        // `KEY/rootfs`.
         if marker_path(directory).exists() {
             return Ok(vec![directory.to_owned()]);
         }
@@ -58,15 +59,16 @@ impl Mounter for CopyMounter {
     }
 }
 
-/// Copies one layer over `target` and applies its whiteouts. The layer was unpacked by this crate, so none of its names
-/// leads out of the layer, and each directory is checked before anything is created in it.
+/// Copies one layer over `target` and applies its whiteouts. The layer was unpacked by this crate, so none of
+/// its names leads out of the layer, and each directory is checked before anything is created in it.
 fn copy_layer(layer: &Path, target: &Path) -> io::Result<()> {
     let mut links: HashMap<(u64, u64), PathBuf> = HashMap::new();
     let mut directories = Vec::new();
     for entry in WalkDir::new(layer).follow_links(false) {
         let entry = entry.map_err(io::Error::from)?;
         let relative = entry.path().strip_prefix(layer).map_err(io::Error::other)?;
-        let (from, to) = (entry.path(), target.join(relative));
+        let from = entry.path();
+        let to = target.join(relative);
         let metadata = entry.metadata().map_err(io::Error::from)?;
         let kind = metadata.file_type();
         if overlay::is_whiteout(&metadata) {

@@ -18,9 +18,9 @@ use crate::rootfs::overlay;
 const TRIAL_PREFIX: &str = "overlay-trial-";
 
 impl OverlayMount {
-    /// Returns the common parent directory of all paths, and the mount with paths relative to it. Every process that
-    /// reads the mount table reads these paths for all containers, so short paths save time. The user namespace is
-    /// omitted, because the kernel does not need it for the mount itself.
+    /// Returns the common parent directory of all paths, and the mount with paths relative to it. Every
+    /// process that reads the mount table reads these paths for all containers, so short paths save time. The
+    /// user namespace is omitted, because the kernel does not need it for the mount itself.
     fn with_relative_paths(&self) -> (PathBuf, OverlayMount) {
         let paths = || self.lowers.iter().chain([&self.work, &self.target]);
         let holds_all = |directory: &&Path| paths().all(|path| path.starts_with(directory));
@@ -73,7 +73,8 @@ impl Mounter for KernelMounter {
     }
 }
 
-/// Mounts an overlay over ID-mapped mounts of its layers. The overlay keeps working after these mounts are removed.
+/// Mounts an overlay over ID-mapped mounts of its layers. The overlay keeps working after these mounts are
+/// removed.
 fn mount_with_mapped_owners(overlay: &OverlayMount, user_namespace: &UserNamespace) -> io::Result<()> {
     let mount_directory = overlay.work.with_file_name("mapped");
     let remove_mounts = || -> io::Result<()> {
@@ -108,8 +109,8 @@ fn mount_with_mapped_owners(overlay: &OverlayMount, user_namespace: &UserNamespa
 fn mount_overlay_in_thread(overlay: &OverlayMount) -> io::Result<()> {
     let (directory, overlay) = overlay.with_relative_paths();
     let thread = std::thread::Builder::new().name("mount".into()).spawn(move || -> io::Result<()> {
-        // SAFETY: this flag only gives the calling thread its own working directory, root and umask; no memory
-        // or file descriptor is affected, and the thread ends right after the mount.
+        // SAFETY: this flag only gives the calling thread its own working directory, root and umask; no
+        // memory or file descriptor is affected, and the thread ends right after the mount.
         unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::FS) }?;
         rustix::process::chdir(&directory)?;
         match mount_with_parameters(&overlay) {
@@ -123,8 +124,8 @@ fn mount_overlay_in_thread(overlay: &OverlayMount) -> io::Result<()> {
     thread.join().unwrap_or_else(|_| Err(io::Error::other("the mount thread panicked")))
 }
 
-/// Mounts an overlay in `directory` as a test and returns the error if that fails. Overlays need root, a kernel with
-/// overlayfs, and a supported file system, which must not be an overlay itself.
+/// Mounts an overlay in `directory` as a test and returns the error if that fails. Overlays need root, a
+/// kernel with overlayfs, and a supported file system, which must not be an overlay itself.
 pub fn try_overlay(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let leftover = entry?.path();
@@ -167,8 +168,8 @@ fn mount_with_parameters(overlay: &OverlayMount) -> rustix::io::Result<()> {
     move_mount(&mounted, "", CWD, overlay.target.as_path(), MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
 }
 
-/// Mounts with the older interface, which takes all options in one string of at most a page. Short paths leave space
-/// for more layers.
+/// Mounts with the older interface, which takes all options in one string of at most a page. Short paths
+/// leave space for more layers.
 fn mount_with_options(overlay: &OverlayMount) -> io::Result<()> {
     let mut options = b"lowerdir=".to_vec();
     for (i, lower) in overlay.lowers.iter().enumerate() {

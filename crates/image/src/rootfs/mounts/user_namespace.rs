@@ -1,5 +1,5 @@
-//! User namespaces of containers. The container's IDs 0, 1, 2, ... correspond to a contiguous range of host IDs.
-//! ID-mapped mounts show files with translated owners, without changing the files.
+//! User namespaces of containers. The container's IDs 0, 1, 2, ... correspond to a contiguous range of host
+//! IDs. ID-mapped mounts show files with translated owners, without changing the files.
 
 use std::collections::HashSet;
 use std::fs;
@@ -66,8 +66,8 @@ impl UserNamespace {
         self.count
     }
 
-    /// Mounts the directory `source` at `target`, where files owned by 0 on disk are owned by the first host ID, and so
-    /// on.
+    /// Mounts the directory `source` at `target`, where files owned by 0 on disk are owned by the first host
+    /// ID, and so on.
     ///
     /// # Errors
     /// If the kernel or the file system does not support ID-mapped mounts.
@@ -96,11 +96,11 @@ impl UserNamespace {
         Ok(move_mount(tree.as_fd(), "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
     }
 
-    /// Changes the owners of everything in a directory to the host's IDs, for file systems without ID-mapped mounts.
-    /// File capabilities are lost.
+    /// Changes the owners of everything in a directory to the host's IDs, for file systems without ID-mapped
+    /// mounts. File capabilities are lost.
     ///
-    /// If the directory is an overlay, `upper` is its upper directory. The overlay is mounted again after a restart of the
-    /// machine, and then the files in `upper` have the host's IDs already.
+    /// If the directory is an overlay, `upper` is its upper directory. The overlay is mounted again after a
+    /// restart of the machine, and then the files in `upper` have the host's IDs already.
     ///
     /// # Errors
     /// If a file's owner cannot be changed.
@@ -114,13 +114,15 @@ impl UserNamespace {
         for entry in WalkDir::new(directory).follow_links(false).same_file_system(true) {
             let entry = entry.map_err(io::Error::from)?;
             let metadata = entry.metadata().map_err(io::Error::from)?;
-            let (old_uid, old_gid) = (metadata.uid(), metadata.gid());
-            let (uid, gid) = (self.to_host(old_uid), self.to_host(old_gid));
+            let old_uid = metadata.uid();
+            let old_gid = metadata.gid();
+            let uid = self.to_host(old_uid);
+            let gid = self.to_host(old_gid);
             if (uid, gid) == (old_uid, old_gid) {
                 continue;
             }
-            // If `first_host_id` is less than `count`, these IDs exist both in the container and on the host. Then an owner
-            // does not show whether it was translated.
+            // If `first_host_id` is less than `count`, these IDs exist both in the container and on the host.
+            // Then an owner does not show whether it was translated.
             let is_ambiguous = |id: u32| (self.first_host_id..self.count).contains(&id);
             let file = (metadata.dev(), metadata.ino());
             if (is_ambiguous(old_uid) || is_ambiguous(old_gid))
@@ -143,20 +145,20 @@ impl UserNamespace {
 
 /// Returns whether an error means that ID-mapped mounts are not supported, rather than another failure.
 pub(crate) fn is_unsupported(error: &io::Error) -> bool {
-    // `ENOSYS`: the kernel is too old. `EPERM`: only the host's root can create such mounts. `EINVAL` and `EOPNOTSUPP`:
-    // the file system does not support them, or overlayfs cannot use them as layers.
+    // `ENOSYS`: the kernel is too old. `EPERM`: only the host's root can create such mounts. `EINVAL` and
+    // `EOPNOTSUPP`: the file system does not support them, or overlayfs cannot use them as layers.
     let codes = [libc::ENOSYS, libc::EPERM, libc::EINVAL, libc::EOPNOTSUPP];
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
-/// Creates a user namespace and returns its descriptor. A namespace needs a process until its descriptor is open, so a
-/// child process is started that does nothing else.
+/// Creates a user namespace and returns its descriptor. A namespace needs a process until its descriptor is
+/// open, so a child process is started that does nothing else.
 #[cfg(target_os = "linux")]
 fn create_user_namespace(first_host_id: u32, count: u32) -> io::Result<OwnedFd> {
     let (reader, writer) = io::pipe()?;
     let writing_end = writer.as_raw_fd();
-    // SAFETY: between fork and _exit, the child only makes system calls, so locks that other threads held at the fork
-    // do not matter.
+    // SAFETY: between fork and _exit, the child only makes system calls, so locks that other threads held at
+    // the fork do not matter.
     let child = unsafe { libc::fork() };
     if child < 0 {
         return Err(io::Error::last_os_error());
@@ -186,8 +188,8 @@ fn create_user_namespace(first_host_id: u32, count: u32) -> io::Result<OwnedFd> 
         }
         fs::File::open(format!("/proc/{child}/ns/user")).map(OwnedFd::from)
     })();
-    // SAFETY: the process is a child of this process that was not waited for, so its PID cannot belong to another
-    // process.
+    // SAFETY: the process is a child of this process that was not waited for, so its PID cannot belong to
+    // another process.
     unsafe {
         libc::kill(child, libc::SIGKILL);
         libc::waitpid(child, std::ptr::null_mut(), 0);
@@ -204,7 +206,8 @@ mod tests {
     fn a_mount_shows_mapped_owners_without_changing_files() {
         assert!(rustix::process::geteuid().is_root(), "this test requires root");
         let dir = tempfile::tempdir().unwrap();
-        let (source, target) = (dir.path().join("source"), dir.path().join("target"));
+        let source = dir.path().join("source");
+        let target = dir.path().join("target");
         for directory in [&source, &target] {
             fs::create_dir(directory).unwrap();
         }

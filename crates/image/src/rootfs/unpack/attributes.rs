@@ -17,15 +17,17 @@ use crate::rootfs::unpack::UnpackError;
 use crate::rootfs::unpack::directory::{LayerDirectory, UnpackResult, entry_error};
 use crate::rootfs::unpack::name::EntryName;
 
-/// Maximum total length of what is remembered to set the times and extended attributes of directories, in bytes.
+/// Maximum total length of what is remembered to set the times and extended attributes of directories, in
+/// bytes.
 const MAX_NAMES: u64 = 128 << 20;
 
 /// Name and value of an extended attribute.
 pub(super) type Attribute = (Vec<u8>, Vec<u8>);
 
 impl LayerDirectory<'_> {
-    /// Gives a directory without its own entry the attributes that it has in the layers below. `entry` is the name of
-    /// the entry in this directory that is being unpacked, for error messages; `None` means the root directory.
+    /// Gives a directory without its own entry the attributes that it has in the layers below. `entry` is the
+    /// name of the entry in this directory that is being unpacked, for error messages; `None` means the root
+    /// directory.
     pub(super) fn inherit_attributes(&mut self, path: &[u8], entry: Option<&[u8]>) -> UnpackResult<()> {
         let failed = |e| entry_error(self.path, entry.unwrap_or(b"./"), e);
         let directory = self.open_directory(path, OFlags::RDONLY).map_err(failed)?;
@@ -44,7 +46,8 @@ impl LayerDirectory<'_> {
         self.remember_time(path, Timespec { tv_sec: stat.st_mtime as _, tv_nsec: stat.st_mtime_nsec as _ })
     }
 
-    /// Stores the time of a directory. The directory gets it after the last entry, because creating files changes the time.
+    /// Stores the time of a directory. The directory gets it after the last entry, because creating files
+    /// changes the time.
     fn remember_time(&mut self, path: &[u8], time: Timespec) -> UnpackResult<()> {
         self.count_remembered(path.len())?;
         self.times.insert(path.to_vec(), time);
@@ -81,7 +84,8 @@ impl LayerDirectory<'_> {
         self.remember_time(path, build_timestamps(entry).last_modification)
     }
 
-    /// Sets the owner, the mode and the extended attributes of an open file, except a default access control list.
+    /// Sets the owner, the mode and the extended attributes of an open file, except a default access control
+    /// list.
     pub(super) fn set_attributes(&self, entry: &Entry, file: impl AsFd) -> UnpackResult<()> {
         // The owner is set first, because changing the owner clears set-user-ID bits and capabilities.
         let (uid, gid) = to_owner_ids(entry);
@@ -103,7 +107,8 @@ impl LayerDirectory<'_> {
         let (uid, gid) = to_owner_ids(entry);
         chownat(parent, &*name.file_name, uid, gid, AtFlags::SYMLINK_NOFOLLOW).map_err(failed)?;
         if entry.kind != EntryKind::Symlink {
-            // The file was just created, and no other process writes to this directory, so it cannot be a link.
+            // The file was just created, and no other process writes to this directory, so it cannot be a
+            // link.
             chmodat(parent, &*name.file_name, Mode::from_raw_mode(entry.mode), AtFlags::empty())
                 .map_err(failed)?;
         }
@@ -114,7 +119,8 @@ impl LayerDirectory<'_> {
 
 /// Returns the extended attributes of an open file that belong to an image.
 pub(super) fn read_extended_attributes(file: impl AsFd) -> Result<Vec<Attribute>, Errno> {
-    // This path refers to the open file. It also works for descriptors that were opened without access to the content.
+    // This path refers to the open file. It also works for descriptors that were opened without access to the
+    // content.
     let path = Path::new("/proc/self/fd").join(file.as_fd().as_raw_fd().to_string());
     let found = read_image_attributes(&path).map_err(|e| Errno::from_io_error(&e).unwrap_or(Errno::IO))?;
     Ok(found.into_iter().map(|(name, value)| (name.into_bytes(), value)).collect())

@@ -1,5 +1,5 @@
-//! Creates the files of a layer in a directory. Every operation is relative to the descriptor of a directory that was
-//! opened below the root, so no entry can lead out of it.
+//! Creates the files of a layer in a directory. Every operation is relative to the descriptor of a directory
+//! that was opened below the root, so no entry can lead out of it.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -40,13 +40,14 @@ pub(super) struct LayerDirectory<'a> {
     pub(super) below: &'a LowerLayers<'a>,
     /// Roots of the layers below, opened when they are first needed.
     lower_roots: OnceCell<Vec<OwnedFd>>,
-    /// Path and descriptor of the last entry's directory. They are kept because the next entry is usually in the same
-    /// directory.
+    /// Path and descriptor of the last entry's directory. They are kept because the next entry is usually in
+    /// the same directory.
     last_directory: Option<(Vec<u8>, Rc<OwnedFd>)>,
     /// Times of directories. They are set at the end, because creating a file changes its directory's time.
     pub(super) times: BTreeMap<Vec<u8>, Timespec>,
-    /// Extended attributes of directories that are set at the end: default access control lists, because new files would
-    /// inherit them, and attributes of the layers below, because the directory's own entry may follow.
+    /// Extended attributes of directories that are set at the end: default access control lists, because new
+    /// files would inherit them, and attributes of the layers below, because the directory's own entry may
+    /// follow.
     pub(super) late_attributes: BTreeMap<Vec<u8>, Vec<Attribute>>,
     /// Total length of everything that was inserted into `times` and `late_attributes`. It is limited.
     pub(super) names_length: u64,
@@ -141,8 +142,8 @@ impl<'a> LayerDirectory<'a> {
         }
     }
 
-    /// Sets the remaining extended attributes and the times of directories. If the archive has no entry for the root, the
-    /// root gets the attributes that it has in the layers below.
+    /// Sets the remaining extended attributes and the times of directories. If the archive has no entry for
+    /// the root, the root gets the attributes that it has in the layers below.
     pub(super) fn finish(mut self) -> UnpackResult<()> {
         if !self.has_root_entry {
             self.inherit_attributes(&[], None)?;
@@ -258,8 +259,8 @@ impl<'a> LayerDirectory<'a> {
         futimens(&copy, &Timestamps { last_access: modified, last_modification: modified }).map_err(failed)
     }
 
-    /// Removes an existing file with the entry's name, unless both are directories. Returns whether the removed file
-    /// was a whiteout, which overlayfs stores as a character device with the number 0.
+    /// Removes an existing file with the entry's name, unless both are directories. Returns whether the
+    /// removed file was a whiteout, which overlayfs stores as a character device with the number 0.
     fn remove_existing(&mut self, entry: &Entry, parent: &OwnedFd, name: &EntryName) -> UnpackResult<bool> {
         let Some(stat) = stat_entry(parent, &name.file_name).map_err(|e| self.error(entry, e))? else {
             return Ok(false);
@@ -281,8 +282,8 @@ impl<'a> LayerDirectory<'a> {
         Ok(self.below.exist && file_type(&stat) == FileType::CharacterDevice && stat.st_rdev == 0)
     }
 
-    /// Opens the directory at `path`. Creates it and its parents if needed. Links are followed as if the root were `/`.
-    /// `entry` is the name of the entry that is being unpacked, for error messages.
+    /// Opens the directory at `path`. Creates it and its parents if needed. Links are followed as if the root
+    /// were `/`. `entry` is the name of the entry that is being unpacked, for error messages.
     pub(super) fn open_or_create_directory(
         &mut self,
         path: &[u8],
@@ -360,7 +361,8 @@ fn open_lower_file(lower: &OwnedFd, path: &[u8]) -> Option<File> {
     open_in_root(lower, path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK).ok().map(File::from)
 }
 
-/// Converts a system error. Failures of the disk are reported for the root directory, all others for the entry.
+/// Converts a system error. Failures of the disk are reported for the root directory, all others for the
+/// entry.
 pub(super) fn entry_error(root: &Path, entry: &[u8], e: Errno) -> UnpackError {
     match e {
         Errno::NOSPC | Errno::DQUOT | Errno::IO | Errno::ROFS => {

@@ -8,7 +8,8 @@ pub(crate) struct EntryName {
     pub(crate) file_name: Vec<u8>,
 }
 
-/// Splits a name. Drops empty components and `.`; a leading slash means the root. Returns none for the root itself.
+/// Splits a name. Drops empty components and `.`; a leading slash means the root. Returns none for the root
+/// itself.
 pub(crate) fn split_name(path: &[u8]) -> Result<Option<EntryName>, &'static str> {
     if path.contains(&0) {
         return Err("the name contains a NUL byte");

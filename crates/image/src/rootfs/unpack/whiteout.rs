@@ -68,7 +68,8 @@ impl LayerDirectory<'_> {
         fsetxattr(&directory, overlay::opaque_attribute(), b"y", XattrFlags::empty())
     }
 
-    /// Hides every entry in the roots of the layers below, because overlayfs ignores the opaque attribute of the root.
+    /// Hides every entry in the roots of the layers below, because overlayfs ignores the opaque attribute of
+    /// the root.
     pub(super) fn hide_lower_roots(&self, lower_roots: &[OwnedFd]) -> Result<(), Errno> {
         for lower in lower_roots {
             for found in Dir::read_from(open_in_root(lower, ".", OFlags::RDONLY | OFlags::DIRECTORY)?)? {

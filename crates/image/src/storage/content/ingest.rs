@@ -1,4 +1,5 @@
-//! Writes a blob from async code, such as a download. Others can read the blob while it is still being written.
+//! Writes a blob from async code, such as a download. Others can read the blob while it is still being
+//! written.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -41,8 +42,8 @@ struct WriterProgress {
     written: u64,
     /// Number of restarts. After a restart, data that was read before may be wrong.
     restarts: u32,
-    /// True if the writer has committed the blob, and false if it has finished without a commit. `None` while it is
-    /// running.
+    /// True if the writer has committed the blob, and false if it has finished without a commit. `None` while
+    /// it is running.
     committed: Option<bool>,
 }
 
@@ -65,8 +66,8 @@ impl Drop for FinishOnDrop {
     }
 }
 
-/// Executes commands until the blob is committed or discarded, or the sender of the commands is dropped. Returns
-/// whether the blob was committed.
+/// Executes commands until the blob is committed or discarded, or the sender of the commands is dropped.
+/// Returns whether the blob was committed.
 fn run_writer(
     mut writer: BlobWriter,
     digest: &Digest,
@@ -184,8 +185,8 @@ impl Ingest {
         self.stop().await;
     }
 
-    /// Stops the writer. On return, the data is either kept for a later attempt, if it can be resumed, or removed.
-    /// Dropping the writer does the same in the background.
+    /// Stops the writer. On return, the data is either kept for a later attempt, if it can be resumed, or
+    /// removed. Dropping the writer does the same in the background.
     pub async fn stop(mut self) {
         self.queue = None;
         if let Some(task) = self.task.take() {
@@ -218,8 +219,8 @@ impl Ingest {
     }
 }
 
-/// Reader of a blob that is still being written. The end of the data is reported as an error if the blob is not
-/// committed.
+/// Reader of a blob that is still being written. The end of the data is reported as an error if the blob is
+/// not committed.
 #[derive(Clone)]
 pub(crate) struct PartialBlobReader {
     progress: Arc<SharedProgress>,

@@ -1,4 +1,5 @@
-//! Writes a blob. The data goes to a temporary file, which becomes a blob only when it is complete and verified.
+//! Writes a blob. The data goes to a temporary file, which becomes a blob only when it is complete and
+//! verified.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -29,8 +30,8 @@ impl Drop for TemporaryFile {
             // If the file cannot be removed now, the next start of the program removes it.
             let _ = fs::remove_file(&self.path);
         }
-        // Closing the file does not release the lock while it is open elsewhere: in a reader, or in a process that is
-        // being started and has copies of all file descriptors until it calls exec.
+        // Closing the file does not release the lock while it is open elsewhere: in a reader, or in a process
+        // that is being started and has copies of all file descriptors until it calls exec.
         let _ = flock(&*self.file, FlockOperation::Unlock);
     }
 }
@@ -75,8 +76,8 @@ impl BlobWriter {
         Ok(BlobWriter::new(store, temporary, hasher))
     }
 
-    /// Creates a writer that resumes a partial download. If another writer holds its file, starts with an empty file
-    /// instead.
+    /// Creates a writer that resumes a partial download. If another writer holds its file, starts with an
+    /// empty file instead.
     pub(super) fn resume(store: &ContentStore, digest: &Digest, size: u64) -> Result<Self, ContentError> {
         let path = store.ingest_directory().join(build_partial_name(digest));
         let mut options = OpenOptions::new();
@@ -85,7 +86,8 @@ impl BlobWriter {
         let is_locked = flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
         // The previous holder of the lock may have committed the file as a blob.
         let is_current = || {
-            let (opened, current) = (file.metadata(), fs::metadata(&path));
+            let opened = file.metadata();
+            let current = fs::metadata(&path);
             matches!((opened, current), (Ok(a), Ok(b)) if (a.dev(), a.ino()) == (b.dev(), b.ino()))
         };
         if !is_locked || !is_current() {
@@ -159,9 +161,9 @@ impl BlobWriter {
         Ok(())
     }
 
-    /// Verifies the expected digest and size, if given, and makes the blob visible. Returns its digest and size. The
-    /// blob survives a crash of this process. It survives a power failure only after [`ContentStore::sync`]; until then
-    /// the next start after a power failure verifies it.
+    /// Verifies the expected digest and size, if given, and makes the blob visible. Returns its digest and
+    /// size. The blob survives a crash of this process. It survives a power failure only after
+    /// [`ContentStore::sync`]; until then the next start after a power failure verifies it.
     pub fn commit(
         mut self,
         expected: Option<&Digest>,
@@ -186,7 +188,8 @@ impl BlobWriter {
         let path = self.store.path(&actual);
         self.store.unsynced.add(&build_partial_name(&actual))?;
         fs::rename(&self.temporary.path, &path).context("write", &path)?;
-        // The file has become a blob. Its temporary path may already belong to another writer, so it is not removed.
+        // The file has become a blob. Its temporary path may already belong to another writer, so it is not
+        // removed.
         self.temporary.keep_on_drop = true;
         Ok((actual, self.written))
     }
@@ -203,7 +206,8 @@ pub(super) fn is_partial(path: &Path) -> bool {
     name.is_some_and(|name| name.replacen('-', ":", 1).parse::<Digest>().is_ok())
 }
 
-/// Returns the error for a thread that exited early while it wrote a blob for async code (see [`ContentStore::ingest`]).
+/// Returns the error for a thread that exited early while it wrote a blob for async code (see
+/// [`ContentStore::ingest`]).
 pub(super) fn create_early_exit_error() -> io::Error {
     io::Error::other("the writer exited early")
 }

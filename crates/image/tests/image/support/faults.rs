@@ -34,6 +34,7 @@ pub(crate) enum Authentication {
     Token { username: &'static str, password: &'static str },
     /// Token from `/token`, which requires this identity token.
     IdentityToken(&'static str),
-    /// Token with the scopes that the request needs. Anonymous tokens are issued for all repositories except this one.
+    /// Token with the scopes that the request needs. Anonymous tokens are issued for all repositories except
+    /// this one.
     ScopedToken { forbidden_repository: &'static str },
 }

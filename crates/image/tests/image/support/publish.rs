@@ -47,7 +47,8 @@ impl TestImage {
 
     pub(crate) fn layer(self, archive: Archive) -> Self {
         let tar = archive.tar();
-        let (compressed, diff_id) = (gzip(&tar), Digest::of(&tar));
+        let compressed = gzip(&tar);
+        let diff_id = Digest::of(&tar);
         let media_type = if self.docker { DOCKER_LAYER.to_owned() } else { format!("{OCI_LAYER}+gzip") };
         self.raw_layer(compressed, &media_type, diff_id)
     }
@@ -124,7 +125,8 @@ pub(crate) fn put_manifest(
     document: &Value,
 ) -> (Digest, usize) {
     let bytes = document.to_string().into_bytes();
-    let (digest, size) = (Digest::of(&bytes), bytes.len());
+    let digest = Digest::of(&bytes);
+    let size = bytes.len();
     let mut manifests = registry.state.manifests.lock();
     manifests.insert(format!("{repository}:{tag}"), (media_type.to_owned(), bytes.clone().into()));
     manifests.insert(format!("{repository}@{digest}"), (media_type.to_owned(), bytes.into()));

@@ -108,7 +108,8 @@ fn error(status: StatusCode, code: &str) -> Response {
 
 impl State {
     async fn answer(&self, address: SocketAddr, request: Request) -> Response {
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         if self.is_down.load(Ordering::Relaxed) {
             return error(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE");
         }
@@ -146,7 +147,8 @@ impl State {
         }
     }
 
-    /// Returns the refusal of a request without the required authentication, or `None` if the request is accepted.
+    /// Returns the refusal of a request without the required authentication, or `None` if the request is
+    /// accepted.
     fn refuse(&self, address: SocketAddr, request: &Request) -> Option<Response> {
         let authentication = self.authentication.lock().clone()?;
         let sent = request.headers().get(header::AUTHORIZATION).map(|h| h.to_str().unwrap().to_owned());
@@ -248,7 +250,8 @@ impl State {
             .unwrap()
     }
 
-    /// Lists names in pages of one name, with an empty first page. As in Quay, only the link leads to the next page.
+    /// Lists names in pages of one name, with an empty first page. As in Quay, only the link leads to the
+    /// next page.
     fn list_names(&self, request: &Request, path: &str) -> Response {
         let manifests = self.manifests.lock();
         let tagged =
@@ -288,7 +291,8 @@ impl State {
         response(StatusCode::ACCEPTED, "")
     }
 
-    /// Returns a blob, from the start of `range` if given. Simulates the fault for this blob, if there is one.
+    /// Returns a blob, from the start of `range` if given. Simulates the fault for this blob, if there is
+    /// one.
     async fn send_blob(&self, method: &Method, digest: Digest, range: Option<String>) -> Response {
         let Some(bytes) = self.blobs.lock().get(&digest).cloned() else {
             return error(StatusCode::NOT_FOUND, "BLOB_UNKNOWN");
@@ -407,7 +411,8 @@ impl State {
     async fn receive_upload(&self, id: u64, body: Body) -> bool {
         let slow_until = self.slow_uploads.lock().map(|time| Instant::now() + time);
         let mut pieces = body.into_data_stream();
-        let (mut received, mut pause_at) = (0, 0);
+        let mut received = 0;
+        let mut pause_at = 0;
         while let Some(piece) = pieces.next().await {
             let Ok(piece) = piece else { return false };
             received += piece.len();

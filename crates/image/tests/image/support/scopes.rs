@@ -5,8 +5,9 @@ use axum::http::{Method, StatusCode};
 
 use super::registry::query_values;
 
-/// Returns whether a token (its scopes, separated by spaces) allows a request, and the scope for the challenge. As in
-/// some registries, the challenge does not contain the scope for the source of a mounted blob.
+/// Returns whether a token (its scopes, separated by spaces) allows a request, and the scope for the
+/// challenge. As in some registries, the challenge does not contain the scope for the source of a mounted
+/// blob.
 pub(crate) fn check(request: &Request, token: &str) -> (bool, String) {
     let path = request.uri().path().strip_prefix("/v2/").unwrap_or_default();
     let end = ["/manifests/", "/blobs/", "/tags/"].iter().find_map(|part| path.find(part));
@@ -23,8 +24,8 @@ pub(crate) fn check(request: &Request, token: &str) -> (bool, String) {
     (needed.iter().all(|scope| granted.contains(scope)), challenge)
 }
 
-/// Returns the token for a request, which contains the requested scopes, or the status of the refusal. Nobody gets
-/// access to `forbidden_repository`, and only some actions are known.
+/// Returns the token for a request, which contains the requested scopes, or the status of the refusal. Nobody
+/// gets access to `forbidden_repository`, and only some actions are known.
 pub(crate) fn issue(request: &Request, forbidden_repository: &str) -> Result<String, StatusCode> {
     let scopes = query_values(request, "scope");
     if scopes.iter().any(|scope| scope.starts_with(&format!("repository:{forbidden_repository}:"))) {

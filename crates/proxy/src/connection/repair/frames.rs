@@ -1,4 +1,5 @@
-//! Reads the frames of HTTP/2 (RFC 9113, 4.1 and 6.2), and repairs the target in the compressed header of a request (RFC 7541).
+//! Reads the frames of HTTP/2 (RFC 9113, 4.1 and 6.2), and repairs the target in the compressed header of a
+//! request (RFC 7541).
 
 use httlib_huffman::{DecoderSpeed, decode};
 
@@ -48,7 +49,8 @@ pub fn repair_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let mut rest = frame.get(PREFIX_LENGTH + skipped..)?;
     find_path(&mut rest)?;
     let before = &frame[..frame.len() - rest.len()];
-    let (is_compressed, value) = (rest.first()? & 0x80 != 0, take_string(&mut rest)?);
+    let is_compressed = rest.first()? & 0x80 != 0;
+    let value = take_string(&mut rest)?;
     let mut decoded = Vec::new();
     if is_compressed {
         decode(value, &mut decoded, DecoderSpeed::FiveBits).ok()?;
@@ -60,8 +62,8 @@ pub fn repair_frame(frame: &[u8]) -> Option<Vec<u8>> {
     Some(repaired)
 }
 
-/// Advances to the value of `:path`. Returns `None` if the client adds it to its table of fields, because with a longer value, both
-/// sides would disagree about that table.
+/// Advances to the value of `:path`. Returns `None` if the client adds it to its table of fields, because
+/// with a longer value, both sides would disagree about that table.
 fn find_path(rest: &mut &[u8]) -> Option<()> {
     for _ in 0..LEADING_FIELDS {
         let (index_bits, has_value) = match rest.first()? {

@@ -2,7 +2,8 @@
 
 use super::repair_target;
 
-/// Headers that decide where a request ends or goes. A load balancer could read their folded forms differently.
+/// Headers that decide where a request ends or goes. A load balancer could read their folded forms
+/// differently.
 const DECISIVE_HEADERS: [&[u8]; 3] = [b"content-length", b"transfer-encoding", b"host"];
 
 /// Search for the end of a header whose bytes arrive in parts. It looks at each byte once.
@@ -52,10 +53,11 @@ pub fn repair_head(head: &[u8]) -> Option<Vec<u8>> {
     let target_start = request_line.iter().position(|byte| *byte == b' ')? + 1;
     let target_end = request_line.iter().rposition(|byte| *byte == b' ')?;
     let target = request_line.get(target_start..target_end)?;
-    let (new_target, new_fields) = (repair_target(target), unfold_lines(fields));
+    let new_target = repair_target(target);
+    let new_fields = unfold_lines(fields);
     (new_target.is_some() || new_fields.is_some()).then(|| {
-        let (target, fields) =
-            (new_target.as_deref().unwrap_or(target), new_fields.as_deref().unwrap_or(fields));
+        let target = new_target.as_deref().unwrap_or(target);
+        let fields = new_fields.as_deref().unwrap_or(fields);
         [&request_line[..target_start], target, &request_line[target_end..], fields].concat()
     })
 }
@@ -71,7 +73,8 @@ fn unfold_lines(fields: &[u8]) -> Option<Vec<u8>> {
     if !lines().any(is_folded) {
         return None;
     }
-    let (mut joined, mut may_continue) = (Vec::with_capacity(fields.len()), false);
+    let mut joined = Vec::with_capacity(fields.len());
+    let mut may_continue = false;
     for line in lines() {
         if !is_folded(line) {
             may_continue = line.contains(&b':') && !is_decisive(line);

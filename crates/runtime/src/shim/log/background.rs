@@ -1,5 +1,5 @@
-//! Runs a log driver in a process of its own. Lines for it wait in a bounded buffer, so a blocked driver never stops
-//! the shim, and delays the container only for a limited time.
+//! Runs a log driver in a process of its own. Lines for it wait in a bounded buffer, so a blocked driver
+//! never stops the shim, and delays the container only for a limited time.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -60,8 +60,8 @@ impl BackgroundDriver {
         let parent_fd = shim_end.as_raw_fd();
         let process = fork_child(move || {
             close_stdio();
-            // SAFETY: the child process has its own copy of the descriptor, while the parent continues to use the
-            // original. The copy must be closed, or the child would never see the end of the stream.
+            // SAFETY: the child process has its own copy of the descriptor, while the parent continues to use
+            // the original. The copy must be closed, or the child would never see the end of the stream.
             unsafe { libc::close(parent_fd) };
             i32::from(run_driver(process_end, open).is_err())
         })?;
@@ -73,7 +73,8 @@ impl BackgroundDriver {
         }
         shim_end.set_nonblocking(true)?;
         let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
-        let (buffer, last_progress) = (Vec::new(), Instant::now());
+        let buffer = Vec::new();
+        let last_progress = Instant::now();
         Ok(Self { socket: shim_end, process, buffer, sent: 0, capacity, when_full, last_progress })
     }
 
@@ -83,8 +84,8 @@ impl BackgroundDriver {
         let buffered = self.buffer.len() - self.sent;
         // An empty buffer accepts every line, even one that exceeds the capacity.
         let is_full = buffered > 0 && buffered + HEADER_SIZE + line.len() > self.capacity;
-        // With `WhenFull::Wait`, the buffer may exceed its capacity: the caller then stops reading the container's
-        // output, so only lines arrive here that had been read before.
+        // With `WhenFull::Wait`, the buffer may exceed its capacity: the caller then stops reading the
+        // container's output, so only lines arrive here that had been read before.
         let accepts_more = self.when_full == WhenFull::Wait && Instant::now() < self.blocked_deadline();
         if is_full && !accepts_more {
             return Err(io::ErrorKind::StorageFull.into());
@@ -128,8 +129,8 @@ impl BackgroundDriver {
         (self.sent < self.buffer.len()).then(|| self.socket.as_fd())
     }
 
-    /// Returns the time until which the container's output must not be read, if the buffer is full and the driver may
-    /// still accept data.
+    /// Returns the time until which the container's output must not be read, if the buffer is full and the
+    /// driver may still accept data.
     pub(super) fn blocked_until(&self) -> Option<Instant> {
         let is_full = self.buffer.len() - self.sent >= self.capacity;
         let deadline = self.blocked_deadline();

@@ -25,8 +25,9 @@ struct LogFile {
 }
 
 impl LogFile {
-    /// Opens a file, which an earlier start of the container may have written. `complete_length` returns the length of
-    /// its complete entries: after a power failure, the rest may be damaged and would make the next entries unreadable.
+    /// Opens a file, which an earlier start of the container may have written. `complete_length` returns the
+    /// length of its complete entries: after a power failure, the rest may be damaged and would make the next
+    /// entries unreadable.
     fn open(path: &Path, complete_length: impl FnOnce(&File, u64) -> io::Result<u64>) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
         let mut size = file.metadata()?.len();
@@ -38,8 +39,8 @@ impl LogFile {
         Ok(Self { file, size, entry: Vec::new() })
     }
 
-    /// Appends the entry written by `encode`, completely or not at all. `encode` gets an empty buffer and the position
-    /// of the entry in the file.
+    /// Appends the entry written by `encode`, completely or not at all. `encode` gets an empty buffer and the
+    /// position of the entry in the file.
     fn append(&mut self, encode: impl FnOnce(&mut Vec<u8>, u64)) -> io::Result<()> {
         self.entry.clear();
         encode(&mut self.entry, self.size);
@@ -141,8 +142,8 @@ impl LocalFile {
         Ok(())
     }
 
-    /// Compresses a full file in the background. Only one file is compressed at a time, so a container that writes
-    /// faster has to wait.
+    /// Compresses a full file in the background. Only one file is compressed at a time, so a container that
+    /// writes faster has to wait.
     fn compress_in_background(&mut self, number: u64) {
         if let Some(compression) = self.compression.take() {
             // The shim's main loop may have reaped the process already.
@@ -210,8 +211,8 @@ mod tests {
             log.write(Stream::Stdout, format!("line number {n:02} of many\n").as_bytes(), n).unwrap();
         }
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-        // A file is rotated when it has at least 100 bytes. These are two lines, so the files end with every second
-        // line.
+        // A file is rotated when it has at least 100 bytes. These are two lines, so the files end with every
+        // second line.
         assert!(read("json.log").contains("number 19"));
         assert!(read("json.log.1").contains("number 17"));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
@@ -251,7 +252,8 @@ mod tests {
                     newest.write_all(&[0; 50]).unwrap();
                 }
             }
-            // The last start wrote 20 lines. The 5 lines before them can still be read, despite the damaged entry.
+            // The last start wrote 20 lines. The 5 lines before them can still be read, despite the damaged
+            // entry.
             assert_eq!(read_last(dir.path(), 25)[5..], (200..220).collect::<Vec<_>>(), "{driver}");
         }
     }

@@ -30,10 +30,7 @@ impl Fluentd {
     pub(super) fn open(config: &LogConfig, id: &str) -> io::Result<Self> {
         let options = config.options.fluentd.clone();
         let mut connector = Connector::new(&options.address, Duration::from_millis(options.timeout));
-        let connection = match options.in_background {
-            true => None,
-            false => Some(connector.connect()?),
-        };
+        let connection = if options.in_background { None } else { Some(connector.connect()?) };
         let mut fields = config.options.attrs.clone();
         fields.insert("container_id".to_owned(), id.to_owned());
         let tag = if config.options.tag.is_empty() { id } else { &config.options.tag }.to_owned();
@@ -47,7 +44,8 @@ impl Fluentd {
         out.clear();
         write_array_len(out, 4)?;
         write_str(out, &self.tag)?;
-        let (seconds, nanos) = (at / 1_000_000_000, at % 1_000_000_000);
+        let seconds = at / 1_000_000_000;
+        let nanos = at % 1_000_000_000;
         if self.options.sub_second {
             write_ext_meta(out, 8, EVENT_TIME)?;
             for number in [seconds, nanos] {
@@ -187,7 +185,8 @@ mod tests {
         log.encode(Stream::Stdout, b"x\n", AT).unwrap();
         // The array header and the tag take 12 bytes. The time is an extension type of eight bytes.
         let time = &log.message[12..22];
-        let (seconds, nanos) = (1_709_251_199u32.to_be_bytes(), 5_000u32.to_be_bytes());
+        let seconds = 1_709_251_199u32.to_be_bytes();
+        let nanos = 5_000u32.to_be_bytes();
         assert_eq!(time, [&[0xd7, 0][..], &seconds, &nanos].concat());
     }
 

@@ -18,8 +18,8 @@ use crate::logs::{GelfCompression, GelfOptions, MAX_PIECE_SIZE, Stream};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest datagram in bytes, which fits into a packet on any network.
 const MAX_DATAGRAM_SIZE: usize = 1420;
-/// Header of each part of a split message, in bytes: two fixed bytes, the message id, the part's index and the number
-/// of parts.
+/// Header of each part of a split message, in bytes: two fixed bytes, the message id, the part's index and
+/// the number of parts.
 const PART_HEADER_SIZE: usize = 12;
 /// Largest number of parts of a message that GELF allows.
 const MAX_PARTS: usize = 128;
@@ -129,8 +129,8 @@ fn send_by_tcp(
     connection.flush()
 }
 
-/// Sends a message, in parts if it is too long for one datagram. `id` connects the parts. Returns `false` if there
-/// would be too many parts.
+/// Sends a message, in parts if it is too long for one datagram. `id` connects the parts. Returns `false` if
+/// there would be too many parts.
 fn send_datagrams(socket: &UdpSocket, message: &[u8], id: u64) -> io::Result<bool> {
     if message.len() <= MAX_DATAGRAM_SIZE {
         return socket.send(message).map(|_| true);
@@ -170,8 +170,8 @@ impl Driver for Gelf {
         if line.is_empty() || self.send(stream, &String::from_utf8_lossy(line), at)? {
             return Ok(());
         }
-        // The line is too long for one message, so each piece of it becomes a message. The time is also the id of a
-        // message that is sent in parts, so each piece gets a different time.
+        // The line is too long for one message, so each piece of it becomes a message. The time is also the
+        // id of a message that is sent in parts, so each piece gets a different time.
         for (number, piece) in (0..).zip(line.chunks(MAX_PIECE_SIZE)) {
             self.send(stream, &String::from_utf8_lossy(piece), at + number)?;
         }

@@ -78,7 +78,8 @@ fn append_field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.push(b'\n');
 }
 
-/// Converts a name to a valid field name: at most 64 capital letters, digits and underscores, beginning with a letter.
+/// Converts a name to a valid field name: at most 64 capital letters, digits and underscores, beginning with
+/// a letter.
 fn to_field_name(name: &str) -> String {
     let to_valid_character = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     let name: String = name.chars().map(to_valid_character).collect();

@@ -12,7 +12,8 @@ pub(crate) struct LineSplitter {
 }
 
 impl LineSplitter {
-    /// Passes every complete line, or piece of a line that exceeds [`MAX_LINE`], to `each`, and buffers the rest.
+    /// Passes every complete line, or piece of a line that exceeds [`MAX_LINE`], to `each`, and buffers the
+    /// rest.
     pub(crate) fn push(&mut self, mut bytes: &[u8], mut each: impl FnMut(&[u8])) {
         while !bytes.is_empty() {
             let room = MAX_LINE - self.partial.len();

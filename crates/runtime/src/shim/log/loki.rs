@@ -136,14 +136,16 @@ impl Loki {
                 });
             }
         }
-        (self.batch, self.batch_bytes) = (Vec::new(), 0);
+        self.batch = Vec::new();
+        self.batch_bytes = 0;
     }
 
     /// Sends the batch, with retries.
     fn try_to_send(&mut self) -> Result<(), PushError> {
         let body = self.build_body().to_string();
         let milliseconds = Duration::from_millis;
-        let (first, longest) = (self.options.min_backoff, self.options.max_backoff);
+        let first = self.options.min_backoff;
+        let longest = self.options.max_backoff;
         let mut backoff = Backoff::new(milliseconds(first), milliseconds(longest));
         let mut attempts = 0;
         loop {

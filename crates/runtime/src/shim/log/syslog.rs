@@ -53,7 +53,9 @@ impl Syslog {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         // Priority of the line, as both protocols encode it.
         let priority = u32::from(self.options.facility) * 8 + u32::from(choose_severity(stream));
-        let (out, tag, host) = (&mut self.message, &self.tag, &self.host);
+        let out = &mut self.message;
+        let tag = &self.tag;
+        let host = &self.host;
         out.clear();
         // Writing to a vector cannot fail.
         let _ = if self.options.rfc5424 {
@@ -81,7 +83,8 @@ impl Syslog {
             Some(Server::Tcp(stream)) => send_line(stream, &mut self.message),
             Some(Server::Tls(stream)) => {
                 if self.options.rfc5424 {
-                    // RFC 5425 puts the length before each message. As in Docker, the message includes its line feed.
+                    // RFC 5425 puts the length before each message. As in Docker, the message includes its
+                    // line feed.
                     let length = format!("{} ", self.message.len() + 1);
                     self.message.splice(..0, length.into_bytes());
                 }
@@ -98,7 +101,8 @@ fn format_local_time(at: u64) -> String {
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let seconds = libc::time_t::try_from(at / 1_000_000_000).unwrap_or(libc::time_t::MAX);
     let mut local = MaybeUninit::<libc::tm>::zeroed();
-    // SAFETY: both pointers are valid, and the call fills the second. If it fails, all zeroes are a valid value.
+    // SAFETY: both pointers are valid, and the call fills the second. If it fails, all zeroes are a valid
+    // value.
     let local = unsafe {
         libc::localtime_r(&raw const seconds, local.as_mut_ptr());
         local.assume_init()
@@ -143,8 +147,8 @@ impl Driver for Syslog {
     }
 }
 
-/// Closes a connection, and reads what the server has sent, such as session tickets. With unread data, the kernel would
-/// reset the connection, and discard lines that it has not sent yet.
+/// Closes a connection, and reads what the server has sent, such as session tickets. With unread data, the
+/// kernel would reset the connection, and discard lines that it has not sent yet.
 fn close_tls(stream: &mut TlsStream) -> io::Result<()> {
     stream.conn.send_close_notify();
     stream.flush()?;
@@ -253,7 +257,8 @@ mod tests {
             line.starts_with("<134>1 2024-02-29T23:59:59.000005Z ") && line.ends_with(" web.1 - - - hello\n"),
             "{line}"
         );
-        // The first line after the server has closed the connection is lost in the kernel. The next one fails.
+        // The first line after the server has closed the connection is lost in the kernel. The next one
+        // fails.
         let server = std::thread::spawn(move || {
             let (second, _) = listener.accept().unwrap();
             let mut line = String::new();

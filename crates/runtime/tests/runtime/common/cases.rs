@@ -1,5 +1,5 @@
-//! Runs tables of test cases in containers: each case has a setting, a script that prints the setting's effect, and the
-//! expected output.
+//! Runs tables of test cases in containers: each case has a setting, a script that prints the setting's
+//! effect, and the expected output.
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ pub async fn run_cases(runtime: &'static str, cases: Vec<Case>) {
     let slots = Arc::new(tokio::sync::Semaphore::new(8));
     let mut runs = tokio::task::JoinSet::new();
     for (number, case) in cases.into_iter().enumerate() {
-        let (node, slots) = (Arc::clone(&node), Arc::clone(&slots));
+        let node = Arc::clone(&node);
+        let slots = Arc::clone(&slots);
         runs.spawn(async move {
             let _permit = slots.acquire().await.unwrap();
             let mut spec = node.script(&format!("case-{number}"), &case.script);

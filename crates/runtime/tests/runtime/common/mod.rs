@@ -16,8 +16,8 @@ use wharf_runtime::spec::ContainerSpec;
 const RUNC: &str = "/usr/sbin/runc";
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-/// OOM score adjustment of the process that starts the containers, as the agent's systemd unit sets one. Containers must not
-/// inherit it.
+/// OOM score adjustment of the process that starts the containers, as the agent's systemd unit sets one.
+/// Containers must not inherit it.
 pub const AGENT_OOM_SCORE: u64 = 100;
 
 /// Runtimes with which all test cases must pass: the embedded one, called `wharf`, and runc.
@@ -62,8 +62,8 @@ impl Node {
         self.shims = open_shims(self.dir.path(), &self.host);
     }
 
-    /// Returns a container that runs a shell script. A last command such as `sleep 1000` replaces the shell. With
-    /// `sleep 1000; true`, the shell stays the container's first process.
+    /// Returns a container that runs a shell script. A last command such as `sleep 1000` replaces the shell.
+    /// With `sleep 1000; true`, the shell stays the container's first process.
     pub fn script(&self, id: &str, script: &str) -> ContainerSpec {
         self.command(id, &["sh", "-c", script])
     }

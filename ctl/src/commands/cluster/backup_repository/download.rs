@@ -1,5 +1,5 @@
-//! Gets a backup of the state from the repository of a lost cluster. A new cluster has no node yet, so restic runs on this machine,
-//! with the user's own credentials for S3 or SSH.
+//! Gets a backup of the state from the repository of a lost cluster. A new cluster has no node yet, so restic
+//! runs on this machine, with the user's own credentials for S3 or SSH.
 
 use super::{format_backups, read_key};
 use crate::{
@@ -26,7 +26,8 @@ struct Snapshot {
     hostname: String,
 }
 
-/// Returns the decrypted backup with the id `wanted`, or the newest. The file has no name, so it cannot stay on the disk.
+/// Returns the decrypted backup with the id `wanted`, or the newest. The file has no name, so it cannot stay
+/// on the disk.
 pub(in crate::commands::cluster) async fn download_backup(
     location: &str,
     password_file: Option<&Path>,
@@ -68,8 +69,8 @@ async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCo
     Ok(backups)
 }
 
-/// Returns the id of the newest backup. The user has to choose if that may be the backup of a drill, or an old backup with a wrong
-/// date.
+/// Returns the id of the newest backup. The user has to choose if that may be the backup of a drill, or an
+/// old backup with a wrong date.
 fn choose_newest(location: &str, backups: Vec<SavedCopy>) -> Result<String> {
     let now = now_millis();
     let name_series = |backup: &SavedCopy| (backup.cluster.clone(), backup.created > now);

@@ -83,10 +83,11 @@ fn check_name(name: &str) -> Result<()> {
     )))
 }
 
-/// Returns the first address at which `docker` will accept a controller. Each controller has two: the port of Docker's API, and its
-/// own port, which is often the only open one.
+/// Returns the first address at which `docker` will accept a controller. Each controller has two: the port of
+/// Docker's API, and its own port, which is often the only open one.
 async fn find_endpoint(context: &ClientContext, credentials: &Credentials) -> Result<String> {
-    let (mut attempts, mut delay) = (FuturesUnordered::new(), Duration::ZERO);
+    let mut attempts = FuturesUnordered::new();
+    let mut delay = Duration::ZERO;
     for controller in &context.addresses {
         let host = SubjectName::from_address(controller).ok();
         let usual = host.map(|host| format_address(&host.to_string(), DOCKER_API_PORT));
@@ -111,8 +112,8 @@ async fn find_endpoint(context: &ClientContext, credentials: &Credentials) -> Re
     )))
 }
 
-/// Checks that a controller serves Docker's API at an address, and has its certificate extended by that host if necessary. Returns
-/// the reason why `docker` would fail there.
+/// Checks that a controller serves Docker's API at an address, and has its certificate extended by that host
+/// if necessary. Returns the reason why `docker` would fail there.
 async fn prepare_endpoint(
     context: &ClientContext,
     credentials: &Credentials,

@@ -118,9 +118,9 @@ pub struct Job {
 }
 
 impl Job {
-    /// Finds the images of the build that have no registry in their names and exist in the registry of the client's context (see
-    /// `wharf context`). Adds these images as named build contexts, which replace the names in the Dockerfile. All other
-    /// names refer to the default registry.
+    /// Finds the images of the build that have no registry in their names and exist in the registry of the
+    /// client's context (see `wharf context`). Adds these images as named build contexts, which replace the
+    /// names in the Dockerfile. All other names refer to the default registry.
     pub(super) async fn resolve_images(&mut self, client: &Client) -> Result<()> {
         let (_, _, graph) = self.create_graph()?;
         for image in graph.list_images() {
@@ -151,7 +151,8 @@ impl Job {
         names.chain(&self.cache_to).cloned().collect()
     }
 
-    /// Loads the Dockerfile, and finds the registries that the build needs. Errors contain the file name and line.
+    /// Loads the Dockerfile, and finds the registries that the build needs. Errors contain the file name and
+    /// line.
     pub(super) fn load_dockerfile(&self) -> Result<LoadedDockerfile> {
         let (text, name, graph) = self.create_graph()?;
         let other_images = self.names.iter().chain(&self.cache_from).chain(&self.cache_to);
@@ -164,7 +165,8 @@ impl Job {
         Ok(LoadedDockerfile { text, name, registries })
     }
 
-    /// Parses the Dockerfile and creates the graph of the build. Returns the text of the Dockerfile, its name and the graph.
+    /// Parses the Dockerfile and creates the graph of the build. Returns the text of the Dockerfile, its name
+    /// and the graph.
     fn create_graph(&self) -> Result<(String, String, BuildGraph)> {
         let (text, name) = match &self.dockerfile {
             Dockerfile::Text { text, name } => (text.clone(), name.clone()),
@@ -195,7 +197,8 @@ impl Job {
         self.contexts.iter().map(|(name, context)| (name.clone(), kind(context))).collect()
     }
 
-    /// Lists the files of all local contexts. Blocks while it reads files that have changed since the last build.
+    /// Lists the files of all local contexts. Blocks while it reads files that have changed since the last
+    /// build.
     pub(super) fn scan(&self) -> Result<Vec<ContextFiles>> {
         let main = self.context.as_deref().map(|root| {
             let dockerfile = match &self.dockerfile {
@@ -260,7 +263,8 @@ pub(super) fn dockerfile_error(name: &str, error: &DockerfileError) -> Failure {
     Failure::failed(format!("{name}:{}: {}", error.line, error.message))
 }
 
-/// Lists the files of a local context. An ignore file next to `dockerfile` has precedence over that of the context.
+/// Lists the files of a local context. An ignore file next to `dockerfile` has precedence over that of the
+/// context.
 fn scan_directory(name: Option<String>, root: &Path, dockerfile: &Path) -> Result<ContextFiles> {
     let failed = |error: anyhow::Error| Failure::failed(error.to_string());
     let root = root.canonicalize().map_err(|error| {

@@ -12,8 +12,8 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use tonic::codegen::Bytes;
 use wharf_image::rootfs::file_copy::{ChunkReader, chunk_reader};
 
-/// Parses `type=local|tar|oci,dest=PATH`, or a directory alone. `-` alone stands for a tar archive on standard output.
-/// Without a text or with `type=registry`, the image is pushed.
+/// Parses `type=local|tar|oci,dest=PATH`, or a directory alone. `-` alone stands for a tar archive on
+/// standard output. Without a text or with `type=registry`, the image is pushed.
 pub(super) fn parse(text: Option<&str>) -> Result<Output> {
     let Some(text) = text else { return Ok(Output::Push) };
     if !text.contains('=') {

@@ -1,5 +1,5 @@
-//! Build session with a node: sends the request, the list of files and the contents that the node lacks, and handles
-//! the node's messages.
+//! Build session with a node: sends the request, the list of files and the contents that the node lacks, and
+//! handles the node's messages.
 
 use super::{
     display::Display,
@@ -89,8 +89,8 @@ pub(crate) async fn run_job(client: &Client, mut job: Job) -> Result<wire::Build
         Some(failure) = &mut uploading => return Err(failure),
     };
     if let Err(failure) = received {
-        // If the upload has failed, for example because a file is unreadable, that error is the cause. The upload may
-        // still wait for the list of missing files, whose sender is closed here.
+        // If the upload has failed, for example because a file is unreadable, that error is the cause. The
+        // upload may still wait for the list of missing files, whose sender is closed here.
         drop(handler);
         let upload_failure = tokio::time::timeout(UPLOAD_ERROR_TIMEOUT, uploading).await;
         return Err(upload_failure.ok().flatten().unwrap_or(failure));
@@ -129,7 +129,8 @@ fn build_error(dockerfile_name: &str, status: &Status) -> Failure {
     dockerfile_error(dockerfile_name, &DockerfileError::new(line, message.unwrap_or(status.message())))
 }
 
-/// Returns the line in an error that a node or controller from before feature level 6 has sent without a cause.
+/// Returns the line in an error that a node or controller from before feature level 6 has sent without a
+/// cause.
 fn find_line_by_old_text(status: &Status) -> Option<usize> {
     let (line, _) = status.message().strip_prefix("line ")?.split_once(": ")?;
     line.parse().ok().filter(|_| status.code() == Code::InvalidArgument)

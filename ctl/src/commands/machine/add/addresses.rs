@@ -1,4 +1,5 @@
-//! Records the addresses at which this computer reaches the machines. In a cloud, they often differ from the machines' own.
+//! Records the addresses at which this computer reaches the machines. In a cloud, they often differ from the
+//! machines' own.
 
 use crate::{
     client::{Client, request_id},
@@ -15,7 +16,8 @@ use futures::{
 use wharf_identity::{Role, fetch_certificate};
 use wharf_proto::v1::{Controller, Node, SetNodeLabelsRequest};
 
-/// Stores the host to which `ssh` connects in a label of each machine's node, unless that host is the node's own address.
+/// Stores the host to which `ssh` connects in a label of each machine's node, unless that host is the node's
+/// own address.
 pub(super) async fn label_nodes(client: &Client, machines: &[Machine]) -> Result<()> {
     let members = Members::fetch(client).await?;
     for Machine { shell, facts, .. } in machines {
@@ -40,8 +42,8 @@ fn find_outer_address(controller: &Controller, nodes: &[Node]) -> Option<String>
     Some(format_address(&parse_remote_host(host)?, port)).filter(|address| *address != controller.address)
 }
 
-/// Stores all addresses of the controllers in the context, beginning with those that work. Also adds them to the controllers'
-/// certificates, which users who are not admins could not do for `docker`.
+/// Stores all addresses of the controllers in the context, beginning with those that work. Also adds them to
+/// the controllers' certificates, which users who are not admins could not do for `docker`.
 pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     let members = Members::fetch(client).await?;
     let find_outer = |controller| find_outer_address(controller, &members.nodes);
@@ -71,7 +73,8 @@ pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     })
 }
 
-/// Removes the outer address of a removed controller from the context. The cluster never reports that address, so it would stay.
+/// Removes the outer address of a removed controller from the context. The cluster never reports that
+/// address, so it would stay.
 pub(in crate::commands::machine) fn forget_controller(
     client: &Client,
     controller: &Controller,
@@ -109,7 +112,8 @@ async fn find_working_address(
     });
     let found = select_ok(attempts).await.ok().map(|(address, _)| address);
     if found.is_none() {
-        let (name, addresses) = (sanitize(&controller.name), sanitize(&addresses.join(" or ")));
+        let name = sanitize(&controller.name);
+        let addresses = sanitize(&addresses.join(" or "));
         eprintln!(
             "warning: this computer does not reach controller {name}, and cannot use it when the others fail; open {addresses} \
              in the firewalls"

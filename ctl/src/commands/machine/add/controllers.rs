@@ -38,7 +38,8 @@ pub(super) fn describe_plan(
     let machines = additions.iter().skip(usize::from(members.is_none())).map(|addition| &addition.machine);
     let candidates = machines.filter(|machine| machine.facts.find_id(CONTROLLER).is_none());
     let candidates: Vec<&str> = candidates.map(|machine| machine.shell.name.as_str()).collect();
-    let (missing, names) = (wanted.saturating_sub(controllers), candidates.join(", "));
+    let missing = wanted.saturating_sub(controllers);
+    let names = candidates.join(", ");
     let place = if candidates.len() == missing { names } else { format!("{missing} of {names}") };
     match args.controllers {
         _ if missing == 0 => Ok(None),
@@ -53,8 +54,8 @@ pub(super) fn describe_plan(
     }
 }
 
-/// Starts controllers on the machines of this command. A controller gets the keys of the cluster, so no other node gets one.
-/// Also stores the addresses at which this computer reaches the machines.
+/// Starts controllers on the machines of this command. A controller gets the keys of the cluster, so no other
+/// node gets one. Also stores the addresses at which this computer reaches the machines.
 pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
     addresses::label_nodes(client, &added).await?;
     start_controllers(client, args, added).await?;
@@ -63,7 +64,8 @@ pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: 
 
 /// Starts the controllers that are missing.
 async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
-    let (wanted, members) = (args.controllers.unwrap_or(OFFERED), Members::fetch(client).await?);
+    let wanted = args.controllers.unwrap_or(OFFERED);
+    let members = Members::fetch(client).await?;
     // An earlier attempt may have stopped while a controller was joining.
     for machine in added.iter().filter(|machine| {
         members.find_controller(&machine.facts).is_some_and(|found| found.role == "learner")
@@ -164,7 +166,8 @@ async fn join(client: &Client, Machine { shell, facts }: &Machine) -> Result<()>
         fetch_token(client, CONTROLLER).await?
     };
     shell.call(&["join_cluster", CONTROLLER, &token, &members.list_addresses().join(","), address]).await?;
-    let (facts, deadline) = (Facts::read(shell, &[]).await?, Instant::now() + START_TIMEOUT);
+    let facts = Facts::read(shell, &[]).await?;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         match Members::fetch(client).await?.find_controller(&facts) {
             Some(controller) if controller.demoted => return Ok(()),

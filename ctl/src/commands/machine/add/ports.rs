@@ -1,5 +1,5 @@
-//! Makes sure that the machines reach each other's ports before anything is installed: adds the rules that their own firewalls lack,
-//! and sends packets to find the firewalls between them.
+//! Makes sure that the machines reach each other's ports before anything is installed: adds the rules that
+//! their own firewalls lack, and sends packets to find the firewalls between them.
 
 use super::{Addition, reject_problems};
 use crate::{
@@ -181,10 +181,12 @@ impl<'a> PortPlan<'a> {
                 !is_private(to.host.address) || (is_private_cluster && from.host.is_next_to(&to.host));
             for port in from.host.list_used_ports(&to.host) {
                 let is_opened = to.gaps.blocks(&from.host.name, port);
-                // The tunnel of a node tells nobody whether a packet has arrived. `check_connections` tries the controllers.
-                let can_try = match to.has_listener(port) {
-                    true => !port.is_udp() && (port != CONTROLLER_PORT || self.controllers.is_empty()),
-                    false => !to.host.has_joined,
+                // The tunnel of a node tells nobody whether a packet has arrived. `check_connections` tries
+                // the controllers.
+                let can_try = if to.has_listener(port) {
+                    !port.is_udp() && (port != CONTROLLER_PORT || self.controllers.is_empty())
+                } else {
+                    !to.host.has_joined
                 };
                 let is_needed = is_direct || port == CONTROLLER_PORT || port == REGISTRY_PORT;
                 if can_try && is_needed && is_opened == (selection == Selection::Opened) {

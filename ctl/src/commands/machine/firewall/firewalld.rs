@@ -45,7 +45,8 @@ impl<'a> Zones<'a> {
         ports.any(|(name, port)| name == service && covers(port, packet))
     }
 
-    /// Returns whether a rich rule accepts the packet, or `None` if it does not match or has other conditions.
+    /// Returns whether a rich rule accepts the packet, or `None` if it does not match or has other
+    /// conditions.
     fn apply_rich_rule(&self, rule: &str, packet: &Packet) -> Option<bool> {
         for word in rule.split(' ') {
             let (key, value) = word

@@ -1,4 +1,5 @@
-//! Finds out what the rules of `iptables -S` do with the first packet of a connection. ufw also works through such rules. Pure.
+//! Finds out what the rules of `iptables -S` do with the first packet of a connection. ufw also works through
+//! such rules. Pure.
 
 use super::{Packet, covers_address, covers_port};
 use std::net::IpAddr;
@@ -61,13 +62,14 @@ fn is_refusal(target: &str) -> bool {
     matches!(target, "DROP" | "REJECT")
 }
 
-/// Returns `-j` or `-g`, and the target, if a rule matches. Rules with other conditions, such as rate limits and block lists, are meant
-/// for exceptions, and do not match.
+/// Returns `-j` or `-g`, and the target, if a rule matches. Rules with other conditions, such as rate limits
+/// and block lists, are meant for exceptions, and do not match.
 fn find_target<'a>(words: &'a [String], packet: &Packet) -> Option<(&'a str, &'a str)> {
     let mut words = words.iter().map(String::as_str).peekable();
     loop {
         let is_negated = words.next_if_eq(&"!").is_some();
-        let (option, value) = (words.next()?, words.next()?);
+        let option = words.next()?;
+        let value = words.next()?;
         let has = |wanted: &str| value.split(',').any(|found| found == wanted);
         let matches = match option {
             "-j" | "-g" => return Some((option, value)),

@@ -77,7 +77,8 @@ pub struct Host {
 
 impl Host {
     pub fn new(name: &str, address: Ipv4Addr, roles: &[&'static str]) -> Self {
-        let (name, roles) = (name.to_owned(), roles.to_vec());
+        let name = name.to_owned();
+        let roles = roles.to_vec();
         Host { name, address, outer: Vec::new(), has_joined: true, site: None, roles, web_ports: Vec::new() }
     }
 
@@ -120,7 +121,8 @@ impl Host {
     /// Returns the ports of `target` that this host uses.
     pub fn list_used_ports(&self, target: &Host) -> Vec<Port> {
         let is_local = self.may_be_next_to(target);
-        // A node with a private address opens the way to other sites itself, unless it is in the network of the controllers.
+        // A node with a private address opens the way to other sites itself, unless it is in the network of
+        // the controllers.
         let is_reached =
             is_local || !is_private(target.address) || (is_private(self.address) && target.outer.is_empty());
         let are_nodes = self.roles.contains(&AGENT) && target.roles.contains(&AGENT);

@@ -23,12 +23,11 @@ impl Station<'_> {
         if retry(fetch, |reply| reply.code == 0).await?.code == 0 {
             return Ok(None);
         }
-        let cause = match self.has_setting("ip_forward", "0").await? {
-            true => "net.ipv4.ip_forward is 0; set it to 1, also in /etc/sysctl.d",
-            false => {
-                "its firewall does not forward their packets; accept those from and to the links wh* and vx* (FORWARD), before \
+        let cause = if self.has_setting("ip_forward", "0").await? {
+            "net.ipv4.ip_forward is 0; set it to 1, also in /etc/sysctl.d"
+        } else {
+            "its firewall does not forward their packets; accept those from and to the links wh* and vx* (FORWARD), before \
                  any rule that rejects all"
-            }
         };
         Ok(Some(self.report(&format!("its containers have no network: {cause}"))))
     }
@@ -40,17 +39,18 @@ impl Station<'_> {
         if self.reaches(self.server, &[&url("large")]).await? {
             return Ok(None);
         }
-        let text = match self.fetch(self.server, &[&url("small")]).await? {
-            true => format!(
+        let text = if self.fetch(self.server, &[&url("small")]).await? {
+            format!(
                 "its containers get only small packets from those of {}; set the MTU (\"Packet size\" in docs/networks.md)",
                 to.node.name
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "its containers do not reach those of {} at {}; open 7481/udp and 7482/udp between them, and check that each \
                  machine reaches the other's address (--advertise in /etc/wharf/agent.env)",
                 to.node.name,
                 to.get_address()
-            ),
+            )
         };
         Ok(Some(self.report(&text)))
     }
@@ -66,8 +66,8 @@ impl Station<'_> {
         Ok((!self.reaches(self.server, &[&url]).await?).then(|| self.report(&text)))
     }
 
-    /// Connects to the published port of this station's task through `entry`. The client must not be on this node, whose own
-    /// connections need no way back. It is on `third`, or else on this computer.
+    /// Connects to the published port of this station's task through `entry`. The client must not be on this
+    /// node, whose own connections need no way back. It is on `third`, or else on this computer.
     pub(super) async fn test_port(
         &self,
         entry: &Station<'_>,
@@ -84,7 +84,8 @@ impl Station<'_> {
                 }
                 None => Ok(fetch_from_here(entry.get_address(), port).await),
             };
-            // The firewall of a cloud may close these random ports. Then the port of the entry's own task does not answer either.
+            // The firewall of a cloud may close these random ports. Then the port of the entry's own task
+            // does not answer either.
             works =
                 !fetch(entry.port).await? || retry(async || fetch(self.port).await, |works| *works).await?;
         }
@@ -106,7 +107,8 @@ impl Station<'_> {
 
     /// Sends a request through this node's proxy to the task of another station.
     pub(super) async fn test_route(&self, to: &Station<'_>, port: u32) -> Result<Option<Finding>> {
-        let (url, header) = (format!("http://127.0.0.1:{port}/small"), format!("Host: {}", to.name_route()));
+        let url = format!("http://127.0.0.1:{port}/small");
+        let header = format!("Host: {}", to.name_route());
         let fetch =
             async || run_script(self.client, self.observer, FETCH, &[&url, "--header", &header]).await;
         let reply = retry(fetch, |reply| reply.code == 0).await?;
@@ -153,7 +155,8 @@ impl Station<'_> {
 
 async fn fetch_from_here(address: &str, port: u32) -> bool {
     let fetch = async {
-        let (mut stream, mut status) = (TcpStream::connect(format!("{address}:{port}")).await?, [0; 12]);
+        let mut stream = TcpStream::connect(format!("{address}:{port}")).await?;
+        let mut status = [0; 12];
         stream.write_all(b"GET /small HTTP/1.0\r\n\r\n").await?;
         stream.read_exact(&mut status).await.map(|_| status.ends_with(b" 200"))
     };

@@ -72,7 +72,8 @@ impl Station<'_> {
         Ok(Some(self.report(&format!("its containers do not resolve the names of services: {cause}"))))
     }
 
-    /// Asks for the machine's own name, so that only its name server is involved. The answer on the node is the yardstick.
+    /// Asks for the machine's own name, so that only its name server is involved. The answer on the node is
+    /// the yardstick.
     pub(super) async fn test_other_names(&self) -> Result<Vec<Finding>> {
         let name = self.node.description.as_ref().map_or("", |machine| &machine.hostname);
         let has_resolver = self.look_up(self.observer, name).await?.is_valid();

@@ -108,7 +108,8 @@ pub(super) async fn run_build(
     }
     let build = Build { name: name.to_owned(), pushes: Some(BuildPushes::default()), ..Build::default() };
     let reply = interact(client, &node.name, What::Build(build), split_input(&input)).await?;
-    let (mut decoder, mut log) = (Decoder::default(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut log = Vec::new();
     decoder.push(&reply.output);
     while let Some(message) = decoder.next().map_err(Failure::failed)? {
         if let Message::Event(Event::Log { bytes, .. }) = message {

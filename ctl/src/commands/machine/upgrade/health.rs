@@ -1,4 +1,5 @@
-//! Guards each restart of an upgrade: the other controllers are healthy before it, and the machine is healthy after it.
+//! Guards each restart of an upgrade: the other controllers are healthy before it, and the machine is healthy
+//! after it.
 
 use crate::{
     client::{Client, into_tasks, list_request},
@@ -15,7 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 use wharf_cluster::model::{NodeState, TaskState};
 use wharf_proto::v1::{DescribeNode, GetRequest, Kind, Task, interaction::What, server_frame::Frame};
 
-/// Time for which a restarted machine must stay healthy. The leader notices within half of it that a controller is silent.
+/// Time for which a restarted machine must stay healthy. The leader notices within half of it that a
+/// controller is silent.
 const STABLE_TIME: Duration = Duration::from_secs(3);
 /// Time for which a restart waits for the other controllers, which may be electing a leader.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,7 +74,8 @@ async fn list_tasks(client: &Client, node: Option<&str>) -> Result<Vec<Task>> {
 }
 
 async fn wait_until_stable(client: &Client, Machine { shell, .. }: &Machine) -> Result<()> {
-    let (started, deadline) = (Facts::read(shell, &[]).await?, Instant::now() + START_TIMEOUT);
+    let started = Facts::read(shell, &[]).await?;
+    let deadline = Instant::now() + START_TIMEOUT;
     let mut healthy_since = None;
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -103,7 +106,8 @@ async fn find_trouble(client: &Client, facts: &Facts) -> Option<(&'static str, S
     if let Some(problem) = checks::check_controllers(&members, None).into_iter().next() {
         return Some((CONTROLLER, problem.text));
     }
-    // A node counts as ready for some seconds after its agent has stopped, so the new agent has to answer itself.
+    // A node counts as ready for some seconds after its agent has stopped, so the new agent has to answer
+    // itself.
     if let Some(node) = members.find_node(facts).filter(|_| facts.is_wanted(AGENT))
         && !(node.state() == Some(NodeState::Ready)
             && timeout(ANSWER_TIMEOUT, answers(client, &node.id)).await == Ok(true))

@@ -58,8 +58,9 @@ pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work> {
     })
 }
 
-/// Returns the position of a machine in the order. Controllers come before agents, and the leader is the last of them, so that it
-/// changes only once. A machine that a previous attempt has broken comes first, because the others wait for its health.
+/// Returns the position of a machine in the order. Controllers come before agents, and the leader is the last
+/// of them, so that it changes only once. A machine that a previous attempt has broken comes first, because
+/// the others wait for its health.
 pub(super) fn rank(facts: &Facts, members: &Members) -> u8 {
     match members.find_controller(facts) {
         Some(controller) if !controller.reachable => 0,

@@ -11,7 +11,8 @@ const MAX_RUNNING: usize = 6;
 /// Prefix of a constraint for a label that users can set on a node.
 const LABEL_PREFIX: &str = "node.labels.";
 
-/// Returns the lines that follow the reason of a failure. `failed` are the services that did not reach their desired state.
+/// Returns the lines that follow the reason of a failure. `failed` are the services that did not reach their
+/// desired state.
 pub fn describe_next_steps(
     services: &BTreeMap<String, Service>,
     failed: &[String],
@@ -76,7 +77,8 @@ fn suggest_labels(service: &Service, nodes: &[Node]) -> Option<String> {
         .filter(|(key, value)| !nodes.iter().any(|node| has_label(node, key, value)))
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
-    let (labels, name) = (missing.join(" "), &node.name);
+    let labels = missing.join(" ");
+    let name = &node.name;
     (!missing.is_empty())
         .then(|| format!("to run it on {name}, for example: wharf node label {name} {labels}"))
 }

@@ -17,7 +17,8 @@ const MAX_LINE_LENGTH: usize = 300;
 /// Timeout for the log of a task, whose node may be unreachable.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the last lines of the tasks' logs, as part of an error message. Tasks without a readable log are omitted.
+/// Returns the last lines of the tasks' logs, as part of an error message. Tasks without a readable log are
+/// omitted.
 pub(crate) async fn read_last_lines(client: &Client, tasks: &[Task]) -> String {
     let mut text = String::new();
     for task in tasks.iter().take(MAX_TASKS) {

@@ -20,11 +20,11 @@ pub(super) struct LogSource<'a> {
     client: &'a Client,
     request: LogsRequest,
     stream: Option<Streaming<LogEntry>>,
-    /// Time of the last returned line of each task, by the task's id. Controllers of older versions do not send the id, so
-    /// their lines count for the name of the task, which the tasks of a slot share.
+    /// Time of the last returned line of each task, by the task's id. Controllers of older versions do not
+    /// send the id, so their lines count for the name of the task, which the tasks of a slot share.
     last_returned: BTreeMap<String, u64>,
-    /// Value of `last_returned` when the current stream started. A restarted stream repeats lines up to these times,
-    /// which are skipped.
+    /// Value of `last_returned` when the current stream started. A restarted stream repeats lines up to these
+    /// times, which are skipped.
     resumes_after: BTreeMap<String, u64>,
     delays: ExponentialBackoff,
     is_incomplete: bool,
@@ -32,7 +32,8 @@ pub(super) struct LogSource<'a> {
 
 impl<'a> LogSource<'a> {
     pub(super) fn new(client: &'a Client, request: LogsRequest) -> Self {
-        let (last_returned, resumes_after) = (BTreeMap::new(), BTreeMap::new());
+        let last_returned = BTreeMap::new();
+        let resumes_after = BTreeMap::new();
         LogSource {
             client,
             request,
@@ -51,7 +52,8 @@ impl<'a> LogSource<'a> {
 
     /// Continues with new lines after the last returned one.
     pub(super) fn follow(&mut self) {
-        (self.request.follow, self.stream) = (true, None);
+        self.request.follow = true;
+        self.stream = None;
     }
 
     /// Returns the stream of lines, which ends after the first error.
@@ -87,8 +89,8 @@ impl<'a> LogSource<'a> {
                     if resumes_after.is_some_and(|last| entry.at <= *last) {
                         continue;
                     }
-                    // Messages of Wharf itself, such as an unreachable node, have the stream `wharf`. They have no
-                    // position in the log.
+                    // Messages of Wharf itself, such as an unreachable node, have the stream `wharf`. They
+                    // have no position in the log.
                     if entry.stream != "wharf" {
                         let task = if entry.task_id.is_empty() { &entry.task } else { &entry.task_id };
                         self.last_returned.insert(task.clone(), entry.at);
@@ -117,8 +119,8 @@ impl<'a> LogSource<'a> {
             tail: request.tail,
             since: request.since,
         });
-        // Controllers of older versions have one start for all tasks. It is the oldest of the last returned lines, whose time
-        // is in nanoseconds, while `since` is in milliseconds.
+        // Controllers of older versions have one start for all tasks. It is the oldest of the last returned
+        // lines, whose time is in nanoseconds, while `since` is in milliseconds.
         (request.tail, request.since) = (None, request.since.max(first / 1_000_000));
         request
     }

@@ -1,4 +1,5 @@
-//! Converts the arguments of `wharf run` to a Compose file, so that they have the same syntax and meaning as there.
+//! Converts the arguments of `wharf run` to a Compose file, so that they have the same syntax and meaning as
+//! there.
 
 use crate::{
     cli::Run,
@@ -74,8 +75,8 @@ pub(super) fn create_service(args: &Run) -> Result<ServiceSpec> {
         set("deploy", json!({ "placement": { "constraints": constraints } }));
     }
     let volumes = declare_volumes(&args.volume, &service["volumes"]);
-    // The networks of `--network` exist already. The Compose parser recognises the network modes host, none and bridge
-    // by their names.
+    // The networks of `--network` exist already. The Compose parser recognises the network modes host, none
+    // and bridge by their names.
     let networks = args.network.iter().map(|name| (name.clone(), json!({ "external": true })));
     let networks: serde_json::Map<String, Value> = networks.collect();
     let (secrets, used_secrets) = parse_files("secret", &args.secret)?;
@@ -98,8 +99,8 @@ pub(super) fn create_service(args: &Run) -> Result<ServiceSpec> {
     Ok(spec)
 }
 
-/// Returns the `volumes` section for the named volumes of `--volume` and of the service's mounts. Volumes keep their
-/// names, without the prefix of a stack.
+/// Returns the `volumes` section for the named volumes of `--volume` and of the service's mounts. Volumes
+/// keep their names, without the prefix of a stack.
 fn declare_volumes(volume_arguments: &[String], mounts: &Value) -> serde_json::Map<String, Value> {
     let sources =
         volume_arguments.iter().filter_map(|volume| volume.split_once(':')).map(|(source, _)| source);
@@ -110,8 +111,8 @@ fn declare_volumes(volume_arguments: &[String], mounts: &Value) -> serde_json::M
     from_arguments.chain(from_mounts).map(|name| (name.to_owned(), json!({ "name": name }))).collect()
 }
 
-/// Converts `--mount type=volume,source=NAME,target=PATH` to the long syntax of a Compose file. An option without a
-/// value, such as `readonly`, is true.
+/// Converts `--mount type=volume,source=NAME,target=PATH` to the long syntax of a Compose file. An option
+/// without a value, such as `readonly`, is true.
 fn parse_mount(text: &str) -> Result<Value> {
     let mut mount = json!({ "type": "volume" });
     for part in text.split(',') {
@@ -143,10 +144,11 @@ fn parse_mount(text: &str) -> Result<Value> {
     Ok(mount)
 }
 
-/// Converts `--secret` or `--config` to the declarations of existing files, and to the entries of the service that uses
-/// them.
+/// Converts `--secret` or `--config` to the declarations of existing files, and to the entries of the service
+/// that uses them.
 fn parse_files(option: &str, texts: &[String]) -> Result<(serde_json::Map<String, Value>, Vec<Value>)> {
-    let (mut declared, mut used) = (serde_json::Map::new(), Vec::new());
+    let mut declared = serde_json::Map::new();
+    let mut used = Vec::new();
     for text in texts {
         let mut file = json!({});
         for part in text.split(',') {
@@ -225,10 +227,8 @@ pub(in crate::commands) fn load_generated_project(mut document: Value) -> Result
         ..LoadInput::default()
     };
     // Other files, such as env files, are read from disk.
-    let read = |path: &Path| match path.ends_with(GENERATED_FILE) {
-        true => Ok(bytes.clone()),
-        false => std::fs::read(path),
-    };
+    let read =
+        |path: &Path| if path.ends_with(GENERATED_FILE) { Ok(bytes.clone()) } else { std::fs::read(path) };
     let loaded = load(&input, &read).map_err(|diagnostics| {
         let messages: Vec<String> =
             diagnostics.0.iter().map(|diagnostic| diagnostic.message.clone()).collect();

@@ -55,7 +55,8 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
         (_, true) => (Kind::Route, "routes"),
         _ => (Kind::Service, "services"),
     };
-    let (since, until) = (parse_time(&args.since)?, parse_time(&args.until)?);
+    let since = parse_time(&args.since)?;
+    let until = parse_time(&args.until)?;
     let request = UsageRequest { kind: kind.into(), names: args.targets.clone(), since, until, points: 0 };
     let mut history = read_usage(client, &request).await?;
     if args.output == Format::Table && history.series.len() == 1 {
@@ -146,7 +147,8 @@ fn render_summary(kind: Kind, history: &UsageHistory) -> String {
 
 /// Returns the means of a series with the sums of its requests, and its highest CPU and memory.
 fn summarize(series: &UsageSeries) -> (UsagePoint, UsagePoint) {
-    let (mut sum, mut highest) = (UsagePoint::default(), UsagePoint::default());
+    let mut sum = UsagePoint::default();
+    let mut highest = UsagePoint::default();
     for point in &series.points {
         sum.add(point);
         (highest.cpus, highest.memory) = (highest.cpus.max(point.cpus), highest.memory.max(point.memory));
@@ -167,7 +169,8 @@ mod tests {
     #[test]
     fn a_summary_has_means_and_highest_values_and_steps_have_their_events() {
         let point = |at, cpus, memory| UsagePoint { at, cpus, memory, ..UsagePoint::default() };
-        let (name, points) = ("a/b".to_owned(), vec![point(60_000, 0.5, 1024), point(120_000, 1.5, 3072)]);
+        let name = "a/b".to_owned();
+        let points = vec![point(60_000, 0.5, 1024), point(120_000, 1.5, 3072)];
         let marks =
             vec![UsageMark { at: 120_000, kind: RESTART.to_owned(), service: name.clone(), count: 2 }];
         let series = vec![UsageSeries { name, stack: "a".to_owned(), points }];

@@ -231,7 +231,8 @@ impl Cluster {
     /// Lets the nodes report the copies with data, and remove the other copies that no task needs.
     fn report_volumes(&mut self) {
         for node in Vec::from_iter(self.nodes.iter().copied().filter(|node| !self.lost.contains(node))) {
-            let (volumes, mut held) = (self.locate_volumes(node), Vec::new());
+            let volumes = self.locate_volumes(node);
+            let mut held = Vec::new();
             for entry in fs::read_dir(&volumes).unwrap() {
                 let name = entry.unwrap().file_name().into_string().unwrap();
                 if !DirectoryCopy::new(&volumes, &name).check_unwritten().unwrap() {
@@ -299,10 +300,10 @@ impl Cluster {
         let (mount, rest) = self.find_mount(task, path);
         match &mount.kind {
             MountKind::Directory(directory) => {
-                let (volumes, inner) =
-                    (self.locate_volumes(task.node.unwrap()), join_paths(&directory.subpath, rest));
-                let (data, file) =
-                    (volumes.join(&directory.volume).join("_data"), DirectoryCopy::locate_content(&inner));
+                let volumes = self.locate_volumes(task.node.unwrap());
+                let inner = join_paths(&directory.subpath, rest);
+                let data = volumes.join(&directory.volume).join("_data");
+                let file = DirectoryCopy::locate_content(&inner);
                 Observation {
                     content: fs::read_to_string(data.join(&file)).ok(),
                     is_conflict: DirectoryCopy::new(&volumes, &directory.volume)
@@ -350,7 +351,8 @@ impl Cluster {
             .unwrap();
             writeln!(text, "  {:?}", service.spec.template.container.mounts).unwrap();
             for task in self.state.tasks_of(service.id).filter(|task| !task.is_final()) {
-                let (version, state) = (task.template_version, task.status.state);
+                let version = task.template_version;
+                let state = task.status.state;
                 writeln!(
                     text,
                     "  {:?} version {version} on {:?}: {state:?}, to be {:?}",

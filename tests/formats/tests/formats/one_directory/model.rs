@@ -30,7 +30,8 @@ pub struct Model {
     written: BTreeMap<String, Written>,
     /// Paths and contents that the project has had before.
     former: BTreeSet<(String, String)>,
-    /// False once the place or the services of the project have changed. A removed file may stay then, because it may be data.
+    /// False once the place or the services of the project have changed. A removed file may stay then,
+    /// because it may be data.
     is_continuous: bool,
 }
 
@@ -62,7 +63,8 @@ impl Model {
 
     /// Returns the rule that a task's view of a file breaks.
     pub fn check(&self, path: &str, found: &Observation) -> Result<(), String> {
-        let (wanted, written) = (self.project.get(path), self.written.get(path));
+        let wanted = self.project.get(path);
+        let written = self.written.get(path);
         let may_stay = wanted.is_none() && !self.is_continuous;
         let is_former = |content: &String| self.former.contains(&(path.to_owned(), content.clone()));
         let rule = match written {

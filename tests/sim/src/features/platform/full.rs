@@ -51,11 +51,12 @@ impl FullCluster {
     }
 
     fn view_controller(&mut self, controller: usize) -> Option<LeaderView> {
-        let (number, machine) =
-            (self.world.find_leadership(controller)?, &self.world.controllers[controller]);
+        let number = self.world.find_leadership(controller)?;
+        let machine = &self.world.controllers[controller];
         let published = &machine.process.as_ref().filter(|_| machine.paused_events.is_none())?.published;
         let subscription = self.subscriptions.entry(number).or_insert_with(|| published.subscribe());
-        let (changes, state) = (std::iter::from_fn(|| subscription.try_next()).collect(), published.state());
+        let changes = std::iter::from_fn(|| subscription.try_next()).collect();
+        let state = published.state();
         Some(LeaderView { number, state, changes, now: self.world.proposal_time(controller) })
     }
 }

@@ -1,5 +1,5 @@
-//! A platform without Raft and sessions. State machine, orchestrators and scheduler are the real ones. Nodes read their tasks
-//! from the state once a second.
+//! A platform without Raft and sessions. State machine, orchestrators and scheduler are the real ones. Nodes
+//! read their tasks from the state once a second.
 
 use super::{LeaderView, NODES, Platform};
 use crate::{
@@ -99,7 +99,8 @@ impl Container {
                 let program = state.template_of(task).map(|template| Program::of(&template.container));
                 let exit = program.unwrap_or_default().draw_exit(rng, false);
                 self.due = exit.map_or(Micros::MAX, |(delay, _)| now + delay);
-                (self.state, self.exit_code) = (TaskState::Running, exit.map(|(_, code)| code));
+                self.state = TaskState::Running;
+                self.exit_code = exit.map(|(_, code)| code);
             }
             _ => {}
         }
@@ -127,7 +128,8 @@ impl QuickCluster {
             runs: Runs::default(),
             checked: Ok(()),
         };
-        let (id, tokens) = ("simulated".to_owned(), BTreeMap::new());
+        let id = "simulated".to_owned();
+        let tokens = BTreeMap::new();
         cluster.execute(Command::InitCluster { id, ca_cert: String::new(), ca_key: String::new(), tokens });
         cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
         for index in 0..NODES {
@@ -187,7 +189,8 @@ impl QuickCluster {
         if !self.has_faults || self.rng.exponential(self.climate.stretch(10) * SECOND) >= elapsed {
             return;
         }
-        let (kind, until) = (self.rng.index(4), self.now + self.rng.exponential(20 * SECOND));
+        let kind = self.rng.index(4);
+        let until = self.now + self.rng.exponential(20 * SECOND);
         if kind == 0 {
             (self.orchestrator, self.scheduler) = Default::default();
             self.leadership += 1;
@@ -200,7 +203,8 @@ impl QuickCluster {
             3 => {
                 let mut containers = machine.containers.values_mut();
                 if let Some(container) = containers.rfind(|container| container.state == TaskState::Running) {
-                    (container.due, container.exit_code) = (self.now, Some(1));
+                    container.due = self.now;
+                    container.exit_code = Some(1);
                 }
             }
             _ => {}
@@ -209,8 +213,12 @@ impl QuickCluster {
 
     /// Lets the nodes take a step. Returns the commands of the dispatcher.
     fn run_nodes(&mut self) -> Vec<Command> {
-        let (state, now, at) = (&*self.state, self.now, self.time());
-        let (mut nodes, mut reports, mut checked) = (Vec::new(), Vec::new(), Ok(()));
+        let state = &*self.state;
+        let now = self.now;
+        let at = self.time();
+        let mut nodes = Vec::new();
+        let mut reports = Vec::new();
+        let mut checked = Ok(());
         for (node, machine) in &mut self.machines {
             machine.absence.take_if(|(_, until)| *until <= now);
             let is_lost = machine.absence.is_some_and(|(since, _)| since + NODE_TIMEOUT <= now);
@@ -292,7 +300,9 @@ impl Machine {
     fn switch_off(&mut self, now: Micros, until: Micros) {
         self.absence = Some((self.absence.map_or(now, |(since, _)| since), until));
         for container in self.containers.values_mut().filter(|container| container.is_running()) {
-            (container.state, container.exit_code, container.is_rebooted) = (TaskState::Failed, None, true);
+            container.state = TaskState::Failed;
+            container.exit_code = None;
+            container.is_rebooted = true;
         }
     }
 }
@@ -310,7 +320,8 @@ impl Platform for QuickCluster {
         let elapsed = self.find_idle_time().min(longest).max(SECOND);
         self.now += elapsed;
         self.start_fault(elapsed);
-        let (reports, proposals) = (self.run_nodes(), mem::take(&mut self.proposals));
+        let reports = self.run_nodes();
+        let proposals = mem::take(&mut self.proposals);
         self.execute_all(reports);
         self.execute_all(proposals);
         self.decide();

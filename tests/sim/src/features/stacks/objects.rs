@@ -1,4 +1,5 @@
-//! Draws the objects that the services of a stack share: directories of the project, secrets, configs and the network.
+//! Draws the objects that the services of a stack share: directories of the project, secrets, configs and the
+//! network.
 
 use super::{Blueprint, Role};
 use crate::rng::Rng;

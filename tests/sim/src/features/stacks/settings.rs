@@ -53,7 +53,8 @@ pub(super) fn draw_service(
     spec.template.restart = draft.draw_restart_policy();
     spec.template.resources.reservations = draft.draw_reservation();
     spec.template.placement = draft.draw_placement(spec.mode);
-    (spec.update, spec.rollback) = (draft.draw_update(), draft.draw_update());
+    spec.update = draft.draw_update();
+    spec.rollback = draft.draw_update();
     if spec.rollback.failure_action == FailureAction::Rollback {
         spec.rollback.failure_action = FailureAction::Pause;
     }
@@ -67,7 +68,8 @@ pub(super) fn draw_service(
 }
 
 impl Draft<'_> {
-    /// Returns true with this probability, but never in a healthy cluster. Such settings can keep a service from running.
+    /// Returns true with this probability, but never in a healthy cluster. Such settings can keep a service
+    /// from running.
     fn risks(&mut self, probability: f64) -> bool {
         self.rng.chance(probability) && self.blueprint.climate != Climate::Healthy
     }
@@ -92,7 +94,8 @@ impl Draft<'_> {
 
     fn fill_container(&mut self, container: &mut ContainerSpec) {
         if self.role == Role::Sidecar {
-            let (host, namespaces) = (Some(Role::Cache.name().to_owned()), &mut container.shared_namespaces);
+            let host = Some(Role::Cache.name().to_owned());
+            let namespaces = &mut container.shared_namespaces;
             *[&mut namespaces.network, &mut namespaces.ipc, &mut namespaces.pid][self.rng.index(3)] = host;
             return;
         }
@@ -169,9 +172,10 @@ impl Draft<'_> {
 
     fn draw_restart_policy(&mut self) -> RestartPolicy {
         let is_limited = self.risks(0.1);
-        let condition = match self.role.is_job() || is_limited {
-            true => self.rng.pick([RestartCondition::None, RestartCondition::OnFailure]),
-            false => RestartCondition::Any,
+        let condition = if self.role.is_job() || is_limited {
+            self.rng.pick([RestartCondition::None, RestartCondition::OnFailure])
+        } else {
+            RestartCondition::Any
         };
         RestartPolicy {
             condition,
@@ -213,9 +217,10 @@ impl Draft<'_> {
         let probability = if self.blueprint.climate == Climate::Crowded { 0.6 } else { 0.3 };
         if !mode.is_global() && neighbour < self.role && self.has(neighbour) && self.rng.chance(probability) {
             let distance = self.rng.pick([Distance::Near, Distance::Near, Distance::Far]);
-            let name = match self.rng.chance(0.2) {
-                true => format!("{}/{}", self.stack, neighbour.name()),
-                false => neighbour.name().to_owned(),
+            let name = if self.rng.chance(0.2) {
+                format!("{}/{}", self.stack, neighbour.name())
+            } else {
+                neighbour.name().to_owned()
             };
             placement.affinities.push(Affinity::new(distance, &name, self.risks(0.7)));
         }
@@ -255,9 +260,10 @@ impl Draft<'_> {
 
     fn fill_server(&mut self, spec: &mut ServiceSpec) {
         let has_route = matches!(self.role, Role::Api | Role::Web);
-        spec.endpoint_mode = match spec.template.container.ports.is_empty() {
-            true => self.rng.pick([EndpointMode::Vip, EndpointMode::Vip, EndpointMode::Dnsrr]),
-            false => EndpointMode::Vip,
+        spec.endpoint_mode = if spec.template.container.ports.is_empty() {
+            self.rng.pick([EndpointMode::Vip, EndpointMode::Vip, EndpointMode::Dnsrr])
+        } else {
+            EndpointMode::Vip
         };
         // Files for Swarm have their routes in `deploy.labels`.
         if self.rng.chance(0.2) {
@@ -266,7 +272,8 @@ impl Draft<'_> {
         spec.local_traffic = !spec.template.container.ports.is_empty() && self.rng.chance(0.5);
         let is_host = self.role == Role::Cache && self.has(Role::Sidecar);
         if self.rng.chance(0.55) && !is_host {
-            let (target, max) = (self.rng.index(3), if has_route { self.rng.pick([1, 3]) } else { 1 });
+            let target = self.rng.index(3);
+            let max = if has_route { self.rng.pick([1, 3]) } else { 1 };
             let choose = |position, amount| if max > 1 && target == position { amount } else { 0 };
             spec.scale = Some(Box::new(ScalePolicy {
                 min: self.rng.pick([0, 0, 0, 1]),

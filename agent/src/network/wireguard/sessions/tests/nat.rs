@@ -12,7 +12,8 @@ struct World {
     now: Instant,
     /// Set if the routers choose another port for each destination, so that no direct way can be opened.
     changes_ports: bool,
-    /// Ways that routers keep open: the node behind the router, the router's address for it, and the other end.
+    /// Ways that routers keep open: the node behind the router, the router's address for it, and the other
+    /// end.
     open: BTreeSet<(usize, SocketAddrV4, SocketAddrV4)>,
     lost: BTreeSet<usize>,
     /// Number of datagrams that have asked a relay to pass them on.
@@ -47,7 +48,8 @@ impl World {
             let peers: Vec<Peer> = (0..4).filter(|other| *other != own).map(describe).collect();
             sessions.set_peers(&peers, &mut Batch::default());
         }
-        let (open, lost) = (BTreeSet::new(), BTreeSet::new());
+        let open = BTreeSet::new();
+        let lost = BTreeSet::new();
         let mut world = World { nodes, now: Instant::now(), changes_ports, open, lost, relayed: 0 };
         world.advance(3);
         world
@@ -64,7 +66,8 @@ impl World {
         }
     }
 
-    /// Delivers datagrams and the responses to them until none are left. Returns the packets that arrive, with their nodes.
+    /// Delivers datagrams and the responses to them until none are left. Returns the packets that arrive,
+    /// with their nodes.
     fn deliver(&mut self, sender: usize, out: &Batch) -> Vec<(usize, Vec<u8>)> {
         let mut arrived = Vec::new();
         for (to, datagram) in out.datagrams() {
@@ -79,7 +82,8 @@ impl World {
                 continue;
             }
             self.relayed += usize::from(RELAYS.contains(&receiver) && datagram[TAG_BYTES] != NO_TAG);
-            let (mut buffer, mut responses) = ([0; 2000], Batch::default());
+            let mut buffer = [0; 2000];
+            let mut responses = Batch::default();
             let packet =
                 self.nodes[receiver].decrypt(&mut datagram.to_vec(), from, &mut buffer, &mut responses);
             arrived.extend(packet.map(|packet| (receiver, packet.to_vec())));
@@ -90,7 +94,8 @@ impl World {
 
     /// Checks that a packet arrives at its node only. Returns whether it took a relay.
     fn send(&mut self, from: usize, to: usize) -> bool {
-        let (mut out, before) = (Batch::default(), self.relayed);
+        let mut out = Batch::default();
+        let before = self.relayed;
         self.nodes[from].encrypt(&packet(from, to, "hello"), &mut out);
         assert_eq!(self.deliver(from, &out), [(to, packet(from, to, "hello"))], "{from} to {to}");
         self.relayed > before
@@ -135,7 +140,8 @@ fn strangers_neither_use_a_relay_nor_attract_packets() {
         world.deliver(2, &sent);
         for (_, datagram) in sent.datagrams() {
             for length in 0..=datagram.len() {
-                let (mut buffer, mut out) = ([0; 2000], Batch::default());
+                let mut buffer = [0; 2000];
+                let mut out = Batch::default();
                 let packet =
                     world.nodes[0].decrypt(&mut datagram[..length].to_vec(), stranger, &mut buffer, &mut out);
                 assert!(packet.is_none() && out.datagrams().count() == 0);

@@ -46,7 +46,8 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
     }
 
     let mut update = zone.begin_update();
-    // The server refuses the update if somebody has changed the addresses meanwhile, or if an answer was forged.
+    // The server refuses the update if somebody has changed the addresses meanwhile, or if an answer was
+    // forged.
     for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME] {
         let of_kind: Vec<&Record> = records.iter().filter(|record| record.record_type() == kind).collect();
         if of_kind.is_empty() {
@@ -97,7 +98,8 @@ impl Zone {
         Ok(answer.answers.into_iter().filter(|record| record.name == *name).collect())
     }
 
-    /// Returns whether a name has records of its own. Unlike a query, the prerequisite of an update ignores wildcards.
+    /// Returns whether a name has records of its own. Unlike a query, the prerequisite of an update ignores
+    /// wildcards.
     async fn has_name(&self, name: &Name) -> Result<bool> {
         let mut update = self.begin_update();
         update.add_answer(with_class(Record::update0(name.clone(), 0, RecordType::ANY), DNSClass::ANY));
@@ -108,7 +110,8 @@ impl Zone {
         }
     }
 
-    /// Returns an empty update. Its answers are the prerequisites, and its authorities are the changes (RFC 2136, 2).
+    /// Returns an empty update. Its answers are the prerequisites, and its authorities are the changes (RFC
+    /// 2136, 2).
     fn begin_update(&self) -> Message {
         let mut update = Message::query();
         update.metadata.op_code = OpCode::Update;

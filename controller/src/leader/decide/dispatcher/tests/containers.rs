@@ -7,8 +7,8 @@ use wharf_cluster::{
     model::{Lifecycle, Mode, Port, PortMode, Run},
 };
 
-/// Creates a container that publishes port 8080 on all nodes, and returns it with its task. A standalone container is a
-/// service with one task, a `run` and a `lifecycle`.
+/// Creates a container that publishes port 8080 on all nodes, and returns it with its task. A standalone
+/// container is a service with one task, a `run` and a `lifecycle`.
 fn create(cluster: &mut TestCluster, node: NodeId) -> (ServiceId, TaskId) {
     let mode = Mode::ReplicatedJob { completions: 1, concurrent: 1 };
     let mut spec = ServiceSpec { mode, run: Some(Run::default()), ..ServiceSpec::default() };

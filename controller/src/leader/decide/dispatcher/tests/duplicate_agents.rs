@@ -1,8 +1,9 @@
-//! Two agents with the identity of one node, for example after its disk was copied. Each agent sends an id of its process,
-//! here `a`, `b` and so on.
+//! Two agents with the identity of one node, for example after its disk was copied. Each agent sends an id of
+//! its process, here `a`, `b` and so on.
 //!
-//! If another process than that of the current session connects, the decision takes up to 5 s. The new process is refused if
-//! the current one still sends messages, and otherwise gets the session. The node's status mentions a refused agent for 180 s.
+//! If another process than that of the current session connects, the decision takes up to 5 s. The new
+//! process is refused if the current one still sends messages, and otherwise gets the session. The node's
+//! status mentions a refused agent for 180 s.
 
 use super::*;
 use wharf_cluster::level::Level;
@@ -20,7 +21,8 @@ fn message(cluster: &TestCluster, node: NodeId) -> String {
     cluster.state.node(node).unwrap().status.message.clone()
 }
 
-/// Opens a session, and repeats that until there is a decision. The nodes in `responding` send heartbeats meanwhile.
+/// Opens a session, and repeats that until there is a decision. The nodes in `responding` send heartbeats
+/// meanwhile.
 fn open_when_decided(
     cluster: &mut TestCluster,
     node: NodeId,
@@ -38,7 +40,8 @@ fn open_when_decided(
 #[test]
 fn a_second_agent_is_refused_and_the_nodes_status_shows_it() {
     let (mut cluster, node, other) = start_cluster();
-    let (first, started) = (cluster.key(node), cluster.now);
+    let first = cluster.key(node);
+    let started = cluster.now;
     for _ in 0..3 {
         let refused = open_when_decided(&mut cluster, node, "b", &[node, other]);
         assert_eq!(refused, Err(SessionRefusal::Duplicate("n0".to_owned())));
@@ -100,10 +103,12 @@ fn a_second_agent_is_refused_while_the_first_restarts() {
         open_when_decided(&mut cluster, node, "b", &[other]),
         Err(SessionRefusal::Duplicate(_))
     ));
-    // Without a session, only a process that was refused before is refused. The restarted first agent is a new one.
+    // Without a session, only a process that was refused before is refused. The restarted first agent is a
+    // new one.
     open_when_decided(&mut cluster, node, "a2", &[other]).unwrap();
 
-    // The first agent does not reconnect, and the node is down after 5 s. The second agent is then the only one.
+    // The first agent does not reconnect, and the node is down after 5 s. The second agent is then the only
+    // one.
     cluster.dispatcher.close_session(cluster.key(node));
     cluster.advance(seconds(6), &[other]);
     assert!(cluster.has_state(node, NodeState::Down));

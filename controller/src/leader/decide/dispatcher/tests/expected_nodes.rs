@@ -6,8 +6,8 @@ use wharf_cluster::model::DesiredState;
 use super::networks::{find_network_update, report_state, start_cluster, start_task};
 use super::*;
 
-/// Returns a cluster that has declared all its nodes down, because no agent had a controller for long. Each node has a
-/// running task, which is marked as lost, as the orchestrators do.
+/// Returns a cluster that has declared all its nodes down, because no agent had a controller for long. Each
+/// node has a running task, which is marked as lost, as the orchestrators do.
 fn lose_all_agents() -> (TestCluster, Vec<NodeId>, Vec<TaskId>) {
     let (mut cluster, nodes) = start_cluster(3);
     let tasks: Vec<TaskId> = nodes.iter().map(|node| start_task(&mut cluster, *node)).collect();

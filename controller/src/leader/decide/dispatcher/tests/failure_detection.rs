@@ -1,7 +1,7 @@
 //! Detection of nodes that are down: after 5 s without a message (`TIMINGS`), or if they do not connect
-//! within 60 s after they have joined (`JOIN_TIMEOUT`). `TestCluster::advance` advances the time, while only the given
-//! nodes send heartbeats; those without a session open one first. `TestCluster::replace_leader` starts the given term with
-//! a new leader, which has no sessions.
+//! within 60 s after they have joined (`JOIN_TIMEOUT`). `TestCluster::advance` advances the time, while only
+//! the given nodes send heartbeats; those without a session open one first. `TestCluster::replace_leader`
+//! starts the given term with a new leader, which has no sessions.
 
 use super::*;
 
@@ -49,14 +49,14 @@ fn a_new_leader_gives_every_node_the_full_timeout() {
 fn no_node_is_declared_down_while_agents_connect_to_a_new_leader() {
     let (mut cluster, nodes) = TestCluster::new(12);
     cluster.replace_leader(2);
-    // Each new session postpones the detection by half the timeout of a node. The agents connect one after the other, the
-    // last ones after more than this timeout.
+    // Each new session postpones the detection by half the timeout of a node. The agents connect one after
+    // the other, the last ones after more than this timeout.
     for connected in (0..=nodes.len()).step_by(2) {
         cluster.advance(seconds(1), &nodes[..connected]);
         assert_eq!(cluster.count(NodeState::Ready), 12, "{connected} are back");
     }
-    // This ends 10 s after the change of the leader (`connecting_until`), even if an agent keeps opening sessions, as
-    // that of `nodes[1]` does here.
+    // This ends 10 s after the change of the leader (`connecting_until`), even if an agent keeps opening
+    // sessions, as that of `nodes[1]` does here.
     cluster.replace_leader(3);
     for _ in 0..11 {
         if let Some(session) = cluster.dispatcher.sessions.get(&nodes[1]).map(|session| session.key) {
@@ -71,7 +71,8 @@ fn no_node_is_declared_down_while_agents_connect_to_a_new_leader() {
 fn time_in_which_the_controller_was_stopped_does_not_count() {
     let (mut cluster, nodes) = TestCluster::new(4);
     cluster.advance(seconds(3), &nodes);
-    // The controller is stopped for a minute. Heartbeats that arrived meanwhile are read only after the check.
+    // The controller is stopped for a minute. Heartbeats that arrived meanwhile are read only after the
+    // check.
     cluster.now += seconds(60);
     cluster.apply_proposals();
     assert_eq!(cluster.count(NodeState::Ready), 4);
@@ -83,7 +84,8 @@ fn time_in_which_the_controller_was_stopped_does_not_count() {
 #[test]
 fn the_next_deadline_comes_before_every_nodes_timeout() {
     let (mut cluster, nodes) = TestCluster::new(2);
-    // The dispatcher is called only at its own deadlines. That must be enough to notice the silent first node.
+    // The dispatcher is called only at its own deadlines. That must be enough to notice the silent first
+    // node.
     for _ in 0..100 {
         let deadline = cluster.dispatcher.next_deadline();
         assert!(deadline > cluster.now && deadline <= cluster.now + TIMINGS.heartbeat);
@@ -117,7 +119,8 @@ fn a_node_that_responds_while_it_is_declared_down_becomes_ready() {
 #[test]
 fn a_node_that_never_connects_after_joining_is_declared_down() {
     let (mut cluster, nodes) = TestCluster::new(3);
-    let (never, late) = (cluster.register("never"), cluster.register("late"));
+    let never = cluster.register("never");
+    let late = cluster.register("late");
     cluster.advance(seconds(55), &nodes);
     assert!(cluster.has_state(never, NodeState::Unknown) && cluster.has_state(late, NodeState::Unknown));
     cluster.open_session(late).unwrap();

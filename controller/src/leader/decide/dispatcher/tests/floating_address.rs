@@ -14,7 +14,8 @@ fn describe(cluster: &mut TestCluster, node: NodeId, addresses: &[&str]) {
     cluster.execute(Command::DescribeNode { node, description });
 }
 
-/// Returns the part that each node is sent: its rank, with `!` if it takes over, `none`, or `-` if it gets no message.
+/// Returns the part that each node is sent: its rank, with `!` if it takes over, `none`, or `-` if it gets no
+/// message.
 fn take_parts(cluster: &mut TestCluster, nodes: &[NodeId]) -> String {
     let format = |message| match message {
         Message::FloatingAddress(part) if part.address.is_empty() => Some("none".to_owned()),

@@ -17,8 +17,8 @@ fn agents_are_informed_when_the_heartbeat_interval_changes() {
     cluster.take_messages(nodes[0]);
     let more: Vec<NodeId> = (2..1001).map(|number| cluster.register(&format!("n{number}"))).collect();
     let [pace] = read_heartbeat_settings(&cluster.take_messages(nodes[0]))[..] else { panic!("not once") };
-    // With more than 1000 nodes, the interval is 2 s instead of 1 s, and each agent gets 80 to 100 % of it. A node is down
-    // after five intervals (`ttl`) without a heartbeat.
+    // With more than 1000 nodes, the interval is 2 s instead of 1 s, and each agent gets 80 to 100 % of it. A
+    // node is down after five intervals (`ttl`) without a heartbeat.
     assert!(pace.ttl == 10_000 && pace.heartbeat >= 1600 && pace.heartbeat <= 2000);
     // The first message of a session, which this agent has not read yet, already contains the new interval.
     assert_eq!(read_heartbeat_settings(&cluster.take_messages(nodes[1])), []);
@@ -37,7 +37,8 @@ fn an_agent_may_keep_its_longer_interval_until_it_knows_the_new_one() {
     let (mut cluster, nodes) = TestCluster::new(3);
     let slow = agent_message::Message::Heartbeat(Heartbeat { sequence: 0, interval: 4000 });
     cluster.send(nodes[0], slow);
-    // Five missed heartbeats at an interval of 4 s take 20 s. Meanwhile, only the other nodes send heartbeats.
+    // Five missed heartbeats at an interval of 4 s take 20 s. Meanwhile, only the other nodes send
+    // heartbeats.
     cluster.advance(seconds(19), &nodes[1..]);
     assert_eq!(cluster.count(NodeState::Ready), 3);
     cluster.advance(seconds(2), &nodes[1..]);

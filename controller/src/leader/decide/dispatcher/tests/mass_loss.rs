@@ -1,6 +1,6 @@
-//! Mass losses: more than a third of the nodes become unreachable at once, each after 5 s without a message. They are
-//! `unknown`, and are declared down when nothing has changed for 60 s (`TIMINGS`). Nodes that were declared down within the
-//! last 5 s count as lost together with those that become unreachable now.
+//! Mass losses: more than a third of the nodes become unreachable at once, each after 5 s without a message.
+//! They are `unknown`, and are declared down when nothing has changed for 60 s (`TIMINGS`). Nodes that were
+//! declared down within the last 5 s count as lost together with those that become unreachable now.
 //!
 //! `cluster.advance(time, nodes)` lets time pass in which only these nodes send messages.
 
@@ -149,8 +149,8 @@ fn an_operator_can_declare_unknown_nodes_down() {
     assert_eq!(cluster.dispatcher.take_effects().ended_sessions, keys.map(|key| (key, EndReason::TimedOut)));
     cluster.advance(seconds(2), &nodes[5..]);
     assert_eq!((cluster.count(NodeState::Unknown), cluster.count(NodeState::Down)), (3, 2));
-    // One of the two nodes that were declared down reconnects. Such nodes wait for each other for up to 10 s, so that the
-    // first one does not get all tasks.
+    // One of the two nodes that were declared down reconnects. Such nodes wait for each other for up to 10 s,
+    // so that the first one does not get all tasks.
     cluster.advance(seconds(11), &[&nodes[..1], &nodes[5..]].concat());
     assert!(cluster.has_state(nodes[0], NodeState::Ready));
 }
@@ -176,7 +176,8 @@ fn the_loss_of_all_nodes_is_a_mass_loss() {
 
 #[test]
 fn nodes_that_never_connected_do_not_count_towards_a_mass_loss() {
-    // Ten nodes that never connect are all declared down at once, and no other node becomes `unknown` because of them.
+    // Ten nodes that never connect are all declared down at once, and no other node becomes `unknown` because
+    // of them.
     let (mut cluster, nodes) = TestCluster::new(6);
     let absent: Vec<NodeId> = (0..10).map(|number| cluster.register(&format!("x{number}"))).collect();
     cluster.advance(seconds(70), &nodes);

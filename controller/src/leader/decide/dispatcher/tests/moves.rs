@@ -3,7 +3,8 @@
 use super::networks::{find_network_update, start_cluster, start_task};
 use super::*;
 
-/// Returns the desired state of a task and whether it arrives, according to the last assignment in `messages`.
+/// Returns the desired state of a task and whether it arrives, according to the last assignment in
+/// `messages`.
 fn find_assigned(messages: &[Message]) -> Option<(&str, Option<bool>)> {
     let task = messages.iter().rev().find_map(|message| match message {
         Message::Full(full) => Some(full.tasks.first()),

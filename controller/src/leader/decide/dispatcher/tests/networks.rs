@@ -58,8 +58,8 @@ pub(super) fn find_network_update(messages: &[Message]) -> Option<&NetworkNews> 
     })
 }
 
-/// Returns whether a task that has to stop must keep running until it is released, according to the last message about
-/// it.
+/// Returns whether a task that has to stop must keep running until it is released, according to the last
+/// message about it.
 fn awaits_release(messages: &[Message], id: TaskId) -> Option<bool> {
     let tasks = messages.iter().flat_map(|message| match message {
         Message::Full(full) => full.tasks.as_slice(),
@@ -214,12 +214,14 @@ fn a_task_stops_when_no_node_sends_to_it_any_more() {
 fn tasks_wait_for_disconnected_nodes_until_these_are_down() {
     let (mut cluster, nodes) = start_cluster(3);
     cluster.place(nodes[1]);
-    let (first, second) = (start_task(&mut cluster, nodes[0]), start_task(&mut cluster, nodes[0]));
+    let first = start_task(&mut cluster, nodes[0]);
+    let second = start_task(&mut cluster, nodes[0]);
     nodes.iter().for_each(|node| drop(cluster.take_messages(*node)));
     stop(&mut cluster, first);
     let messages = cluster.take_messages(nodes[0]);
     confirm(&mut cluster, nodes[0], &messages);
-    // The node still forwards connections to the first task, and also to the second one, which has to stop meanwhile.
+    // The node still forwards connections to the first task, and also to the second one, which has to stop
+    // meanwhile.
     let disconnected = cluster.key(nodes[1]);
     cluster.dispatcher.close_session(disconnected);
     stop(&mut cluster, second);

@@ -5,8 +5,8 @@
 
 use super::*;
 
-/// Returns a cluster in which all nodes but the last two were lost together and declared down, with the lost and the
-/// remaining nodes. Nodes that are lost together are declared down after 60 s.
+/// Returns a cluster in which all nodes but the last two were lost together and declared down, with the lost
+/// and the remaining nodes. Nodes that are lost together are declared down after 60 s.
 fn create_cluster_after_mass_loss(count: usize) -> (TestCluster, Vec<NodeId>, Vec<NodeId>) {
     let (mut cluster, nodes) = TestCluster::new(count);
     let (lost, left) = nodes.split_at(count - 2);

@@ -1,5 +1,5 @@
-//! Tests of sessions, the connections between agents and the leader: which messages agents are sent, how their reports are
-//! acknowledged, and which agents get no session.
+//! Tests of sessions, the connections between agents and the leader: which messages agents are sent, how
+//! their reports are acknowledged, and which agents get no session.
 
 use super::*;
 use wharf_cluster::model::TaskState;
@@ -127,8 +127,8 @@ fn an_agent_that_gets_no_session_is_told_the_reason() {
     ));
     assert_eq!(cluster.open_session(NodeId(77)), Err(SessionRefusal::Removed(NodeId(77))));
 
-    // The node may have joined through another leader. Only a state that includes every acknowledged change counts. `None`
-    // means that the controller cannot get one.
+    // The node may have joined through another leader. Only a state that includes every acknowledged change
+    // counts. `None` means that the controller cannot get one.
     let refusal = SessionRefusal::Removed(nodes[0]);
     assert_eq!(refusal.clone().confirm(None), SessionRefusal::Deposed);
     assert_eq!(refusal.clone().confirm(Some(&cluster.state)), SessionRefusal::Deposed);

@@ -6,7 +6,8 @@ use wharf_cluster::level::Level;
 
 /// Sets the address of a node, and that of its router.
 fn set_addresses(cluster: &mut TestCluster, node: NodeId, address: &str, router: &str) {
-    let (address, translated_address) = (address.to_owned(), router.to_owned());
+    let address = address.to_owned();
+    let translated_address = router.to_owned();
     let description = v1::NodeDescription { address, translated_address, ..cluster.describe(node) };
     cluster.send(node, agent_message::Message::Description(description));
     cluster.apply_proposals();

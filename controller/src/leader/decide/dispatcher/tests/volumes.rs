@@ -1,5 +1,5 @@
-//! Volumes that agents report, and those that they have to delete. The reports need feature level 4. `replace_leader` takes
-//! the Raft term of the new leader.
+//! Volumes that agents report, and those that they have to delete. The reports need feature level 4.
+//! `replace_leader` takes the Raft term of the new leader.
 
 use super::*;
 use wharf_cluster::{level::Level, state::RecoveryController};
@@ -16,8 +16,8 @@ fn open_session_with_volumes(cluster: &mut TestCluster, node: NodeId, names: &[&
     cluster.open_session_with(node, hello).unwrap();
 }
 
-/// Returns the names of the volumes that a node has to delete, and those of which it only has to delete what a move has
-/// copied.
+/// Returns the names of the volumes that a node has to delete, and those of which it only has to delete what
+/// a move has copied.
 fn list_volumes_to_delete(cluster: &mut TestCluster, node: NodeId) -> (Vec<String>, Vec<(String, u64)>) {
     let mut all = (Vec::new(), Vec::new());
     for message in cluster.take_messages(node) {
@@ -87,8 +87,8 @@ fn after_a_restore_a_node_gets_no_task_before_it_has_reported_its_volumes() {
     let is_full = |messages: Vec<Message>| messages.iter().any(|message| matches!(message, Message::Full(_)));
     assert!(!is_full(cluster.take_messages(nodes[0])));
     cluster.dispatcher.take_effects();
-    // Like an agent of an older version, this one does not report its volumes. As soon as the state contains that, the
-    // assignment no longer waits for a report.
+    // Like an agent of an older version, this one does not report its volumes. As soon as the state contains
+    // that, the assignment no longer waits for a report.
     cluster.apply_proposals();
     assert_eq!(cluster.dispatcher.take_effects().ready_sessions, [cluster.key(nodes[0])]);
     assert!(is_full(cluster.take_messages(nodes[0])));
@@ -101,7 +101,8 @@ fn a_new_leader_ends_the_moves_of_the_previous_one() {
     open_session_with_volumes(&mut cluster, nodes[0], &["shop_data"]);
     open_session_with_volumes(&mut cluster, nodes[1], &[]);
     cluster.apply_proposals();
-    let (name, to) = ("shop_data".to_owned(), nodes[1]);
+    let name = "shop_data".to_owned();
+    let to = nodes[1];
     cluster.execute(Command::UseVolume { name: name.clone(), node: nodes[0] });
     cluster.execute(Command::MoveVolume { name: name.clone(), to });
     let number = cluster.state.volume(&name).unwrap().moving.unwrap().number;

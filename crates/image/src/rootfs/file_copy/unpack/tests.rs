@@ -142,7 +142,8 @@ fn unpacks_a_packed_tree() {
 fn files_inherit_no_access_control_list_from_their_unpacked_directory() {
     const ACCESS_ACL: &str = "system.posix_acl_access";
     let default_acl = std::str::from_utf8(DEFAULT_ACL).unwrap();
-    // In the kernel's format: version 2, then the tag, permissions and id of each entry. User 7 may read everything.
+    // In the kernel's format: version 2, then the tag, permissions and id of each entry. User 7 may read
+    // everything.
     let list: Vec<u8> =
         [(1u16, 7u16, u32::MAX), (2, 5, 7), (4, 5, u32::MAX), (16, 5, u32::MAX), (32, 0, u32::MAX)]
             .iter()
@@ -161,7 +162,8 @@ fn files_inherit_no_access_control_list_from_their_unpacked_directory() {
     pack(node, Path::new("tree"), &IdMaps::default(), MountedContent::Included, &mut bytes).unwrap();
 
     let to = tempfile::tempdir().unwrap();
-    let (copy, layer) = (to.path().join("copy"), to.path().join("layer"));
+    let copy = to.path().join("copy");
+    let layer = to.path().join("layer");
     fs::create_dir(&copy).unwrap();
     fs::create_dir(&layer).unwrap();
     unpack(&bytes[..], &Root::open_directory(&copy).unwrap(), b"", &unchanged_names(), Ownership::Archive)
