@@ -85,8 +85,8 @@ mod tests {
         let mut samples = 0;
         let mut minutes = 0;
         archive.read(step, START..u64::MAX, &mut |sample| {
-            samples = samples + 1;
-            minutes = minutes + sample.series[0].totals.get(Value::CpuMicros);
+            samples += 1;
+            minutes += sample.series[0].totals.get(Value::CpuMicros);
         });
         (samples, minutes)
     }

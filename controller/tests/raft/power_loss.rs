@@ -442,7 +442,7 @@ fn a_batch_costs_one_sync() {
         assert!(now - synced == 1 || grows, "{} syncs in round {round}", now - synced);
         synced = now;
         length = test.file.contents().len();
-        grown = grown + u64::from(grows);
+        grown += u64::from(grows);
     }
     assert!(grown <= 5, "it grew in {grown} rounds");
     let before = test.file.written_and_synced();

@@ -126,8 +126,8 @@ fn matches(pattern: &[Piece], text: &[char]) -> bool {
             _ => false,
         };
         if is_match {
-            pattern_index = pattern_index + 1;
-            text_index = text_index + 1;
+            pattern_index += 1;
+            text_index += 1;
             continue;
         }
         match retry {

@@ -82,7 +82,7 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
         other.key.source,
         other.node_name
     );
-    let remedy = if is_writer {
+    let remedy = if *is_writer {
         advise(
             &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
             format!("wharf volume use {slot} --node {}", other.node_name),

@@ -144,7 +144,7 @@ impl Router {
             if round == 0 && !self.damage.has_failed(Part::Routing) {
                 log_differences(&findings.differences, &kernel);
             }
-            round = round + 1;
+            round += 1;
             failure = None;
             for difference in &findings.differences {
                 if let Err(error) = self.repair_difference(difference, &mut networks).await {

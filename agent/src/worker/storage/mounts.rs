@@ -235,7 +235,7 @@ fn prepare_volumes(
     requests.sort_by_key(|request| matches!(request.source, MountSource::Volume { subpath: Some(_), .. }));
     for MountRequest { source, target, .. } in requests {
         let MountSource::Volume { directory, copy, subpath } = source else { continue };
-        let content = if copy {
+        let content = if *copy {
             open_image_directory(rootfs, target).map_err(MountError::io("open the image's", target))?
         } else {
             None

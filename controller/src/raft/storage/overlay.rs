@@ -103,7 +103,7 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
             if let Some(block) = changes.blocks.get_mut(&start) {
                 block[position..position + block_data.len()].copy_from_slice(block_data);
             }
-            offset = offset + block_data.len() as u64;
+            offset += block_data.len() as u64;
             data = rest;
             changes.length = changes.length.max(offset);
         }

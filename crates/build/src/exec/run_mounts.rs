@@ -266,7 +266,7 @@ impl PreparedMounts {
             bail!("this mount is not a secret");
         };
         let Some(value) = stage.state.spec.secrets.get(id) else {
-            return if required {
+            return if *required {
                 Err(anyhow!("the secret {id} is required: pass it with --secret id={id},src=FILE"))
             } else {
                 Ok(())
@@ -304,7 +304,7 @@ impl PreparedMounts {
         let socket = agents.listen(id, scratch, (*uid, *gid), *mode);
         let socket = socket.with_context(|| format!("cannot create the socket of the SSH agent {id}"))?;
         let Some(socket) = socket else {
-            return if required {
+            return if *required {
                 Err(anyhow!("the SSH agent {id} is required: pass it with --ssh {id}"))
             } else {
                 Ok(())

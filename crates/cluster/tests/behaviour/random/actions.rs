@@ -428,7 +428,7 @@ pub fn run_action(world: &mut World, action: &Action, delayed: &mut Vec<Command>
             let running: Vec<_> = running.map(|task| task.id).collect();
             let Some(task) = running.get(index % running.len().max(1)).copied() else { return };
             let network = NETWORK.to_owned();
-            let _ = world.request(if connect {
+            let _ = world.request(if *connect {
                 Command::ConnectTask { task, network, aliases: Vec::new(), address: None }
             } else {
                 Command::DisconnectTask { task, network }
