@@ -3,7 +3,7 @@
 use super::is_default;
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 /// Declared settings of a standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,10 +117,10 @@ pub struct StandbyHistory {
     /// not start empty.
     #[serde(skip_serializing_if = "is_default")]
     pub expects_data: bool,
-    /// The volume has left its writer without a promotion, so copies of earlier epochs may have data that no
-    /// other node has. 0 if that has never happened.
+    /// Epochs whose copies may have data that no other node has: the volume has left its writer without a
+    /// promotion, or a recovered state does not know these epochs.
     #[serde(skip_serializing_if = "is_default")]
-    pub abandoned_before: u64,
+    pub abandoned_epochs: Range<u64>,
 }
 
 /// Change of a unit that the leader proposes.
