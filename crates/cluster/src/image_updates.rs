@@ -187,12 +187,18 @@ pub fn is_new_image(service: &Service, policy: &ImagePolicy, image: &str) -> boo
             || policy.find_range().is_some_and(|range| range.is_successor(current.tag, next.tag)))
 }
 
-/// Returns the volumes that get a backup before a service gets a new image: those of its tasks and its
-/// companions whose stack backs them up.
+/// Returns the volumes that get a backup before a service gets a new image: the volumes with a backup policy
+/// that the service, its companions, or the databases of their migrations use.
 #[must_use]
 pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>> {
     let mut names: BTreeSet<Arc<str>> = BTreeSet::new();
-    for changed in [service].into_iter().chain(list_companions(state, service)) {
+    let updated = Vec::from_iter([service].into_iter().chain(list_companions(state, service)));
+    let migrations = updated.iter().filter(|job| is_one_shot(state, job));
+    let databases = migrations
+        .flat_map(|job| state.list_needed_services(job))
+        .filter_map(|id| state.service(id).map(|database| &**database))
+        .filter(|database| database.name.stack == service.name.stack);
+    for changed in updated.iter().copied().chain(databases) {
         let of_tasks = state.tasks_of(changed.id).flat_map(|task| state.volumes_of(task));
         names.extend(of_tasks.map(|name| Arc::from(&*name)));
         // A job has no task after a rollback, nor before its first run.

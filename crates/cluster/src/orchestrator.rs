@@ -77,6 +77,8 @@ pub struct Limits {
     /// Largest number of tasks of one service that one call of [`reconcile`] creates. The next calls create
     /// the rest.
     pub max_creations: usize,
+    /// Time of this leader's first decision. Agents could not report failures just before it.
+    pub leader_since: Option<Timestamp>,
 }
 
 impl Default for Limits {
@@ -87,6 +89,7 @@ impl Default for Limits {
             move_interval: Duration::from_millis(200),
             orphan_after: Duration::from_secs(24 * 3600),
             max_creations: 10_000,
+            leader_since: None,
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     ids::{ServiceId, TaskId, Timestamp},
     level::Level,
     model::{ScalePolicy, ScalingObstacle, Service, count_replicas},
-    sleep::find_needed,
+    sleep::{find_needed, is_unproven},
     state::{State, apply},
 };
 use need::find_need;
@@ -178,6 +178,7 @@ impl Observation {
         self.peaks.retain(|(at, ..)| now.millis_since(*at) <= policy.cooldown);
         let change = match self.peaks.front() {
             _ if allowed > replicas => Some((allowed, need.reason)),
+            Some((_, 0, _)) if is_unproven(state, service, now) => None,
             Some((_, peak, reason)) if *peak < replicas => {
                 let cooldown = format_duration(Duration::from_millis(policy.cooldown));
                 let reason = match peak {

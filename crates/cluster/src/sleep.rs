@@ -10,7 +10,7 @@ pub(crate) use reserved_capacity::{ReservedCapacity, has_usable_node, list_reser
 
 use crate::{
     command::Command,
-    ids::ServiceId,
+    ids::{ServiceId, Timestamp},
     model::{Activity, DesiredState, Distance, NodeState, Service, ServiceName, Task, TaskState},
     state::State,
 };
@@ -148,6 +148,21 @@ fn has_failed_task(state: &State, service: &Service) -> bool {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
     };
     state.tasks_of(service.id).any(|task| task.desired != DesiredState::Remove && has_ended(task))
+}
+
+/// Returns whether a service must stay awake until a task has run for its `monitor` time, because it was
+/// changed since its last sleep, or a task has failed. Sleep removes the tasks, and would hide a crash loop.
+pub(crate) fn is_unproven(state: &State, service: &Service, now: Timestamp) -> bool {
+    let is_young = |task: &Task| {
+        task.status.running.is_some_and(|since| now.millis_since(since) < service.spec.update.monitor)
+    };
+    let mut wanted = state.tasks_of(service.id).filter(|task| task.is_wanted());
+    if has_failed_task(state, service) {
+        return wanted.any(|task| task.status.running.is_none() || is_young(task));
+    }
+    let has_slept =
+        service.scaling.changes.iter().any(|change| change.to == 0 && change.at >= service.updated);
+    !has_slept && wanted.any(|task| is_young(task))
 }
 
 /// Returns whether it is worth waiting for a service that is kept awake: no task runs yet, and nothing is

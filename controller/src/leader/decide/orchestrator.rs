@@ -50,6 +50,7 @@ impl Orchestrator {
     /// rejected: the next decision does not take pending commands into account.
     #[must_use]
     pub fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
+        self.limits.leader_since.get_or_insert(now);
         let scope = self.queue.take_scope(state, now);
         let changes = reconcile(state, &scope, now, &self.limits);
         self.queue.add_later_reconciliations(&changes);

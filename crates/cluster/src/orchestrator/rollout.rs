@@ -300,6 +300,9 @@ fn complete_rollout(
     slots: &[ReconciledSlot<'_>],
     changes: &mut ReconciliationBuilder,
 ) {
+    if progress::has_unobserved_task(context, slots) {
+        return;
+    }
     if let Some(until) = progress::find_monitoring_end(context, slots).filter(|until| *until > context.now) {
         changes.reconcile_at(context.service.id, until);
         return;

@@ -13,10 +13,11 @@ use wharf_cluster::{
     command::Command,
     dependency::find_unmet,
     event::Event,
+    ids::NodeId,
     image_updates::{Stage, assess, create_update, keep_followed_images, list_volumes_to_back_up},
     model::{
-        BackupPolicy, Canary, Condition, FailureAction, ImagePolicy, Mode, RestartCondition, RolloutState,
-        Schedule, ServiceSpec, StackSpec, TaskState, VolumeSpec,
+        BackupPolicy, Canary, Condition, FailureAction, ImagePolicy, Mode, NodeState, RestartCondition,
+        RolloutState, Schedule, ServiceSpec, StackSpec, TaskState, VolumeSpec,
     },
     preview::preview,
     state::State,
@@ -408,6 +409,44 @@ fn the_volume_of_a_migration_gets_a_backup_before_a_new_image() {
     let spec = world.state.complete_spec(world.state.stack("shop").unwrap(), services);
     request(&mut world, Command::ApplyStack { spec, expected_version: None });
     assert_eq!(list_volumes_to_back_up(&world.state, world.service("shop/web")).join(" "), "shop_data");
+}
+
+#[test]
+fn the_database_of_a_migration_gets_a_backup_before_a_new_image() {
+    let mut world = crate::volume_backups::create_world();
+    crate::volume_backups::apply(&mut world, "shop", "@daily", "password").unwrap();
+    let mut services = world.state.list_declared_specs("shop");
+    let web = ServiceSpec { image_policy: Some(Box::default()), ..after_migration(replicated("app:1@a", 1)) };
+    let [migration, _] = list_migrations("app:1@a");
+    services.insert("web".to_owned(), web);
+    services.insert("migrate".to_owned(), add_dependency(migration, "db", Condition::Healthy));
+    let spec = world.state.complete_spec(world.state.stack("shop").unwrap(), services);
+    request(&mut world, Command::ApplyStack { spec, expected_version: None });
+    assert_eq!(list_volumes_to_back_up(&world.state, world.service("shop/web")).join(" "), "shop_data");
+}
+
+#[test]
+fn an_update_does_not_complete_while_nobody_observes_its_task() {
+    let disturbances: [fn(&mut World, NodeId); 3] = [
+        World::lose_node,
+        |world, node| world.set_node(node, NodeState::Unknown),
+        |world, _| world.limits.leader_since = Some(world.now),
+    ];
+    for (number, disturb) in disturbances.into_iter().enumerate() {
+        let mut world = World::at_newest_level(2);
+        apply(&mut world, vec![("web", replicated("web:1", 1))]);
+        let web = modify(replicated("web:2", 1), |spec| spec.update.monitor = 5_000);
+        world.apply("shop", vec![("web", web)]).unwrap();
+        world.run_for(3_000);
+        let node = world.running("shop/web")[0].node.unwrap();
+        world.now = world.now.plus_millis(3_000);
+        disturb(&mut world, node);
+        world.run_for(2_000);
+        assert!(world.service("shop/web").has_open_update(), "disturbance {number}");
+        world.return_node(node);
+        world.run_for(MINUTE);
+        assert!(!world.service("shop/web").has_open_update(), "disturbance {number}");
+    }
 }
 
 #[test]

@@ -450,3 +450,25 @@ fn a_service_stays_awake_if_a_run_begins_after_the_decision_to_sleep() {
     world.propose(sleep).unwrap();
     assert_eq!(world.state.activity(world.service(DB)), Running);
 }
+
+#[test]
+fn a_new_or_crashed_service_stays_awake_until_it_is_monitored() {
+    let web = modify(sleeper("web:1"), |spec| spec.update.monitor = (IDLE + 10) * 1000);
+    let mut rig = Rig::new(1, vec![("web", web)]);
+    assert_eq!(rig.activity(WEB), Running);
+    for crashes in [false, true] {
+        rig.run(IDLE);
+        assert_eq!(rig.activity(WEB), Asleep);
+        rig.requested = Some(WEB);
+        rig.run(2);
+        rig.requested = None;
+        if crashes {
+            let task = rig.world.running(WEB).remove(0);
+            rig.world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, rig.world.now);
+        }
+    }
+    rig.run(IDLE);
+    assert_eq!(rig.activity(WEB), Running);
+    rig.run(IDLE);
+    assert_eq!(rig.activity(WEB), Asleep);
+}

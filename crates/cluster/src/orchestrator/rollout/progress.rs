@@ -9,14 +9,17 @@ use super::ReconciledSlot;
 use crate::{
     ids::Timestamp,
     level::Level,
-    model::{DesiredState, RestartCondition, Task, TaskState},
+    model::{DesiredState, NodeState, RestartCondition, Task, TaskState},
     orchestrator::{
         context::Context,
         node_trouble::has_caused_end,
         restart::{SlotResult, ended_by_itself, next_start_time},
     },
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+/// Time in which agents find a new leader, and report the failures that the previous leader has missed.
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 
 /// Progress of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,7 +176,24 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
         .filter(|task| task.is_wanted())
         .filter_map(|task| task.status.running)
         .max()?;
-    Some(running.plus_millis(context.update_config().monitor))
+    let monitor = context.update_config().monitor;
+    let started = context.rollout_start(context.service.template_version);
+    let takeover = context.limits.leader_since.filter(|since| monitor > 0 && started < *since);
+    Some(running.plus_millis(monitor)).max(takeover.map(|since| since.plus(RECONNECT_TIME)))
+}
+
+/// Returns whether a slot has not shown yet that the new version works: its task replaces a lost task and has
+/// not started, or its node is silent. A slot with a failed task has its result, which `find_failure` judges.
+pub(super) fn has_unobserved_task(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> bool {
+    let is_observed = |task: &Task| {
+        let node = task.node.and_then(|node| context.state.node(node));
+        task.status.running.is_some() && node.is_some_and(|node| node.status.state == NodeState::Ready)
+    };
+    slots.iter().filter(|reconciled| reconciled.can_update).any(|reconciled| {
+        let tasks = || find_rollout_tasks(context, reconciled);
+        tasks().any(|task| task.is_wanted() && !is_observed(task))
+            && !tasks().any(|task| ended_by_itself(task))
+    })
 }
 
 /// Returns the tasks that this rollout created in a slot.
