@@ -121,7 +121,7 @@ async fn read_lines(
         if !lines.is_empty() && batches.send(lines).await.is_err() {
             return Ok(());
         }
-        if is_complete || is_end && stop_at_end {
+        if is_complete || (is_end && stop_at_end) {
             return Ok(());
         }
         if is_end {

@@ -82,7 +82,7 @@ fn find_project(services: &[Service], name: &str) -> Vec<ResolvedName> {
         project == name || node.is_some_and(|node| *name == format!("{project}{SEPARATOR}{node}"))
     };
     let members = services.iter().filter(|service| service.stack == RUN_STACK);
-    let members = members.filter(|service| !name.is_empty() && service.owner == name || is_member(service));
+    let members = members.filter(|service| (!name.is_empty() && service.owner == name) || is_member(service));
     members.map(|service| ResolvedName::Service(service.name.clone())).collect()
 }
 

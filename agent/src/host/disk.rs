@@ -73,7 +73,7 @@ impl DiskState {
     fn update(&mut self, space: FreeSpace) -> bool {
         let is_low = space.is_below(if self.is_full { 2 } else { 1 });
         self.different_checks = if is_low == self.is_full { 0 } else { self.different_checks + 1 };
-        if self.different_checks >= CHECKS_TO_CHANGE || !self.is_full && space.is_exhausted() {
+        if self.different_checks >= CHECKS_TO_CHANGE || (!self.is_full && space.is_exhausted()) {
             *self = DiskState { is_full: is_low, different_checks: 0 };
         }
         self.is_full

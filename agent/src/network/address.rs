@@ -119,7 +119,7 @@ impl AddressPool {
     /// it.
     pub fn allocate_specific(&mut self, address: Ipv4Addr) -> bool {
         let usable = !self.subnet.contains(address)
-            || address > self.subnet.gateway() && address < self.subnet.last_address();
+            || (address > self.subnet.gateway() && address < self.subnet.last_address());
         usable && self.allocated.insert(address.to_bits())
     }
 

@@ -124,7 +124,7 @@ pub(super) fn find_changed_routes(
     let [old_mtus, new_mtus] =
         [old, new].map(|view| view.path_faults.iter().filter(|(_, fault)| **fault != PathFault::Broken));
     let has_ipv6_task = change.tasks.iter().any(|(_, task)| task.as_ref().is_some_and(|task| task.ipv6));
-    if !old_mtus.eq(new_mtus) || has_ipv6_task && !old.has_ipv6() {
+    if !old_mtus.eq(new_mtus) || (has_ipv6_task && !old.has_ipv6()) {
         return None;
     }
     let mut routes = ChangedRoutes { desired: NetworkConfigs::new(), observed: NetworkConfigs::new() };
@@ -163,7 +163,7 @@ fn choose_route(view: &ClusterView, network: &NodeNetwork, id: NodeId, peer: &Pe
 
 /// Returns the peers of the WireGuard device, or `None` if the node needs no such device.
 pub(super) fn list_wireguard_peers(view: &ClusterView) -> Option<wireguard::Peers> {
-    let is_encrypted = |network: &NodeNetwork| network.encrypted && !network.bridge || network.spans_sites;
+    let is_encrypted = |network: &NodeNetwork| (network.encrypted && !network.bridge) || network.spans_sites;
     if view.relay_partners.is_empty() && !view.networks.values().any(is_encrypted) {
         return None;
     }

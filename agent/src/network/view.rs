@@ -94,7 +94,7 @@ impl NodeNetwork {
         }
         self.peers.extend(changes.peers.iter().filter_map(read_peer));
         self.spans_sites = changes.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain)
-            || self.spans_sites && self.peers.values().any(|peer| peer.way != PeerPath::Plain);
+            || (self.spans_sites && self.peers.values().any(|peer| peer.way != PeerPath::Plain));
     }
 }
 

@@ -112,7 +112,7 @@ impl Processes {
             .unwrap_or(false);
         let is_obsolete = |name: &&String| {
             !name.starts_with(RETIRED_PREFIX)
-                && (config.ports.is_empty() || is_replaced && **name != self.active_name)
+                && (config.ports.is_empty() || (is_replaced && **name != self.active_name))
         };
         for name in self.known.keys().filter(is_obsolete).cloned().collect::<Vec<_>>() {
             problems.extend(

@@ -74,7 +74,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
             let is_connected = |node: &NodeId| sessions.is_responding(*node);
             let trusted = choose_nodes(&state, None);
             if trusted.iter().any(is_connected)
-                || trusted.is_empty() && state.nodes().any(|node| is_connected(&node.id))
+                || (trusted.is_empty() && state.nodes().any(|node| is_connected(&node.id)))
             {
                 let job = Job {
                     core: core.clone(),

@@ -110,7 +110,7 @@ impl ReportedLoads {
         let mut reports = self.reports.lock();
         reports.retain(|_, known| {
             known.received.elapsed() < REPORT_LIFETIME
-                || known.report.tasks.is_empty() && known.report.services.is_empty()
+                || (known.report.tasks.is_empty() && known.report.services.is_empty())
         });
         for (node, NodeReport { report, .. }) in &*reports {
             // A node speaks only for its own tasks.

@@ -161,7 +161,7 @@ fn decide(
         format!("waits for {} requests", settings.min_requests)
     } else if errors.new.value() >= OUTAGE_ERRORS && errors.is_within_limit() {
         "waits for requests that succeed, because both versions fail".to_owned()
-    } else if !errors.is_within_limit() || are_times_comparable && !times.is_within_limit() {
+    } else if !errors.is_within_limit() || (are_times_comparable && !times.is_within_limit()) {
         "waits for more requests, because it may be worse".to_owned()
     } else {
         return (CanaryVerdict::Passed, format!("the canary has passed: {figures}"));

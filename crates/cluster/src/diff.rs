@@ -144,7 +144,7 @@ fn describe_list_changes(name: &str, before: &[String], after: &[String]) -> Vec
 fn describe_change(before: &str, after: &str) -> Option<String> {
     let is_default = |text: &str| matches!(text, "" | "0" | "0s" | "false");
     match (before.is_empty(), after.is_empty()) {
-        _ if before == after || is_default(before) && is_default(after) => None,
+        _ if before == after || (is_default(before) && is_default(after)) => None,
         (true, _) => Some(format!("{} added", shorten(after, 0))),
         (_, true) => Some(format!("{} removed", shorten(before, 0))),
         _ => {

@@ -149,7 +149,7 @@ fn choose_binding(path: &str, users: &[&PathUse<'_>], previous: Binding) -> Bind
         .any(|used| used.is_writable && used.has_sign && find_inner_path(path, used.source).is_some());
     // Services that exchange files would each write to their own copy before the first write is known.
     let is_shared = users.iter().any(|used| used.service != users[0].service)
-        && !users.iter().any(|used| used.is_global || used.is_file && used.source == path);
+        && !users.iter().any(|used| used.is_global || (used.is_file && used.source == path));
     if has_sign || is_shared { Binding::AtStart } else { previous }
 }
 

@@ -130,7 +130,7 @@ pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
     let delay = retry.map_or(interval, |retry| retry.min(interval));
     history.checked == Timestamp(0)
         || history.checked.plus(delay) <= now
-        || !history.candidates.is_empty() && find_due_image(state, service, now).is_some()
+        || (!history.candidates.is_empty() && find_due_image(state, service, now).is_some())
 }
 
 /// Returns the command that gives a service and its companions a new image.

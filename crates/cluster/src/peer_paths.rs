@@ -131,7 +131,7 @@ impl Relays {
         if share_site(from, to) {
             PeerPath::Plain
         } else if own.max(other) == Some(Reach::Translated)
-            || self.clients.contains(&from.id) && self.clients.contains(&to.id)
+            || (self.clients.contains(&from.id) && self.clients.contains(&to.id))
         {
             PeerPath::Relayed
         } else if own == other {

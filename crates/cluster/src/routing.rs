@@ -115,8 +115,8 @@ impl Routing {
                 self.inputs.contains_key(id)
                     || has_route_labels([&spec.template.container.labels, &spec.labels])
                     || entry_points::read_traefik_options(spec).is_some()
-                    || has_routes && (takes_port(options.http_port) || takes_port(options.https_port))
-                    || is_awaited && !spec.run.is_some_and(|run| run.created_by_node_user)
+                    || (has_routes && (takes_port(options.http_port) || takes_port(options.https_port)))
+                    || (is_awaited && !spec.run.is_some_and(|run| run.created_by_node_user))
             }
             Event::ServiceRemoving { id, .. } | Event::ServiceRemoved { id } => self.inputs.contains_key(id),
             Event::ServiceScaled { id, .. } => self.monitored.contains(id),

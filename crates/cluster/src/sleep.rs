@@ -68,7 +68,7 @@ fn follow_links<'a>(
 fn is_active(state: &State, service: &Service) -> bool {
     // A rollout waits for the dependencies, also if it has no task to replace.
     let is_updating = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
-    is_updating && !service.spec.mode.is_job()
+    (is_updating && !service.spec.mode.is_job())
         || state.activity(service) == Activity::Waking
         || state.tasks_of(service.id).any(|task| task.is_wanted() || task.is_recoverable())
 }

@@ -70,7 +70,7 @@ impl Timetable {
         let fields = expression.split_whitespace().count();
         let cron = match expression {
             "@midnight" => parser.parse("@daily"),
-            _ if expression.starts_with('@') && fields == 1 || (5..=6).contains(&fields) => {
+            _ if (expression.starts_with('@') && fields == 1) || (5..=6).contains(&fields) => {
                 parser.parse(expression)
             }
             _ => return Err(invalid("it needs 5 fields, or 6 with the second first")),

@@ -104,7 +104,7 @@ impl<'a> Version<'a> {
     /// Returns whether the tag is only a version, or has the build metadata of semantic versions.
     fn is_release(&self) -> bool {
         let Form { suffix, is_date, .. } = self.form;
-        !is_date && (suffix.starts_with('+') || suffix.is_empty() && self.builds == [None; 2])
+        !is_date && (suffix.starts_with('+') || (suffix.is_empty() && self.builds == [None; 2]))
     }
 }
 

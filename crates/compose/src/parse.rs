@@ -113,7 +113,7 @@ pub(crate) fn parse_project(
     }
     let known: BTreeSet<&str> = definitions.iter().map(|(key, _)| *key).collect();
     dependencies::check_dependencies(session, &definitions, |name| {
-        provided_services.contains(name) || known.contains(name) && !disabled_services.contains(name)
+        provided_services.contains(name) || (known.contains(name) && !disabled_services.contains(name))
     });
     container_names::add_aliases(&mut services, &definitions, &mut session.report);
     links::add_aliases(&mut services, &definitions, &mut session.report);

@@ -94,7 +94,7 @@ const fn merge_keys<'a, const N: usize>(mut left: &'a [Key], mut right: &'a [Key
     let mut index = 0;
     while index < N {
         let is_left_next = right.is_empty()
-            || !left.is_empty() && precedes(left[0].name.as_bytes(), right[0].name.as_bytes());
+            || (!left.is_empty() && precedes(left[0].name.as_bytes(), right[0].name.as_bytes()));
         let list = if is_left_next { &mut left } else { &mut right };
         merged[index] = list[0];
         *list = list.split_at(1).1;
@@ -106,7 +106,7 @@ const fn merge_keys<'a, const N: usize>(mut left: &'a [Key], mut right: &'a [Key
 /// Returns `left < right`. Constants cannot use this operator for texts.
 const fn precedes(left: &[u8], right: &[u8]) -> bool {
     match (left, right) {
-        ([a, left @ ..], [b, right @ ..]) => *a < *b || *a == *b && precedes(left, right),
+        ([a, left @ ..], [b, right @ ..]) => *a < *b || (*a == *b && precedes(left, right)),
         _ => !right.is_empty(),
     }
 }

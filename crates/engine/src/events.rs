@@ -202,8 +202,8 @@ impl Event {
             let name = self.attributes.get("name").map_or("", String::as_str);
             let mut wanted = filters.values(filter).map(|value| value.trim_start_matches('/'));
             !filters.contains(filter)
-                || self.kind == kind
-                    && wanted.any(|wanted| self.id.starts_with(wanted) || name.starts_with(wanted))
+                || (self.kind == kind
+                    && wanted.any(|wanted| self.id.starts_with(wanted) || name.starts_with(wanted)))
         };
         let has_image = || {
             let attribute = if self.kind == Kind::Image { "name" } else { "image" };

@@ -112,8 +112,9 @@ async fn read_usable(engine: &Engine) -> Result<Vec<v1::Network>, ApiError> {
         let has_project = |network: &v1::Network| {
             network.spec.as_ref().is_some_and(|spec| spec.labels.contains_key(PROJECT_LABEL))
         };
-        networks
-            .retain(|network| is_own(&network.name) || !own.contains(&network.name) && !has_project(network));
+        networks.retain(|network| {
+            is_own(&network.name) || (!own.contains(&network.name) && !has_project(network))
+        });
     }
     Ok(networks)
 }

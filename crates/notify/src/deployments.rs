@@ -192,7 +192,7 @@ fn find_outcome(state: &State, service: &Service, reported: Timestamp, now: Time
         && ended.iter().any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
     if !is_stable(service.created) {
         Outcome::InProgress
-    } else if service.spec.mode.is_job() || are_running && !is_given_up {
+    } else if service.spec.mode.is_job() || (are_running && !is_given_up) {
         Outcome::Done("was created")
     } else if is_given_up || now.duration_since(service.created) >= START_TIMEOUT {
         Outcome::Failed("was created, but does not run: wharf status".to_owned())

@@ -261,7 +261,7 @@ fn list_unreported<'a>(target: &NotifyTarget, situation: Situation<'a>) -> Vec<&
             find_open(&problem.id).is_some_and(|record| record.is_critical || !is_critical(problem));
         let needs_capacity = !problem.stack.is_empty() && !target.reported.contains_key(&problem.id);
         let is_quiet =
-            is_explained || is_known || !problem.planned.is_empty() || needs_capacity && capacity == 0;
+            is_explained || is_known || !problem.planned.is_empty() || (needs_capacity && capacity == 0);
         if !is_quiet {
             capacity -= usize::from(needs_capacity);
             due.push(problem);

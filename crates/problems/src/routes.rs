@@ -95,7 +95,7 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: u64) -> Optio
         let is_current = counts.latest_errors > 0
             || counts.latest_unanswered > 0
             || !outcomes.streak.is_empty()
-            || is_listed && !has_recovered;
+            || (is_listed && !has_recovered);
         judge_counts(counts).filter(|_| is_current)?
     };
     let service = &route.service;

@@ -47,7 +47,7 @@ pub fn select_suspects<'a>(services: &'a [Service], events: &[Event], now: u64) 
         events.iter().filter(is_recent_end).map(|event| event.service.as_str()).collect();
     let is_suspect = |service: &&Service| {
         service.running + service.finished.max(service.completed) < service.desired
-            || service.finished > 0 && !format_ports(service).is_empty()
+            || (service.finished > 0 && !format_ports(service).is_empty())
             || ended.contains(&*service.name)
     };
     services.iter().filter(|service| service.stack != RUN_STACK).filter(is_suspect).collect()

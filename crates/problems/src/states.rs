@@ -62,7 +62,7 @@ pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static
         _ if service.unconfirmed > 0 => (Tone::Warning, "unknown"),
         _ if service.running > service.desired => (Tone::Busy, "scaling"),
         _ if service.running + service.finished >= service.desired
-            || service.is_job() && service.running > 0 =>
+            || (service.is_job() && service.running > 0) =>
         {
             (Tone::Good, "running")
         }

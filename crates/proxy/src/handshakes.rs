@@ -74,7 +74,7 @@ impl Handshakes {
     /// Checks that the connection of a request has the options of its host. A client can name another host in
     /// the handshake.
     pub(crate) fn check(&self, client: &Client, origin: &Origin) -> Result<(), Refusal> {
-        if self.profiles.is_empty() || !origin.is_https && client.slot.entrance == Entrance::Http {
+        if self.profiles.is_empty() || (!origin.is_https && client.slot.entrance == Entrance::Http) {
             return Ok(());
         }
         let Some(wanted) = self.find(&origin.host()).map(|profile| &profile.options) else { return Ok(()) };

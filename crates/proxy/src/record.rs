@@ -223,7 +223,7 @@ impl Drop for Record {
             route.counts.set_last_problem(self.problem.as_deref().unwrap_or_default());
         }
         if self.access_log == AccessLog::All
-            || self.access_log == AccessLog::Problems && self.problem.is_some()
+            || (self.access_log == AccessLog::Problems && self.problem.is_some())
         {
             let mut log = slot.worker.log.lock();
             if log.len() < MAX_PENDING_BYTES {

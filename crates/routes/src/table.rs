@@ -65,7 +65,7 @@ impl Table {
             })
         };
         let needs_upgrade = |route: &Route| {
-            route.steps.iter().any(is_new) || has_checks && route.serves_https && may_check_clients(route)
+            route.steps.iter().any(is_new) || (has_checks && route.serves_https && may_check_clients(route))
         };
         let mut table = self.routes.iter().any(needs_upgrade).then(|| self.clone())?;
         for route in table.routes.iter_mut().filter(|route| needs_upgrade(route)) {

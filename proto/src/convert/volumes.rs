@@ -48,7 +48,7 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
     )?;
     // The options of a directory that its node has had before are those of its bind mount.
     let is_supported = |directory: &Arc<DirectorySpec>| {
-        !spec.external && (spec.is_directory() || directory.node.is_some() && spec.driver.is_empty())
+        !spec.external && (spec.is_directory() || (directory.node.is_some() && spec.driver.is_empty()))
     };
     reject_if(
         !spec.directory.iter().all(is_supported),

@@ -263,7 +263,7 @@ fn may_stay_empty(service: &Service, tasks: &[&Task]) -> bool {
         let policy = service.templates.get(&task.template_version).map(|template| &template.spec.restart);
         // Without restarts, a lost task gets no successor either.
         (task.is_final()
-            || !task.is_wanted() && policy.is_some_and(|policy| policy.condition == RestartCondition::None))
+            || (!task.is_wanted() && policy.is_some_and(|policy| policy.condition == RestartCondition::None)))
             && policy.is_some_and(|policy| {
                 policy.condition != RestartCondition::Any || policy.max_attempts.is_some()
             })

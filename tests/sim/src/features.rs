@@ -329,7 +329,7 @@ impl Scenario {
         loop {
             self.step()?;
             let complaints = list_complaints(self);
-            if complaints.is_empty() && self.platform.has_answered() || self.platform.now() >= deadline {
+            if (complaints.is_empty() && self.platform.has_answered()) || self.platform.now() >= deadline {
                 let problems =
                     Vec::from_iter(self.problems().iter().map(|problem| problem.id.as_str())).join(" ");
                 for (check, stack, detail) in complaints {
@@ -357,7 +357,7 @@ impl Scenario {
             let state = &*self.state;
             let progress = Vec::from_iter(state.services().map(|service| {
                 let rollout = service.rollout.as_ref().map(|rollout| (rollout.state, rollout.since));
-                let is_steady = service.spec.has_runs() || needs::can_sleep(service) && !has_route(service);
+                let is_steady = service.spec.has_runs() || (needs::can_sleep(service) && !has_route(service));
                 let tasks = state.tasks_of(service.id).filter(|_| !is_steady);
                 let newest = tasks.map(|task| (task.id, task.status.state)).max();
                 (service.template_version, rollout, newest)

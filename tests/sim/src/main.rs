@@ -75,7 +75,7 @@ fn simulate_features(cli: &Cli, features: Features) -> ExitCode {
             Some(seeds) => done as u64 >= seeds,
             None => start.elapsed().as_secs_f64() >= cli.minutes * 60.0,
         };
-        if is_finished || counts["failed seeds"] > 0 && !cli.keep_going {
+        if is_finished || (counts["failed seeds"] > 0 && !cli.keep_going) {
             break;
         }
         let findings = run_features(seed, variant, trace);

@@ -97,7 +97,7 @@ impl World {
     fn may_take(&self, node: usize, step: Step, is_moving: bool) -> bool {
         let machine = &self.nodes[node];
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
-        !starts_something || !machine.description.shutting_down && !machine.awaits_assignment && !is_moving
+        !starts_something || (!machine.description.shutting_down && !machine.awaits_assignment && !is_moving)
     }
 
     /// Performs the next steps of a task until one takes time or nothing is left to do.

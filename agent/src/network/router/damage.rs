@@ -64,7 +64,7 @@ impl Router {
         let is_damaged = self.find_damage().is_some();
         // The fence of a previous agent stays until a repair has succeeded. A fence is written again after
         // each failure, because another program may have flushed the packet filter.
-        let needs_change = is_damaged || !has_failures && *is_fenced != Some(false);
+        let needs_change = is_damaged || (!has_failures && *is_fenced != Some(false));
         if !needs_change {
             return;
         }

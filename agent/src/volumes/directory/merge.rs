@@ -78,7 +78,7 @@ impl DirectoryCopy {
         let is_removed = |(path, old): &(&String, &DeliveredEntry)| {
             Path::new(path).starts_with(&top)
                 && !entries.contains_key(*path)
-                && (has_no_data || !old.lineage.is_empty() && old.lineage == delivery.lineage)
+                && (has_no_data || (!old.lineage.is_empty() && old.lineage == delivery.lineage))
         };
         let removed: Vec<&String> =
             merge.base.iter().rev().filter(is_removed).map(|(path, _)| path).collect();

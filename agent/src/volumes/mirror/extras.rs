@@ -110,7 +110,7 @@ fn list_corrections(Description { path, file_type, attributes, .. }: Description
     let has_binary_target = str::from_utf8(&file_type.target).is_err();
     let needs_attributes = has_binary_target
         || !attributes.binary_extended.is_empty()
-        || file_type.mode == libc::S_IFLNK && !attributes.extended.is_empty();
+        || (file_type.mode == libc::S_IFLNK && !attributes.extended.is_empty());
     let create = (is_same_as_other || has_binary_target).then_some(Update::Create(file_type));
     let updates = create.into_iter().chain(needs_attributes.then_some(Update::Attributes(attributes)));
     updates.map(|update| FileUpdate { path: path.clone(), update: Some(update) }).collect()

@@ -63,7 +63,7 @@ impl ResticError {
         // The location follows the question, and could contain any words.
         let cause = self.message.split("Is there a repository").next().unwrap_or_default().trim_end();
         let is_absent = MISSING_ENDINGS.iter().any(|ending| cause.trim_end_matches('.').ends_with(ending));
-        self.code == Some(NO_REPOSITORY) || cause.contains("unable to open config file") && is_absent
+        self.code == Some(NO_REPOSITORY) || (cause.contains("unable to open config file") && is_absent)
     }
 
     /// Returns whether another program has locked the repository.

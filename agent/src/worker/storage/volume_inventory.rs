@@ -176,7 +176,7 @@ pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<St
     let is_unwritten = |name: &str| DirectoryCopy::new(directory, name).check_unwritten().unwrap_or(false);
     let has_standby = |name: &str| crate::volumes::standby::find_unit(directory, name).is_some();
     Ok(names
-        .filter(|name| has_standby(name) || !is_mount(name) && !is_unwritten(name) && has_data(name))
+        .filter(|name| has_standby(name) || (!is_mount(name) && !is_unwritten(name) && has_data(name)))
         .collect())
 }
 

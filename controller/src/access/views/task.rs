@@ -105,7 +105,7 @@ fn select_task(filter: &Filter, state: &State, task: &model::Task) -> Option<(So
         is_listed()
     } else {
         filter.names.contains(&task.id.to_string())
-            || filter.names.contains(&state.task_name(task)) && is_listed()
+            || (filter.names.contains(&state.task_name(task)) && is_listed())
     };
     is_selected.then(|| {
         let number = match task.slot {

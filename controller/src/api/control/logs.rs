@@ -73,7 +73,7 @@ async fn find_logs(
         Ok(target) => {
             target.check(state, call.rights(), Action::Logs)?;
             // An id names only this one task. All tasks of a sleeping service are removed.
-            let adds_removed = request.all && request.target.contains('/') || target.is_asleep(state);
+            let adds_removed = (request.all && request.target.contains('/')) || target.is_asleep(state);
             Ok((Some(target), if adds_removed { find_removed().await? } else { RemovedLogs::default() }))
         }
         Err(missing) if request.finds_removed => {

@@ -81,6 +81,6 @@ fn find_replaceable_task(state: &State, text: &str) -> Result<(TaskId, DesiredSt
     })?;
     // The record of a last attempt is what keeps its slot empty.
     let is_job = state.service(task.service).is_some_and(|service| service.spec.mode.is_job());
-    let must_be_removed = is_interrupted || is_job && state.is_last_attempt(task);
+    let must_be_removed = is_interrupted || (is_job && state.is_last_attempt(task));
     Ok((id, if must_be_removed { DesiredState::Remove } else { DesiredState::Shutdown }))
 }

@@ -134,7 +134,7 @@ fn list_rule_claims(provider: &Provider) -> impl Iterator<Item = &str> {
 /// Returns whether a claim is missing that a rule or the name of a person could use.
 pub(super) fn lacks_claims(provider: &Provider, claims: &Claims) -> bool {
     let is_missing = |name: &str| {
-        find_claim(claims, name).is_none() || name == "email" && !claims.contains_key("email_verified")
+        find_claim(claims, name).is_none() || (name == "email" && !claims.contains_key("email_verified"))
     };
     let lacks_name = match provider.name_claim.as_str() {
         "" => NAME_CLAIMS.into_iter().all(is_missing),

@@ -70,7 +70,7 @@ fn find_owner(call: &Call) -> Option<Arc<str>> {
 }
 
 fn may_manage(call: &Call, target: &NotifyTarget) -> bool {
-    call.rights().is_admin() || target.spec.owner.is_some() && target.spec.owner == call.actor.account
+    call.rights().is_admin() || (target.spec.owner.is_some() && target.spec.owner == call.actor.account)
 }
 
 /// The error quotes a name, but must not quote a URL that was given in its place.
@@ -233,7 +233,7 @@ fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, S
     let node = match call.published.state().find_node(node) {
         Some(found) if !node.is_empty() => found.name.clone(),
         // The silence of a node that has left can still be ended.
-        _ if node.is_empty() || *duration == 0 && node.len() <= MAX_ID_BYTES => node.clone(),
+        _ if node.is_empty() || (*duration == 0 && node.len() <= MAX_ID_BYTES) => node.clone(),
         _ => return Err(missing_error("node", format!("{node:.80}"))),
     };
     let until = if *duration == 0 { Default::default() } else { call.proposer.now().plus_millis(*duration) };

@@ -88,8 +88,8 @@ impl RouteIndex {
             let route = &self.routing.table.routes[*position];
             let source = &self.routing.sources[*position];
             let view = describe_route(state, &self.entrances, route, source, shadow.clone(), now);
-            let is_served = route.serves_http && self.entrances.contains(&Entrance::Http)
-                || route.serves_https && self.entrances.contains(&Entrance::Https);
+            let is_served = (route.serves_http && self.entrances.contains(&Entrance::Http))
+                || (route.serves_https && self.entrances.contains(&Entrance::Https));
             let services = || list_backends(route).filter_map(|id| state.service(id));
             let needs_tasks = is_served
                 && services().any(|service| {

@@ -69,7 +69,7 @@ impl<'a> Staging<'a> {
         let has_agents =
             state.nodes().next().is_none() || state.nodes().any(|node| node.description.has_directories);
         if state.level() < Level::SEVENTH
-            || !has_agents && state.list_directory_volumes(stack).next().is_none()
+            || (!has_agents && state.list_directory_volumes(stack).next().is_none())
         {
             binds.iter().try_for_each(|bind| self.add_other_mount(spec, past, bind).map(drop))?;
             return Ok(false);
@@ -96,11 +96,11 @@ impl<'a> Staging<'a> {
             uses.push(PathUse {
                 service: &offer.service,
                 source: &offer.source,
-                is_writable: !bind.is_writable && needs_upload
-                    || bind.is_writable
+                is_writable: (!bind.is_writable && needs_upload)
+                    || (bind.is_writable
                     && !(is_guessed && self.stays_uploaded(past, offer, &mut comparisons)?)
                     // Such a client could not upload the data of a new directory.
-                    && offer.content() != Content::Unknown,
+                    && offer.content() != Content::Unknown),
                 is_global,
                 is_file: self
                     .find_tree(offer)
@@ -172,7 +172,7 @@ impl<'a> Staging<'a> {
         let mut places: BTreeMap<&str, String> = BTreeMap::new();
         for OfferedBind { offer, path, propagates, .. } in &binds {
             let known = past.find_known_path(offer, path).filter(|_| !is_directory(&offer.source));
-            let is_chosen = *propagates || is_explicit(offer) && offer.meaning() == Meaning::Node;
+            let is_chosen = *propagates || (is_explicit(offer) && offer.meaning() == Meaning::Node);
             if let Some(place) = known.or(is_chosen.then_some(path.as_str())) {
                 places.entry(offer.source.as_str()).or_insert_with(|| place.to_owned());
             }

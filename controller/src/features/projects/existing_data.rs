@@ -35,7 +35,7 @@ impl<'a> Staging<'a> {
         // A node reports a new volume only some seconds after it has put the project's files there.
         let is_filled = state.nodes_with_volume_data(volume).next().is_some()
             || state.volume(volume).is_some_and(|volume| {
-                state.is_volume_lost(volume) || has_travelled && has_data(state, volume)
+                state.is_volume_lost(volume) || (has_travelled && has_data(state, volume))
             });
         let left_out = self.find_partial_tree(data).map(|(_, paths)| name_first(paths.iter()));
         if has_travelled && !(is_filled && left_out.is_some()) {
@@ -165,7 +165,7 @@ impl<'a> Staging<'a> {
                     )));
                 }
                 let is_replaced = matches!(past.find_mount(offer).map(|old| &old.kind), Some(MountKind::Directory(old)) if old.volume == *volume);
-                if is_replaced || is_new && Path::new(source).file_name() == Path::new(old).file_name() {
+                if is_replaced || (is_new && Path::new(source).file_name() == Path::new(old).file_name()) {
                     self.staged.warn(
                         service,
                         format!("{source} does not get the data of {old}, which stays in volume {volume}"),

@@ -92,7 +92,8 @@ impl<'a> PreviousMounts<'a> {
         let path = previous_path.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path);
         let is_known = self.node_paths.contains(path);
         let is_project = offer.meaning() == Meaning::Project;
-        let travels = if offer.is_chosen { is_project } else { version.is_some() || is_project && !is_known };
+        let travels =
+            if offer.is_chosen { is_project } else { version.is_some() || (is_project && !is_known) };
         if travels {
             return Decision::Upload { previous: version };
         }

@@ -118,7 +118,7 @@ pub(super) fn change(
     for (name, value) in changes {
         let is_part_of_provider =
             matches!(name.as_str(), "dns-provider" | "dns-url" | "dns-credentials-file");
-        if !(name.starts_with("eab-") || is_part_of_provider && changes.contains_key("dns-provider")) {
+        if !(name.starts_with("eab-") || (is_part_of_provider && changes.contains_key("dns-provider"))) {
             change_one(&mut settings, name, value.trim()).with_context(|| format!("--{name:.40}"))?;
         }
     }
@@ -146,7 +146,7 @@ pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> 
     // The description of a node that is down may still have an earlier floating address.
     let is_owner = |node: &Node| {
         node.description.address == new
-            || node.status.state != NodeState::Down && node.description.addresses.contains(&new)
+            || (node.status.state != NodeState::Down && node.description.addresses.contains(&new))
     };
     match state.nodes().find(|node| is_owner(node)) {
         Some(node) => {
@@ -245,7 +245,7 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
                 .ok()
                 .context("contains no certificate in PEM form")?;
         }
-        "email" if value.is_empty() || value.contains('@') && !value.contains([' ', ',', '?']) => {
+        "email" if value.is_empty() || (value.contains('@') && !value.contains([' ', ',', '?'])) => {
             value.clone_into(&mut acme.email);
         }
         "email" => bail!("must be one address"),

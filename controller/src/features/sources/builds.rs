@@ -90,7 +90,7 @@ impl Builder<'_> {
                 |other: &str| stack.project.services.get(other).is_none_or(|other| other.build.is_none());
             for (_, used) in images
                 .iter_mut()
-                .filter(|(other, used)| *other == service || **used == name && shares_image(other))
+                .filter(|(other, used)| *other == service || (**used == name && shares_image(other)))
             {
                 used.clone_from(&image);
             }

@@ -133,7 +133,7 @@ impl RunningJobs {
 /// Returns whether a user may do something with a job of these stacks. A job without a stack concerns the
 /// whole cluster.
 fn allows_job(rights: &Rights, action: Action, stacks: &[String]) -> bool {
-    rights.is_admin() || !stacks.is_empty() && stacks.iter().all(|stack| rights.allows(action, stack))
+    rights.is_admin() || (!stacks.is_empty() && stacks.iter().all(|stack| rights.allows(action, stack)))
 }
 
 impl RunningJob {

@@ -424,7 +424,7 @@ impl DispatcherState {
             ended_sessions: std::mem::take(&mut self.ended_sessions),
             has_commands: self.reports.is_due()
                 || self.node_updates.is_due()
-                || self.returning_nodes.is_due() && !self.node_updates.is_pending(),
+                || (self.returning_nodes.is_due() && !self.node_updates.is_pending()),
         }
     }
 

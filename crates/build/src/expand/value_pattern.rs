@@ -161,7 +161,7 @@ mod tests {
         match (pattern_rest.next(), text_rest.next()) {
             (None, c) => c.is_none(),
             (Some('*'), c) => {
-                matches(pattern_rest.as_str(), text) || c.is_some() && matches(pattern, text_rest.as_str())
+                matches(pattern_rest.as_str(), text) || (c.is_some() && matches(pattern, text_rest.as_str()))
             }
             (Some(wanted), Some(c)) => {
                 (wanted == '?' || wanted == c) && matches(pattern_rest.as_str(), text_rest.as_str())

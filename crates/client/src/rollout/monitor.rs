@@ -37,7 +37,8 @@ impl TaskMonitor {
         let check = container.and_then(|container| container.healthcheck.as_ref()?.test.first());
         let hooks = container.and_then(|container| container.hooks.as_ref());
         check.is_some_and(|kind| kind != "NONE")
-            || hooks.is_none_or(|hooks| hooks.post_start.is_empty()) && self.seen_starting.contains(&task.id)
+            || (hooks.is_none_or(|hooks| hooks.post_start.is_empty())
+                && self.seen_starting.contains(&task.id))
     }
 
     /// Returns whether any of these running tasks is still in its monitoring period.

@@ -39,7 +39,7 @@ impl Reach {
     #[must_use]
     pub fn includes(self, state: &State, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        self == Reach::Any || is_public(address) && !is_of_cluster(state, address)
+        self == Reach::Any || (is_public(address) && !is_of_cluster(state, address))
     }
 }
 
@@ -111,7 +111,7 @@ pub(super) fn parse_server(text: &str) -> Option<(String, Option<u16>)> {
         None => {
             let name = host.strip_prefix("*.").unwrap_or(host);
             let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-            host == "*" || !name.trim_matches('.').is_empty() && name.chars().all(is_plain)
+            host == "*" || (!name.trim_matches('.').is_empty() && name.chars().all(is_plain))
         }
     };
     is_valid.then(|| (normalize_host(host), port))

@@ -84,7 +84,7 @@ pub fn is_own_registry(state: &State, host: &str) -> bool {
     host != DOCKER_HUB
         && state
             .registry(host)
-            .is_some_and(|registry| registry.cache || registry.default && registry.login.is_none())
+            .is_some_and(|registry| registry.cache || (registry.default && registry.login.is_none()))
 }
 
 fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {

@@ -333,8 +333,8 @@ pub fn check_new_limits(
     let is_partial = resources.is_some() != settings.is_some();
     let rises = |wanted: u64, counted: u64| counted != 0 && (wanted == 0 || wanted > counted);
     let is_exceeded = |quota: &Quota| {
-        quota.nano_cpus.is_some() && (is_partial || rises(wanted.nano_cpus, counted.nano_cpus))
-            || quota.memory.is_some() && rises(wanted.memory, counted.memory)
+        (quota.nano_cpus.is_some() && (is_partial || rises(wanted.nano_cpus, counted.nano_cpus)))
+            || (quota.memory.is_some() && rises(wanted.memory, counted.memory))
     };
     match state.quotas().find(|(_, quota)| quota.applies_to(name, &service.spec) && is_exceeded(quota)) {
         Some((quota, _)) => Err(Refusal(format!(

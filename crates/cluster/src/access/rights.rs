@@ -132,7 +132,7 @@ impl Rights {
         let has = |wanted: &Grant| {
             self.grants().iter().any(|own| own.role >= wanted.role && own.stacks.includes(&wanted.stacks))
         };
-        self.is_admin || !other.is_admin && other.grants().iter().all(has)
+        self.is_admin || (!other.is_admin && other.grants().iter().all(has))
     }
 
     /// Returns the rights with no role above `highest`.

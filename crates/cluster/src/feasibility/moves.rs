@@ -34,7 +34,7 @@ pub(crate) fn check_move<'a>(
     let service = state.service(task.service).ok_or_else(changed)?;
     let has_rival = state
         .slot_tasks(task.service, task.slot)
-        .any(|other| other.id > step.newest || other.id != task.id && other.is_wanted());
+        .any(|other| other.id > step.newest || (other.id != task.id && other.is_wanted()));
     if has_rival || !task.is_wanted() || task.status.state != TaskState::Running || task.node == Some(step.to)
     {
         return Err(changed());
@@ -120,7 +120,7 @@ pub(crate) fn list_neighbour_nodes<'a>(
 pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static str> {
     let is_everywhere = |name: &str| {
         state.volume(name).is_some_and(|volume| {
-            volume.is_shared() && volume.csi.is_none() || volume.is_unwritten_directory()
+            (volume.is_shared() && volume.csi.is_none()) || volume.is_unwritten_directory()
         })
     };
     let is_current = state.service(task.service).is_some_and(|service| {

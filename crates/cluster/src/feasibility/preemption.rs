@@ -16,14 +16,14 @@ pub(crate) fn is_protected(state: &State, service: &Service, template: &TaskTemp
     let container = &template.container;
     let has_data = container.mounts.iter().any(|mount| {
         // The content of an anonymous volume would be lost.
-        mount.holds_writable_data() || !mount.read_only && matches!(mount.kind, MountKind::Volume { .. })
+        mount.holds_writable_data() || (!mount.read_only && matches!(mount.kind, MountKind::Volume { .. }))
     });
     service.is_run()
         || template.restart.condition == RestartCondition::None
         || service.spec.template.restart.condition == RestartCondition::None
         || container.csi_driver.is_some()
         || container.exec_in.is_some()
-        || has_data && state.find_priority(service) >= 0
+        || (has_data && state.find_priority(service) >= 0)
 }
 
 /// Adds `tasks`, which have no node, to a copy of a node's load. Returns false if one of them does not fit.
@@ -71,7 +71,7 @@ impl<'a> Preemptor<'a> {
             let must_move = || state.level() >= Level::SEVENTH && state.breaks_affinity(other);
             other.is_wanted()
                 && node.is_some_and(|node| !node.must_release_tasks())
-                && (service.is_paused() || other.template_version == task.template_version && !must_move())
+                && (service.is_paused() || (other.template_version == task.template_version && !must_move()))
         });
         task.is_wanted()
             && task.node.is_none()

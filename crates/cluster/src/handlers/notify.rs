@@ -213,7 +213,8 @@ fn set_silence(silence: &Silence) -> Handler<'_> {
         let (replaced, mut silences): (Vec<_>, Vec<_>) = active.partition(is_same);
         if silence.until > state.now() {
             let own = silences.iter().filter(|known| known.stack == silence.stack).count();
-            if own >= MAX_OWN_SILENCES || !silence.stack.is_empty() && silences.len() >= MAX_STACK_SILENCES {
+            if own >= MAX_OWN_SILENCES || (!silence.stack.is_empty() && silences.len() >= MAX_STACK_SILENCES)
+            {
                 return Err(Rejection::Precondition(
                     "there are too many silences; to list them: wharf notify silences".to_owned(),
                 ));

@@ -94,7 +94,7 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
     }
     // A service can become a job by getting a schedule or parameters, which stops its tasks.
     if wanted.mode.is_global() != service.spec.mode.is_global()
-        || wanted.mode.is_job() != service.spec.mode.is_job() && !wanted.has_runs()
+        || (wanted.mode.is_job() != service.spec.mode.is_job() && !wanted.has_runs())
     {
         return Err(Rejection::Precondition(format!(
             "service {} cannot change its mode: remove it first (wharf rm service {})",

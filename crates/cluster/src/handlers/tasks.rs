@@ -91,7 +91,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
 fn is_leaving_node(state: &State, task: &Task) -> bool {
     let node = task.node.filter(|_| state.level() >= Level::FOURTH).and_then(|node| state.node(node));
     let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
-    if state.level() >= Level::FIFTH && node.must_release_tasks() || state.breaks_affinity(task) {
+    if (state.level() >= Level::FIFTH && node.must_release_tasks()) || state.breaks_affinity(task) {
         return true;
     }
     check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()
@@ -303,7 +303,7 @@ pub(crate) fn set_lost(tasks: &[(TaskId, bool)]) -> Handler<'_> {
         let tasks: BTreeMap<TaskId, bool> = tasks.iter().copied().collect();
         let changes = tasks.into_iter().filter(|(id, lost)| {
             state.task(*id).is_some_and(|task| {
-                let is_live = task.is_recoverable() || task.is_wanted() && task.node.is_some();
+                let is_live = task.is_recoverable() || (task.is_wanted() && task.node.is_some());
                 is_live && task.lost != *lost
             })
         });

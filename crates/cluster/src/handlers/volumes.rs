@@ -280,7 +280,8 @@ fn is_created(state: &State, volume: &Volume) -> bool {
 /// Returns whether a stack may give a volume another driver, because the volume has no data of its present
 /// one.
 fn is_changeable(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
-    volume.found || !is_created(state, volume) && volume.csi.is_none() && volume.stack.as_ref() == Some(stack)
+    volume.found
+        || (!is_created(state, volume) && volume.csi.is_none() && volume.stack.as_ref() == Some(stack))
 }
 
 /// Returns whether a volume stays as it is when a stack declares it. The first stack that declares a volume

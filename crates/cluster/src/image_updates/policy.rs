@@ -44,7 +44,7 @@ fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy
     };
     let enable = read_flag("enable");
     let is_monitored = read_flag("monitor-only") == Some(true);
-    let is_wanted = is_selected || settings.reads_watchtower && (enable == Some(true) || is_monitored);
+    let is_wanted = is_selected || (settings.reads_watchtower && (enable == Some(true) || is_monitored));
     if !is_wanted || enable == Some(false) || read_flag("no-pull") == Some(true) {
         return None;
     }

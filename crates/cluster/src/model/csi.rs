@@ -235,7 +235,7 @@ impl CsiAttachment {
     /// Returns whether the node may be using the volume, or the driver may think so.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        !self.tasks.is_empty() || self.needs_detach || self.needs_unmount && !self.is_given_up
+        !self.tasks.is_empty() || self.needs_detach || (self.needs_unmount && !self.is_given_up)
     }
 }
 

@@ -123,5 +123,5 @@ fn is_safe_issuer(url: &str) -> bool {
     let is_loopback =
         host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '@' | '\\'));
-    is_plain && !host.is_empty() && (scheme == "https" || scheme == "http" && is_loopback)
+    is_plain && !host.is_empty() && (scheme == "https" || (scheme == "http" && is_loopback))
 }

@@ -144,7 +144,7 @@ impl Rollout {
     #[must_use]
     pub fn is_automatic_rollback(&self) -> bool {
         // Below feature level 5, only the reason shows that a completed rollback was automatic.
-        self.is_automatic || self.state == RolloutState::RolledBack && !self.message.is_empty()
+        self.is_automatic || (self.state == RolloutState::RolledBack && !self.message.is_empty())
     }
 }
 

@@ -299,7 +299,7 @@ impl SourceStack {
         self.deployments.last().filter(|last| {
             last.state == DeploymentState::Preparing
                 // Tests activate this bug to prove that the simulation detects it.
-                || last.state == DeploymentState::Deploying && planted_bugs::is_active(Bug::DeploymentRepeated)
+                || (last.state == DeploymentState::Deploying && planted_bugs::is_active(Bug::DeploymentRepeated))
         })
     }
 

@@ -15,5 +15,5 @@ pub fn is_labelled_trusted(labels: &BTreeMap<String, String>) -> bool {
 /// has explicitly trusted any node, so that a small cluster needs no setting.
 #[must_use]
 pub fn is_trusted(labels: &BTreeMap<String, String>, is_any_node_labelled_trusted: bool) -> bool {
-    is_labelled_trusted(labels) || !labels.contains_key(TRUST_LABEL) && !is_any_node_labelled_trusted
+    is_labelled_trusted(labels) || (!labels.contains_key(TRUST_LABEL) && !is_any_node_labelled_trusted)
 }

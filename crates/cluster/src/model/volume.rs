@@ -109,7 +109,8 @@ pub fn mask_volume_options(options: &mut BTreeMap<String, String>) {
     for (name, value) in options {
         if name == "o" {
             *value = mask_mount_options(value);
-        } else if has_secret_word(name) || value.contains('=') && has_secret_word(value) || has_login(value) {
+        } else if has_secret_word(name) || (value.contains('=') && has_secret_word(value)) || has_login(value)
+        {
             MASK.clone_into(value);
         }
     }

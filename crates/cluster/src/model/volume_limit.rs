@@ -20,7 +20,7 @@ impl VolumeSpec {
     /// its limit.
     #[must_use]
     pub fn can_get_options_of(&self, wanted: &VolumeSpec) -> bool {
-        self.options == wanted.options || self.size_limit().is_some() && wanted.size_limit().is_some()
+        self.options == wanted.options || (self.size_limit().is_some() && wanted.size_limit().is_some())
     }
 }
 

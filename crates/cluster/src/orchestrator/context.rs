@@ -155,7 +155,7 @@ impl<'a> Context<'a> {
             return true;
         }
         let Some(node) = self.state.node(id).filter(|_| self.is_reachable(id)) else { return true };
-        node.must_release_tasks() || self.is_misplaced(task, node) && !self.keeps_misplaced_tasks()
+        node.must_release_tasks() || (self.is_misplaced(task, node) && !self.keeps_misplaced_tasks())
     }
 
     /// Returns whether another node than `node` has got a directory of `task`, which would only see a copy

@@ -111,7 +111,7 @@ fn must_lose_task(context: &Context<'_>, node: &Node) -> bool {
     let meets_rules = context.template(context.service.template_version).is_some_and(|template| {
         check_placement_rules(Candidate { template, service: context.service.id, slot }, node).is_ok()
     });
-    node.must_release_tasks() || !meets_rules && !context.is_paused()
+    node.must_release_tasks() || (!meets_rules && !context.is_paused())
 }
 
 /// Removes the tasks of slots that are no longer needed.

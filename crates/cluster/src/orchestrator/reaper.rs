@@ -91,7 +91,7 @@ fn must_wait_for_node(context: &Context<'_>, task: &Task) -> bool {
     let mut live_tasks = context.state.slot_tasks(task.service, task.slot).filter(|other| !other.is_final());
     let was_scaled_down = task.desired == DesiredState::Remove && live_tasks.all(|other| other.id == task.id);
     let will_be_replaced = !context.service.removing && !was_scaled_down;
-    will_be_replaced && context.service.writes_data(task.template_version)
+    (will_be_replaced && context.service.writes_data(task.template_version))
         || context.state.writes_shared_data(task)
 }
 

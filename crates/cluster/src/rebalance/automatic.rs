@@ -118,6 +118,6 @@ fn has_failed_early(task: &Task) -> bool {
     let status = &task.status;
     let has_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected) && !status.node_trouble;
     let was_given_up = task.rebalances && task.stop_reason == Some(StopReason::Surplus);
-    (has_failed && !task.lost || was_given_up)
+    ((has_failed && !task.lost) || was_given_up)
         && status.running.is_none_or(|running| status.since.duration_since(running) < EARLY_FAILURE)
 }

@@ -150,8 +150,8 @@ fn explain_staying(planner: &Planner) -> Vec<(ServiceId, &'static str)> {
         let counts = count_tasks(&planner.state, service);
         let most = counts.values().copied().max().unwrap_or(0);
         counts.keys().any(|node| planner.reports.get(node).is_some_and(NodeReport::is_short))
-            || most > 1
-                && planner.targets.iter().any(|node| counts.get(node).copied().unwrap_or(0) + 1 < most)
+            || (most > 1
+                && planner.targets.iter().any(|node| counts.get(node).copied().unwrap_or(0) + 1 < most))
     };
     let others =
         planner.services.iter().filter(|(id, _)| !planner.is_full() && !planner.obstacles.contains_key(id));

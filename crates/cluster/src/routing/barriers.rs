@@ -33,8 +33,8 @@ impl Barrier<'_> {
     fn precedes(&self, route: &Route, source: &RouteSource) -> bool {
         (self.concerns_others || self.owner.stack == route.stack)
             && self.router.priority > source.router.priority
-            && (self.router.serves_http && route.serves_http
-                || self.router.tls != Tls::Off && route.serves_https)
+            && ((self.router.serves_http && route.serves_http)
+                || (self.router.tls != Tls::Off && route.serves_https))
             && matches!(route.target, RouteTarget::Tasks(_))
             && self.router.rule.shares_host(&route.rule)
     }

@@ -160,8 +160,8 @@ pub fn list_private_hosts(routing: &Routing) -> BTreeSet<String> {
 #[must_use]
 pub fn is_served(state: &State, private_hosts: &BTreeSet<String>, known: &SiteCertificate) -> bool {
     known.issuer != Issuer::Acme
-        || choose_issuer(&state.proxy_settings().acme, Tls::Public, &known.name) == Issuer::Acme
-            && !private_hosts.contains(&*known.name)
+        || (choose_issuer(&state.proxy_settings().acme, Tls::Public, &known.name) == Issuer::Acme
+            && !private_hosts.contains(&*known.name))
 }
 
 /// Returns whether a certificate that routes use nears its end, and will not be renewed without a person.

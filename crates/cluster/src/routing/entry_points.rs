@@ -90,7 +90,7 @@ pub(super) fn write_inheritance_notes(
         let is_broken = matches!(route.target, RouteTarget::Broken(_));
         let Some(choices) = router.choices.filter(|_| !is_broken) else { continue };
         let is_plain_by_labels = choices.on_http && !choices.on_https && choices.tls != Some(true);
-        if choices.has_resolver || is_plain_by_labels && !router.redirects {
+        if choices.has_resolver || (is_plain_by_labels && !router.redirects) {
             continue;
         }
         let schemes = match (route.serves_http, router.tls) {

@@ -72,7 +72,7 @@ pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, bool>)
             && !service.removing
             && publishes_port(&service.spec.template.container, port).is_some();
         let is_everywhere = state.publishing_service(port, Protocol::Tcp) == Some(service.id)
-            || is_declared && state.proxy_settings().node_label.is_empty();
+            || (is_declared && state.proxy_settings().node_label.is_empty());
         if is_everywhere || !nodes.is_empty() {
             owners.push(PortOwner {
                 port,

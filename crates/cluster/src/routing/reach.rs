@@ -108,7 +108,7 @@ fn choose_network<'a>(
             *network.name == *name || *network.name == format!("{}_{name}", service.name.stack)
         });
         let is_local = network.spec.driver != NetworkDriver::Overlay
-            || container.joins_ingress && *network.name != *INGRESS_NETWORK;
+            || (container.joins_ingress && *network.name != *INGRESS_NETWORK);
         (
             is_local,
             !is_preferred,

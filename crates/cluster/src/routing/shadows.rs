@@ -30,7 +30,7 @@ impl Routing {
             let over_http = if route.serves_http { find_among(|other| other.serves_http) } else { None };
             let over_https = if route.serves_https { find_among(|other| other.serves_https) } else { None };
             let is_reached =
-                route.serves_http && over_http.is_none() || route.serves_https && over_https.is_none();
+                (route.serves_http && over_http.is_none()) || (route.serves_https && over_https.is_none());
             shadows.push(over_https.or(over_http).filter(|_| !is_reached));
             hosts.into_iter().for_each(|host| earlier.entry(host).or_default().push(route));
         }

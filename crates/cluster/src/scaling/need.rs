@@ -57,7 +57,7 @@ pub(super) fn find_need(
         });
     let (mut tasks, mut reason) = by_targets.max_by_key(|(tasks, _)| *tasks).unwrap_or_default();
     let lacks_route =
-        route.is_none() && (policy.milli_requests > 0 || policy.min == 0 && !has_users(state, service));
+        route.is_none() && (policy.milli_requests > 0 || (policy.min == 0 && !has_users(state, service)));
     if policy.min == 0 && tasks <= 1 {
         tasks = u32::from(wake_reason.is_some());
         // The figures explain best why several tasks become one.

@@ -290,7 +290,7 @@ impl<'a> Group<'a> {
         };
         let previous_task = (previous, &**template);
         let candidate = self.candidate(task.slot);
-        if previous.is_wanted() && self.must_continue(view, position, previous)
+        if (previous.is_wanted() && self.must_continue(view, position, previous))
             || view.check_without(position, previous_task, candidate).is_err()
         {
             return false;
@@ -307,8 +307,8 @@ impl<'a> Group<'a> {
         // start first.
         let starts_first = self.service.starts_successor_first(previous.template_version, self.version);
         self.service.is_paused()
-            || starts_first
-                && (self.service.runs_canary() || !self.can_never_run_together(view, position, template))
+            || (starts_first
+                && (self.service.runs_canary() || !self.can_never_run_together(view, position, template)))
     }
 
     /// Returns whether no task of this group can run beside a task of `previous` on the node at `position`,

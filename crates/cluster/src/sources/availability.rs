@@ -43,7 +43,7 @@ fn judge_availability(state: &State, service: &Service, since: Timestamp, now: T
         || service.skips_run()
         || is_one_shot(state, service)
         || matches!(state.activity(service), Activity::Stopped | Activity::Asleep)
-        || spec.mode.is_global() && !tasks().any(|task| task.desired <= DesiredState::Running)
+        || (spec.mode.is_global() && !tasks().any(|task| task.desired <= DesiredState::Running))
         || state.count_preempted_slots(service) > 0;
     if needs_no_task {
         return Status::Works;

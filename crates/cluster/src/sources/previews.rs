@@ -118,7 +118,7 @@ pub fn separate_networks(state: &State, spec: &mut StackSpec) -> Vec<String> {
     let mut notes = Vec::new();
     for (name, mut network) in std::mem::take(&mut spec.networks) {
         let privilege = Subject::Network(&name).to_privilege();
-        let keeps_name = name.contains(stack) || network.external && is_permitted(state, stack, &privilege);
+        let keeps_name = name.contains(stack) || (network.external && is_permitted(state, stack, &privilege));
         let own_name = if keeps_name { name.clone() } else { format!("{stack}_{name}") };
         if network.external && !keeps_name {
             network = NetworkSpec::default();
@@ -165,7 +165,7 @@ fn move_routes(name: &str, service: &mut ServiceSpec, prefix: &str) -> Result<()
 fn replace_hosts(labels: &mut Labels, hosts: &BTreeSet<&str>, prefix: &str) {
     let has_hosts = |key: &str| {
         let is_setting = |setting: &&str| key.to_ascii_lowercase().ends_with(*setting);
-        key == ROUTE_LABEL || is_traefik_label(key) && [".rule", ".main", ".sans"].iter().any(is_setting)
+        key == ROUTE_LABEL || (is_traefik_label(key) && [".rule", ".main", ".sans"].iter().any(is_setting))
     };
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"-_.*".contains(c);
     for (_, value) in labels.iter_mut().filter(|(key, _)| has_hosts(key)) {

@@ -107,8 +107,9 @@ impl Remote {
         }
         let (host, port) = parse_server(server, scheme.describe().1).ok_or_else(invalid)?;
         // For SSH, `git` decodes escapes before it looks for the server.
-        let is_allowed =
-            |c: char| c.is_ascii_alphanumeric() || "-_./~+".contains(c) || c == '%' && scheme != Scheme::Ssh;
+        let is_allowed = |c: char| {
+            c.is_ascii_alphanumeric() || "-_./~+".contains(c) || (c == '%' && scheme != Scheme::Ssh)
+        };
         let is_valid = text.len() <= MAX_LENGTH
             && (scheme != Scheme::Ssh || is_plain_name(user))
             && path.chars().all(is_allowed)

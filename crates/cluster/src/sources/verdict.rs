@@ -243,7 +243,7 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
         Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { completions: wanted, .. } => {
             working_slots + preempted_slots >= wanted || service.skips_run()
         }
-        Mode::Global | Mode::GlobalJob => working_slots > 0 && !has_open_slots || service.skips_run(),
+        Mode::Global | Mode::GlobalJob => (working_slots > 0 && !has_open_slots) || service.skips_run(),
     };
     // An update stays open while a slot has no node.
     if is_complete && (!is_updating || preempted_slots > 0) {
@@ -258,7 +258,7 @@ pub(super) fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now:
     let node = task.node.and_then(|node| state.node(node)).map(|node| &node.status);
     // A lost node says nothing about the commit. A job such as a migration must not be cut off.
     let is_held = !task.is_final() && node.is_some_and(|node| node.state != NodeState::Ready);
-    if is_held || spec.mode.is_job() && task.is_wanted() && task.status.state == TaskState::Running {
+    if is_held || (spec.mode.is_job() && task.is_wanted() && task.status.state == TaskState::Running) {
         return now;
     }
     let watched = task.status.running.filter(|_| task.restarts == 0);

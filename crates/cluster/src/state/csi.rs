@@ -65,5 +65,5 @@ impl State {
 /// volume.
 pub(crate) fn is_csi_volume(volume: &Volume, is_declared: impl FnOnce() -> bool) -> bool {
     let is_open = !volume.spec.driver.is_empty() && volume.nodes.is_empty() && !volume.global;
-    volume.csi.is_some() || volume.spec.csi.is_some() || is_open && is_declared()
+    volume.csi.is_some() || volume.spec.csi.is_some() || (is_open && is_declared())
 }

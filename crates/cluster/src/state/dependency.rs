@@ -175,7 +175,7 @@ fn find_unmet_condition(
     }
     let failed = tasks.iter().rev().find(|task| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Orphaned)
-            || task.is_final() && state.is_interrupted(task)
+            || (task.is_final() && state.is_interrupted(task))
     });
     let is_continuing = tasks.iter().any(|task| task.is_wanted());
     match failed {

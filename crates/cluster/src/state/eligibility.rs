@@ -155,8 +155,8 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
         return Err(Reason::Trouble(node.description.trouble.clone()));
     }
     let container = &candidate.template.container;
-    if !node.description.has_project_files && container.uses_project_files()
-        || !node.description.has_directories && container.directory_mounts().next().is_some()
+    if (!node.description.has_project_files && container.uses_project_files())
+        || (!node.description.has_directories && container.directory_mounts().next().is_some())
     {
         return Err(Reason::ProjectFiles);
     }

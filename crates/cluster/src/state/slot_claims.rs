@@ -64,7 +64,8 @@ impl State {
         let same_slot = self.slot_tasks(claim.service, claim.slot).filter(|task| {
             let is_blocking = self.blocks(service, task, &claim);
             // Below feature level 4, some controllers may have an older version that applies another rule.
-            is_blocking || self.level() < Level::FOURTH && self.blocks_below_level_4(service, task, claim.id)
+            is_blocking
+                || (self.level() < Level::FOURTH && self.blocks_below_level_4(service, task, claim.id))
         });
         let writes_data = service.writes_data(claim.template_version);
         let renamed = service.has_directories().then(|| self.removing_services_in(&service.name.stack));

@@ -41,7 +41,7 @@ impl State {
     /// Returns whether a preview of a source may have this name. It never takes over somebody else's stack.
     pub(crate) fn is_free_for_preview(&self, source: &Source, stack: &str) -> bool {
         source.stacks.contains_key(stack)
-            || self.stack(stack).is_none() && self.find_source_of(stack).is_none()
+            || (self.stack(stack).is_none() && self.find_source_of(stack).is_none())
     }
 
     /// Returns the specs to which stacks return if their commits fail. The contents that they name have to

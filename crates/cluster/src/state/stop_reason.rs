@@ -107,7 +107,7 @@ impl State {
         let (Some(node), Some(template)) = (task.node, self.template_of(task)) else { return false };
         template.container.volume_names().filter_map(|name| self.volume(name)).any(|volume| {
             volume.moving.is_some()
-                || !volume.is_shared() && !volume.nodes.is_empty() && !volume.nodes.contains_key(&node)
+                || (!volume.is_shared() && !volume.nodes.is_empty() && !volume.nodes.contains_key(&node))
         })
     }
 

@@ -78,7 +78,7 @@ fn explain_ignored_option(option: &str) -> &'static str {
 fn is_windows_path(text: &str) -> bool {
     let mut chars = text.chars();
     let has_drive = chars.next().is_some_and(|c| c.is_ascii_alphabetic()) && chars.next() == Some(':');
-    has_drive && matches!(chars.next(), None | Some('\\' | '/')) || text.starts_with(r"\\")
+    (has_drive && matches!(chars.next(), None | Some('\\' | '/'))) || text.starts_with(r"\\")
 }
 
 /// Expands a short form. Also returns the ignored options. An error consists of a message and a hint.
@@ -87,12 +87,12 @@ fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String
     // In `c:/data:/data` and `c:\data:/data`, the first colon is part of the path.
     let is_windows = match parts.as_slice() {
         [drive, path, target, ..] if drive.len() == 1 => {
-            path.starts_with('\\') || path.starts_with('/') && target.starts_with('/')
+            path.starts_with('\\') || (path.starts_with('/') && target.starts_with('/'))
         }
         [drive, path] => drive.len() == 1 && path.starts_with('\\'),
         _ => false,
     };
-    if text.starts_with(r"\\") || is_windows && text.starts_with(|c: char| c.is_ascii_alphabetic()) {
+    if text.starts_with(r"\\") || (is_windows && text.starts_with(|c: char| c.is_ascii_alphabetic())) {
         return Err((format!("{text:?} starts with a Windows path, but nodes run Linux"), WINDOWS_HINT));
     }
     let (source, target, options) = match parts.as_slice() {

@@ -114,7 +114,7 @@ fn parse_parameters(
             "declare a second job for the schedule",
         );
     }
-    if field.is_map() || field.is_list() && field.is_empty_value() {
+    if field.is_map() || (field.is_list() && field.is_empty_value()) {
         field.error_hint(
             report,
             "needs a list of names, such as [FILE, QUALITY]",

@@ -86,7 +86,7 @@ pub(super) fn parse_extra_hosts(field: &Field<'_>, report: &mut Report) -> Vec<(
 fn parse_host_name(field: &Field<'_>, what: &str, report: &mut Report) -> Option<String> {
     let name = field.parse_non_empty_text(report)?;
     // A placeholder such as {{.Node.Hostname}} is expanded for each task.
-    if has_placeholder(&name) || is_host_name(name.trim_end_matches('.')) && name.len() <= 63 {
+    if has_placeholder(&name) || (is_host_name(name.trim_end_matches('.')) && name.len() <= 63) {
         return Some(name);
     }
     let hint = format!("a {what} consists of at most 63 letters, digits, - and .");

@@ -345,7 +345,7 @@ fn parse_joined_networks(
         }
     }
     if let Some((mode, field)) = node_network {
-        if !joined_networks.is_empty() || !field.is_null() && !field.is_empty_mapping() {
+        if !joined_networks.is_empty() || (!field.is_null() && !field.is_empty_mapping()) {
             field.error(
                 report,
                 "a network of the node cannot be combined with other networks and has no options",

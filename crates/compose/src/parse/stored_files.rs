@@ -165,7 +165,7 @@ pub(super) fn parse_name(object: &Object<'_>, what: &str, report: &mut Report) -
     let field = object.field("name")?;
     let name = field.parse_text(report)?;
     // A placeholder such as {{.Task.Slot}} is expanded for each task.
-    if is_valid_name(&name) || what == "volume" && has_placeholder(&name) {
+    if is_valid_name(&name) || (what == "volume" && has_placeholder(&name)) {
         return Some(name);
     }
     field.reject(report, format_args!("{name:?} is not a valid name for a {what}"))

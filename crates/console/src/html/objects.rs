@@ -98,7 +98,7 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
         // The owner of a standalone container is in its labels, which a task does not have. The shell names a
         // refusal.
         let may_enter = rights.allows(Action::Exec, &task.stack)
-            || task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok();
+            || (task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok());
         let actions = html! {
             a href=(link("logs", "of", &task.id)) aria-label={ "Logs of " (task.name) } { "Logs" }
             @if task.is_starting_or_running() && task.node_state() != Some(NodeState::Down) && may_enter {

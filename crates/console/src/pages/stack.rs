@@ -121,7 +121,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         visitor.get::<Event>(select(Kind::Event)),
     )?;
     // The containers of `docker run` are in a stack without a record.
-    if name.is_empty() || stacks.is_empty() && services.is_empty() {
+    if name.is_empty() || (stacks.is_empty() && services.is_empty()) {
         return Err(Status::not_found(format!("there is no stack {name}")));
     }
     let (problems, routes, nodes, source) = tokio::try_join!(

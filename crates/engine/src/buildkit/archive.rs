@@ -111,7 +111,7 @@ impl TarHeaders {
         if file.mode & DIRECTORY != 0 {
             header.set_entry_type(EntryType::Directory);
             self.0.append_data(&mut header, &file.path, io::empty())?;
-        } else if file.is_symlink() || file.is_regular() && !file.link.is_empty() {
+        } else if file.is_symlink() || (file.is_regular() && !file.link.is_empty()) {
             header.set_entry_type(link_type);
             self.0.append_link(&mut header, &file.path, &file.link)?;
         } else if file.is_regular() {

@@ -36,7 +36,7 @@ impl Output {
         };
         let get = |name: &str| exporter.attributes.get(name).map(String::as_str);
         let is_unsupported = |name: &&String| {
-            name.starts_with("annotation") || *name == "push-by-digest" && is_true(get("push-by-digest"))
+            name.starts_with("annotation") || (*name == "push-by-digest" && is_true(get("push-by-digest")))
         };
         if let Some(name) = exporter.attributes.keys().find(is_unsupported) {
             return Err(ApiError::unsupported(format!("the output option {name} is not supported by Wharf")));

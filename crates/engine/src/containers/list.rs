@@ -241,7 +241,7 @@ impl<'a> Selection<'a> {
             // Tasks of services have no run name, other than containers of `docker run` and `wharf run`.
             && self.is_task.is_none_or(|is_task| is_task == container.run_name().is_none())
             && (self.exit_codes.is_empty()
-                || status == Status::Exited && self.exit_codes.contains(&container.exit_code()))
+                || (status == Status::Exited && self.exit_codes.contains(&container.exit_code())))
             // The following functions compute a property only if the request has a filter for it.
             && self.matches_id(container)
             && self.matches_name(container)

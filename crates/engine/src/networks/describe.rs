@@ -125,7 +125,7 @@ pub(super) fn members(
         // A container without networks of the cluster is in the predefined one that its mode names.
         let is_in_default = PREDEFINED.contains(&name)
             && container.addresses().next().is_none()
-            && (mode == name || name == "bridge" && matches!(mode, "" | "default"));
+            && (mode == name || (name == "bridge" && matches!(mode, "" | "default")));
         if address.is_none() && !is_in_default {
             continue;
         }

@@ -111,7 +111,7 @@ pub(super) fn prepare(head: &mut Parts, client: &Client, options: &Options) -> R
     remove_where(headers, |name| {
         // Programs that get headers as variables take `Proxy` for their own proxy, and cannot tell `_` from
         // `-`.
-        name == "proxy" || describes_origin(name) && (!is_from_proxy || name.contains('_'))
+        name == "proxy" || (describes_origin(name) && (!is_from_proxy || name.contains('_')))
     });
     headers.try_reserve(6).map_err(|_| invalid("the request has too many headers"))?;
     let mut origin = Origin {
@@ -177,8 +177,8 @@ fn find_authority(head: &Parts) -> Option<HeaderValue> {
 
 fn describes_origin(name: &str) -> bool {
     name == "forwarded"
-        || name.starts_with('x')
-            && ["x-forwarded-", "x-real-ip", "x-replaced-path"].iter().any(|start| begins_alike(name, start))
+        || (name.starts_with('x')
+            && ["x-forwarded-", "x-real-ip", "x-replaced-path"].iter().any(|start| begins_alike(name, start)))
 }
 
 /// Returns whether a name begins with a text, if `_` and `-` count as equal.
@@ -217,7 +217,7 @@ pub(crate) fn remove_hop_headers(headers: &mut HeaderMap) {
                 | "transfer-encoding"
                 | "upgrade"
                 | "proxy-authorization"
-        ) || is_chunked && name == "content-length"
+        ) || (is_chunked && name == "content-length")
             || named.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
     });
 }

@@ -25,7 +25,7 @@ pub(super) fn translate_regex(text: &str) -> String {
 fn begins_with_counts(text: &str) -> bool {
     let is_count = |count: &str| {
         count.bytes().all(|byte| byte.is_ascii_digit())
-            && (count == "0" || !count.is_empty() && !count.starts_with('0'))
+            && (count == "0" || (!count.is_empty() && !count.starts_with('0')))
     };
     text.split_once('}').is_some_and(|(counts, _)| {
         let (least, most) = counts.split_once(',').unwrap_or((counts, ""));

@@ -28,7 +28,7 @@ pub(crate) fn build_oci_block_io(
         return Err(SpecError::Host(reason.to_owned()));
     }
     let IoWeights { total, by_device } = host.io_weights;
-    if limits.weight.is_some() && !total || !limits.device_weights.is_empty() && !by_device {
+    if (limits.weight.is_some() && !total) || (!limits.device_weights.is_empty() && !by_device) {
         tracing::warn!(
             "the kernel does not support weights for block devices: ignoring those of a container"
         );

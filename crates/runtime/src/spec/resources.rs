@@ -218,7 +218,7 @@ fn convert_cpu_limits(limits: &Resources, host: &HostFacts) -> Result<Option<Lin
     let has_time_limit =
         limits.nano_cpus.is_some() || limits.cpu_period.is_some() || limits.cpu_quota.is_some();
     // Shares also stand for a reservation, which the scheduler keeps without the kernel.
-    if has_time_limit || limits.cpu_shares.is_some() && host.has_controller("cpu") {
+    if has_time_limit || (limits.cpu_shares.is_some() && host.has_controller("cpu")) {
         require_controller(host, "cpu", "cpus")?;
         let shares = limits.cpu_shares.filter(|_| host.cgroup_mode != CgroupMode::V2);
         cpu.set_shares(shares).set_quota(limits.cpu_quota).set_period(limits.cpu_period);
@@ -277,7 +277,7 @@ fn convert_memory_limits(limits: &Resources, host: &HostFacts) -> Result<Option<
     // Raspberry Pi OS turns the controller off. As in Docker, containers run nevertheless, and the agent
     // reports that. The scheduler keeps a reservation without the kernel.
     let has_reservation = limits.memory_reservation.is_some() && host.has_controller("memory");
-    if host.ignores_memory_limits() || !has_limit && !has_reservation && !is_tuned {
+    if host.ignores_memory_limits() || (!has_limit && !has_reservation && !is_tuned) {
         return Ok(None);
     }
     require_controller(host, "memory", "memory")?;

@@ -41,7 +41,7 @@ pub(super) async fn print_with_states(
             object::Object::Stack(stack) => {
                 let own = services.iter().filter(|service| {
                     // Older controllers name no owner.
-                    service.owner == stack.name || service.owner.is_empty() && service.stack == stack.name
+                    service.owner == stack.name || (service.owner.is_empty() && service.stack == stack.name)
                 });
                 judge_stack(&stack.name, own, problems)
             }

@@ -62,7 +62,7 @@ fn must_move(state: &State, task: &Task) -> bool {
         || lacks_directory
         || is_guest
         || node.must_release_tasks()
-        || misplaced && (state.level() < Level::FOURTH || is_paused || matches!(task.slot, Slot::Node(_)))
+        || (misplaced && (state.level() < Level::FOURTH || is_paused || matches!(task.slot, Slot::Node(_))))
 }
 
 /// Returns the template versions of the successors of `task`, including those that `commands` create. Returns

@@ -66,7 +66,7 @@ impl Observer {
             };
             let is_news = is_new_start
                 || is_new_end
-                || task.stop_reason.is_some() && has_completed(state) && !has_completed(&self.previous);
+                || (task.stop_reason.is_some() && has_completed(state) && !has_completed(&self.previous));
             let Some(service) = state.service(task.service).filter(|_| is_news) else {
                 continue;
             };
@@ -211,7 +211,7 @@ impl Observer {
             let has_ended_well = state
                 .tasks_of(other.id)
                 .all(|task| task.is_wanted() || matches!(task.stop_reason, Some(StopReason::ScaledDown)));
-            if is_asleep(other) || has_ended_well && wanted.all(is_waking) {
+            if is_asleep(other) || (has_ended_well && wanted.all(is_waking)) {
                 let detail = format!("{} starts before {} is awake", state.task_name(task), other.name);
                 findings.add(Check::NeedAsleep, &service.name.stack, detail);
             }

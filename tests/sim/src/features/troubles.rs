@@ -121,10 +121,10 @@ impl Scenario {
             || awaited.iter().filter(|other| !other.spec.mode.is_job()).any(is_first_start);
         awaited.iter().any(|other| {
             let has_failed = is_broken(state, other) || has_given_up(state, other);
-            lacks_node(other) && (needs_update || !other.spec.mode.is_job())
+            (lacks_node(other) && (needs_update || !other.spec.mode.is_job()))
                 || is_stopped(other)
-                || has_failed && (needs_update || !other.spec.mode.is_job())
-                || (other.is_paused() || other.runs_canary()) && needs_update
+                || (has_failed && (needs_update || !other.spec.mode.is_job()))
+                || ((other.is_paused() || other.runs_canary()) && needs_update)
         })
     }
 

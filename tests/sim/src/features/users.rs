@@ -138,7 +138,7 @@ impl Scenario {
             let plan = plan_drain(&state, node, false);
             plan.is_ok_and(|plan| plan.tasks.iter().any(|task| matches!(task.fate, Fate::Stranded(_))))
         };
-        if self.climate != Climate::Healthy || !has_data && !strands_task() {
+        if self.climate != Climate::Healthy || (!has_data && !strands_task()) {
             self.findings.count("drains");
             self.platform.request(Command::SetAvailability { node, availability: Availability::Drained });
         }

@@ -220,7 +220,7 @@ impl Run {
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
-        let is_lost = self.cut_until[from][to] > self.now || self.has_faults && self.rng.chance(0.05);
+        let is_lost = self.cut_until[from][to] > self.now || (self.has_faults && self.rng.chance(0.05));
         let delay = if self.has_faults && self.rng.chance(0.1) { self.rng.range(0..=MAX_DELAY) } else { 0 };
         if !is_lost {
             self.messages.push((self.now + delay, from, to, message));

@@ -79,7 +79,7 @@ pub(super) fn find_volume_name(state: &State, node: NodeId, name: &str) -> Strin
 /// volume of a stack and either a network file system or on no node yet.
 pub(super) fn may_use_volume(state: &State, node: NodeId, volume: &Volume) -> bool {
     let is_open = || !is_declared(volume.stack.as_deref()) && !is_of_other_node(state, node, &volume.name);
-    volume.nodes.contains_key(&node) || (volume.nodes.is_empty() || volume.is_shared()) && is_open()
+    volume.nodes.contains_key(&node) || ((volume.nodes.is_empty() || volume.is_shared()) && is_open())
 }
 
 fn has_data(state: &State, node: NodeId, volume: &Volume) -> bool {

@@ -112,7 +112,7 @@ impl NodeScope {
     /// Returns whether [`NodeScope::services`] contains the service.
     fn may_read_service(self, state: &State, service: &model::Service) -> bool {
         state.find_load(self.0).is_some_and(|load| load.count_tasks(service.id) > 0)
-            || service.is_standalone() && self.has_any_task_of(state, service.id)
+            || (service.is_standalone() && self.has_any_task_of(state, service.id))
     }
 
     /// Returns whether the node has a task of the service, even an ended one.
@@ -161,7 +161,7 @@ impl NodeScope {
             Object::Network(network) => {
                 network.services.retain(|member| self.has_tasks_of(state, &member.service));
                 network.parts.retain(|part| is_own_node(&part.node_id));
-                !network.parts.is_empty() && !is_of_other_node(state, self.0, &network.name)
+                (!network.parts.is_empty() && !is_of_other_node(state, self.0, &network.name))
                     || self.shows_network(state, &network.name)
             }
             _ => false,
@@ -174,7 +174,7 @@ impl NodeScope {
         // Networks of a Compose project at the cluster's endpoint are only for its containers.
         let is_open = |network: &model::Network| {
             (network.spec.attachable
-                || network.stack.is_none() && network.spec.driver == NetworkDriver::Bridge)
+                || (network.stack.is_none() && network.spec.driver == NetworkDriver::Bridge))
                 && (creating_node(name).is_some() || !network.spec.labels.contains_key(PROJECT_LABEL))
         };
         !is_of_other_node(state, self.0, name) && state.network(name).is_some_and(|network| is_open(network))
@@ -340,7 +340,7 @@ impl NodeScope {
         }
         // This includes volumes that came from another node, or from an earlier name of this node.
         let is_of_node =
-            is_own(state, self.0, name) || creating_node(name).is_some() && !volume.nodes.is_empty();
+            is_own(state, self.0, name) || (creating_node(name).is_some() && !volume.nodes.is_empty());
         if !is_of_node || is_elsewhere || is_declared(volume.stack.as_deref()) {
             return Err(Status::permission_denied(format!(
                 "volume {name} belongs to the cluster; to delete it with its data: wharf volume rm {name}"

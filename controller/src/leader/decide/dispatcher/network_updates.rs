@@ -278,7 +278,7 @@ impl NetworkUpdates {
         // depend on it stop first.
         let service = state.service(id).filter(|service| {
             let has_wanted_tasks = || state.tasks_of(id).any(|task| task.is_wanted());
-            !service.removing || is_resolvable(state, service) && has_wanted_tasks()
+            !service.removing || (is_resolvable(state, service) && has_wanted_tasks())
         })?;
         let container = &service.spec.template.container;
         let networks = source.networks.networks_of(id).filter(|vni| self.known_networks.contains_key(vni));

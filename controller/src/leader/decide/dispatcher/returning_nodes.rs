@@ -80,7 +80,7 @@ impl ReturningNodes {
             ReturningNode { reconnected_at: now, lost_at: node.status.since, was_unknown, has_reported };
         // A new node was never lost, so it becomes ready at once.
         if node.awaits_first_session()
-            || has_reported && !self.waits_for_others(state, &[(node.id, returning)])
+            || (has_reported && !self.waits_for_others(state, &[(node.id, returning)]))
         {
             return false;
         }

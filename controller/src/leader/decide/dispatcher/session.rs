@@ -176,7 +176,7 @@ impl Session {
             let releases_tasks = context.state.level() >= Level::FIFTH;
             messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks }));
         }
-        if outbox.floating_address || outbox.welcome && context.floating_part.is_some() {
+        if outbox.floating_address || (outbox.welcome && context.floating_part.is_some()) {
             messages.push(Message::FloatingAddress(context.floating_part.cloned().unwrap_or_default()));
         }
         // A proxy has to give up a port before a service gets it.

@@ -128,7 +128,7 @@ impl<'a> Planner<'a> {
                 };
                 return Some(format!("{} uses it on {name}{hint}", self.state.task_name(other)));
             }
-            if excludes_node && attachment.is_active() || is_own_node && attachment.is_leaving {
+            if (excludes_node && attachment.is_active()) || (is_own_node && attachment.is_leaving) {
                 return Some(format!("it has to leave {name} first"));
             }
         }

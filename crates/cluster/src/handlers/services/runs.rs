@@ -76,7 +76,7 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
     let is_standalone = container.is_standalone();
     if container.volume_names().any(has_placeholder)
         || container.exec_in.is_some()
-        || !is_standalone && !container.shared_namespaces.is_empty()
+        || (!is_standalone && !container.shared_namespaces.is_empty())
     {
         return Err(Rejection::Invalid(format!(
             "{name} is a run, which can neither use a service's namespaces nor have placeholders in volume names"

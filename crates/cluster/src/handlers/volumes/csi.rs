@@ -99,7 +99,7 @@ pub(super) fn check_declaration(
     // The record is made for one of the two kinds of volumes, before the driver has answered.
     let changes_id = volume.csi.is_some() && old.existing_id != new.existing_id;
     let leaves_plugin = volume.csi.is_none() && volume.spec.csi.is_none() && wanted.csi.is_some();
-    if !wanted.external && (changes_id || is_in_use && (old != new || leaves_plugin)) {
+    if !wanted.external && (changes_id || (is_in_use && (old != new || leaves_plugin))) {
         return reject(format!(
             "exists with another x-cluster-spec: choose another name, or delete it with its data (wharf volume rm {name})"
         ));

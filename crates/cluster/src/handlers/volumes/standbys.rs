@@ -184,7 +184,7 @@ pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<E
     let unit = find_unit(state, volume)?;
     let order = &unit.record.order;
     // A drain asks for each volume of the unit.
-    if order.writer == to || order.standby == Some(to) && order.phase == StandbyPhase::Handover {
+    if order.writer == to || (order.standby == Some(to) && order.phase == StandbyPhase::Handover) {
         return Some(Ok(Vec::new()));
     }
     if order.standby != Some(to) {

@@ -134,7 +134,7 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
         blocking.and_then(|other| other.node).is_some_and(|node| !context.is_reachable(node))
     };
     let is_waiting = task.status.state == TaskState::Pending
-        || task.desired == DesiredState::Ready && task.node.is_some() && is_blocked_by_lost_node();
+        || (task.desired == DesiredState::Ready && task.node.is_some() && is_blocked_by_lost_node());
     // Below feature level 4, tasks do not have the time of their stop.
     is_waiting && context.state.level() >= Level::FOURTH && !context.state.has_yielding_predecessor(task)
 }

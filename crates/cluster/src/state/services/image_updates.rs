@@ -32,7 +32,7 @@ pub(super) fn note_change(service: &mut Service, next: &ServiceSpec, rollout: Op
     let old = &service.spec.template.container.image;
     let new = &next.template.container.image;
     let has_followed = service.spec.image_policy.is_some() || !is_default(&service.image_history);
-    if !has_followed || old == new && service.spec.image_policy == next.image_policy {
+    if !has_followed || (old == new && service.spec.image_policy == next.image_policy) {
         return;
     }
     let history = Arc::make_mut(&mut service.image_history);

@@ -21,7 +21,7 @@ impl State {
                 .is_some_and(|node| node.status.state != NodeState::Down)
         };
         let active =
-            self.tasks_of(job.id).filter(|task| task.is_wanted() || !task.is_final() && is_reachable(task));
+            self.tasks_of(job.id).filter(|task| task.is_wanted() || (!task.is_final() && is_reachable(task)));
         let running = job.executions.iter().filter(|run| run.state == ExecutionState::Running);
         let taken: BTreeSet<Slot> = active
             .map(|task| task.slot)

@@ -19,7 +19,7 @@ const KEPT_CHANGES: usize = 10;
 pub(super) fn note_change(service: &mut Service, next: &ServiceSpec) {
     // An update that ends the sleep may be held up, so the previous version may still have to start.
     let may_wake = next.can_sleep()
-        || count_replicas(next) > 0 && (service.spec.can_sleep() || service.has_open_update());
+        || (count_replicas(next) > 0 && (service.spec.can_sleep() || service.has_open_update()));
     if service.scaling.has_slept && !may_wake {
         Arc::make_mut(&mut service.scaling).has_slept = false;
     }

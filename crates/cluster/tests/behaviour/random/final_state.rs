@@ -159,7 +159,7 @@ fn may_stay_empty(service: &Service, tasks: &[&Task]) -> bool {
     let may_stay_ended = |task: &&&Task| {
         let policy = &service.templates[&task.template_version].spec.restart;
         // Without restarts, a lost task gets no successor either.
-        (task.is_final() || !task.is_wanted() && policy.condition == RestartCondition::None)
+        (task.is_final() || (!task.is_wanted() && policy.condition == RestartCondition::None))
             && (policy.condition != RestartCondition::Any || policy.max_attempts.is_some())
     };
     tasks.iter().any(|task| may_stay_ended(&task))

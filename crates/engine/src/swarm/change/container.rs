@@ -217,7 +217,7 @@ fn convert_file(
         ApiError::invalid(format!("{kind} {name}: only files are supported by Wharf, not Runtime"))
     })?;
     let is_known = references.files.iter().any(|file| file.kind == kind && file.name == *name);
-    if !is_known || !id.is_empty() && references.file_id(kind, name) != *id {
+    if !is_known || (!id.is_empty() && references.file_id(kind, name) != *id) {
         return Err(ApiError::not_found(format!("{kind} not found: {name}")));
     }
     let target = match (file.name.as_str(), kind) {

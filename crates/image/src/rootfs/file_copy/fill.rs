@@ -158,7 +158,7 @@ fn is_empty(target: &File) -> io::Result<bool> {
             open_directory(target, Path::new(name), OFlags::RDONLY).and_then(|found| list_names(found, 1));
         names.is_ok_and(|names| names.is_empty())
     };
-    let is_ignored = |name: &str| is_incomplete_name(name) || name == LOST_AND_FOUND && has_no_files(name);
+    let is_ignored = |name: &str| is_incomplete_name(name) || (name == LOST_AND_FOUND && has_no_files(name));
     Ok(names.len() < MAX_LISTED && names.iter().all(|name| name.to_str().is_ok_and(is_ignored)))
 }
 
