@@ -11,6 +11,8 @@ use walkdir::WalkDir;
 
 /// Maximum length of a source file. Most files have fewer than 300 lines.
 const MAX_LINES: usize = 650;
+/// Maximum width of a comment: `max_width` of rustfmt, which does not wrap comments.
+const MAX_COMMENT_WIDTH: usize = 110;
 /// Start of a module with unit tests.
 const UNIT_TESTS: &str = "#[cfg(test)]";
 
@@ -29,6 +31,9 @@ pub fn check(metadata: &Metadata, root: &Path) -> Result<Vec<String>> {
         if lines > MAX_LINES {
             problems.push(format!("{path}: {lines} lines, the maximum is {MAX_LINES}; split the file"));
         }
+        for line in list_wide_comments(&text) {
+            problems.push(format!("{path}:{line}: wrap this comment at {MAX_COMMENT_WIDTH} columns"));
+        }
         if let Some(line) = find_code_example(&text) {
             problems.push(format!(
                 "{path}:{line}: the tests do not run examples in comments; write a test, or start the block with ```text"
@@ -36,6 +41,15 @@ pub fn check(metadata: &Metadata, root: &Path) -> Result<Vec<String>> {
         }
     }
     Ok(problems)
+}
+
+/// Returns the numbers of the comment lines that are too wide. Rows of tables cannot be wrapped.
+fn list_wide_comments(text: &str) -> impl Iterator<Item = usize> {
+    text.lines().zip(1..).filter_map(|(line, number)| {
+        let comment = line.trim_start().strip_prefix("//")?;
+        let is_table_row = comment.ends_with('|') || comment.contains("    ");
+        (line.chars().count() > MAX_COMMENT_WIDTH && !is_table_row).then_some(number)
+    })
 }
 
 /// Returns a message for each file with unit tests of a library or program that `cargo test` skips
