@@ -87,7 +87,7 @@ pub(crate) async fn run(core: Arc<Core>, features: Features, stop: CancellationT
         let Ok(current) = current else { return };
         tracing::info!(term = current.term, "this controller is now the leader");
         let running = core.extension::<LoopControl>().running.lock().await;
-        // The timestamps of commands continue from those of the previous leader.
+        // The timestamps of commands continue from the timestamps of the previous leader.
         core.proposer.start_clock(core.published.state().now());
         let mut loops = JoinSet::new();
         let sessions = core.extension::<Dispatcher>().start_term(&core, current.term, features, &mut loops);

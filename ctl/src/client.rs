@@ -1,5 +1,5 @@
-//! Client of the commands: that of `wharf-client` with the context from which it comes, and with errors that
-//! have exit codes.
+//! Client of the commands: the client of `wharf-client` with the context from which it comes, and with errors
+//! that have exit codes.
 
 use crate::{
     certificate_renewal::CertificateRenewal,

@@ -89,7 +89,8 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Without a message, only the exit code counts, such as that of a program in a container.
+            // Without a message, only the exit code counts, such as the exit code of a program in a
+            // container.
             if !failure.message.is_empty() {
                 eprintln!("error: {}", failure.message);
             }

@@ -27,7 +27,7 @@ const MAX_CHECKPOINT_NAME: usize = 128;
 /// Largest number of rows or columns of a terminal.
 const MAX_TERMINAL_SIZE: u32 = 65_535;
 
-/// Checks the name of a checkpoint, which becomes that of a directory. The rule is Docker's.
+/// Checks the name of a checkpoint, which becomes the name of a directory. The rule is Docker's.
 fn check_checkpoint_name(action: &v1::checkpoint_action::Action) -> Result<(), Invalid> {
     use v1::checkpoint_action::Action;
     let (Action::Create(name) | Action::Remove(name) | Action::Start(name)) = action;

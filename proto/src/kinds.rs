@@ -235,7 +235,7 @@ pub trait Described {
 
 /// Message that an [`Object`] can contain.
 pub trait FromObject: Sized {
-    /// Returns the message of an object, or `None` if it has another one.
+    /// Returns the message of an object, or `None` if it has another message type.
     fn from_object(object: Object) -> Option<Self>;
 }
 

@@ -9,7 +9,7 @@ pub const MAX_OFFERED_KEYS: usize = 2000;
 /// Length of a ticket key in bytes.
 pub const TICKET_KEY_LENGTH: usize = 32;
 
-/// Returns the ticket for the node with the id `reader`. `key` is that of the node with the blob.
+/// Returns the ticket for the node with the id `reader`. `key` is the key of the node with the blob.
 #[must_use]
 pub fn sign_ticket(key: &[u8], reader: &str, blob: &ImageBlob) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &encode_claim(reader, blob)).as_ref().to_vec()

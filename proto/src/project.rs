@@ -40,7 +40,7 @@ pub const CONTENT_NAME: &str = "content";
 pub const CONFLICTS_NAME: &str = "conflicts";
 /// Ends of the names of the files that SQLite keeps beside a database. They only fit that very database.
 pub const JOURNAL_ENDS: [&str; 3] = ["-wal", "-shm", "-journal"];
-/// Permissions that are kept. Set-id bits would be those of another user on the node.
+/// Permissions that are kept. Set-id bits would be the permissions of another user on the node.
 pub const MODE_MASK: u32 = 0o777;
 /// Mode of a directory that only leads to others.
 const DEFAULT_DIRECTORY_MODE: u32 = 0o755;
@@ -78,7 +78,7 @@ pub fn split_into_batches<T>(chunks: impl IntoIterator<Item = (T, usize)>) -> Ve
     batches
 }
 
-/// Returns the path of an entry below another one. Both can be empty.
+/// Returns the path of an entry below another entry. Both can be empty.
 #[must_use]
 pub fn join_paths(directory: &str, path: &str) -> String {
     if directory.is_empty() || path.is_empty() {
@@ -218,7 +218,7 @@ impl ProjectListing {
         )
     }
 
-    /// Returns whether this is a directory without other files than those that make Git keep it.
+    /// Returns whether this is a directory without other files than the placeholders that make Git keep it.
     #[must_use]
     pub fn has_only_placeholders(&self) -> bool {
         let is_placeholder = |path: &str| {

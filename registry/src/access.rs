@@ -190,7 +190,8 @@ impl Access {
         Ok(Sender::Member { identity: Arc::new(identity.clone()), pushes })
     }
 
-    /// Returns a user of the cluster with the rights that the user has now. `scopes` are those of a token.
+    /// Returns a user of the cluster with the rights that the user has now. `scopes` are the scopes of a
+    /// token.
     async fn check_user(
         &self,
         user: &ClusterUser,

@@ -198,8 +198,8 @@ impl Api {
 
     /// Decides whether the sender has a permission. Clients without an identity have no access to images of
     /// other registries, because these images may be private: the cache pulls them with the cluster's
-    /// credentials, and the cluster's Docker endpoint with those of a user. `is_cache_request` is set for a
-    /// request for content of another registry, even if there is no copy yet.
+    /// credentials, and the cluster's Docker endpoint with the credentials of a user. `is_cache_request` is
+    /// set for a request for content of another registry, even if there is no copy yet.
     async fn decide(
         &self,
         sender: &Sender,

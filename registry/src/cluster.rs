@@ -80,7 +80,7 @@ pub(crate) async fn fetch_members(dialer: &Dialer) -> Result<Members, Controller
     let response = client.get_members(GetMembersRequest {});
     let members = receive(dialer, address.clone(), response).await?.into_inner();
     if !members.controller_addresses.is_empty() {
-        // The address in use stays, because this machine may reach none of those that the controllers
+        // The address in use stays, because this machine may reach none of the addresses that the controllers
         // advertise.
         let addresses: BTreeSet<_> = members.controller_addresses.iter().cloned().chain([address]).collect();
         dialer.set_addresses(addresses.into_iter().collect());

@@ -12,7 +12,7 @@ use crate::name::NameError;
 use crate::route::RouteError;
 use crate::storage::StorageError;
 
-/// Error codes of the distribution specification and of Docker's registry, and those of the routes for
+/// Error codes of the distribution specification and of Docker's registry, and the codes of the routes for
 /// accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]

@@ -9,7 +9,7 @@ use crate::cache::local_repository;
 use crate::cluster::{ControllerError, fetch_image_names};
 use crate::storage::{ExpiredTag, ImageInUse};
 
-/// Images that a cluster needs, and those that it has given up.
+/// Images that a cluster needs, and images that it has given up.
 #[derive(Debug, Default)]
 pub struct ClusterImages {
     /// Images that services and single containers use, or would use after a rollback.

@@ -27,7 +27,7 @@
 //! Each upload of a blob uses about 2 MiB of memory, or 16 MiB with an S3 server. Limits are 4 MiB for a
 //! manifest, 255 characters for a name and 128 for a tag, 10,000 chunks and `--max-blob-bytes` for an upload,
 //! one minute between two chunks of a body, 512 connections, and 16 parallel requests per connection. Further
-//! connections replace those that are idle. An upload without new data for `--upload-ttl` is removed.
+//! connections replace connections that are idle. An upload without new data for `--upload-ttl` is removed.
 
 mod access;
 mod api;

@@ -36,7 +36,8 @@ fn clients_directory() -> PathBuf {
 }
 
 impl Cluster {
-    /// Returns a client of a node's own endpoint. It runs on the node, like that of a local Docker daemon.
+    /// Returns a client of a node's own endpoint. It runs on the node, like the client of a local Docker
+    /// daemon.
     ///
     /// # Panics
     /// If the clients are not installed.
@@ -164,7 +165,7 @@ impl Docker<'_> {
         let script = format!("{}\nexec \"$@\"", self.exports);
         let mut command = self.host.command("sh");
         command.args(["-c", &script, "sh"]).arg(clients_directory().join("python/bin/python"));
-        // docker-py prefers authorities in these variables to that of the cluster.
+        // docker-py prefers authorities in these variables to the CA of the cluster.
         command.env_remove("REQUESTS_CA_BUNDLE").env_remove("CURL_CA_BUNDLE");
         let output =
             command.arg(program).args(args).stdin(Stdio::null()).output().expect("nsenter can be run");

@@ -185,7 +185,7 @@ impl Host {
         run(&["-n", &self.namespace].into_iter().chain(args.split(' ')).collect::<Vec<_>>());
     }
 
-    /// Connects the host directly to another one. The link has this name at both ends, and no addresses.
+    /// Connects the host directly to another host. The link has this name at both ends, and no addresses.
     ///
     /// # Panics
     /// If `ip` fails.

@@ -22,7 +22,7 @@ pub struct NodeResources {
     pub cgroups: BTreeSet<PathBuf>,
     /// Network links on the agent's host.
     pub links: BTreeSet<String>,
-    /// Routes, routing rules and neighbour entries, without those of the host's own LAN.
+    /// Routes, routing rules and neighbour entries, without the entries of the host's own LAN.
     pub routes: BTreeSet<String>,
     /// Elements of the packet filter's maps and sets.
     pub filter: BTreeSet<String>,

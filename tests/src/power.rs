@@ -25,7 +25,7 @@ impl Cluster {
         self.agent_host(index).disconnect();
         self.kill_agent(index);
         for pid in node_resources::node_processes(&self.agent_dirs(index).0) {
-            // The process may have ended together with another one.
+            // The process may have ended together with another process.
             let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
         }
         if let Some(disk) = self.volatile_disks.get(index) {

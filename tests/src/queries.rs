@@ -81,7 +81,7 @@ impl Cluster {
             .unwrap_or_else(|| self.list(&["get", "tasks", "--service", service, "-o", "json"]))
     }
 
-    /// Lists all tasks of a service, including those that have ended.
+    /// Lists all tasks of a service, including the tasks that have ended.
     #[must_use]
     pub fn all_tasks(&self, service: &str) -> Vec<TaskView> {
         let request = GetRequest { all: true, ..select_tasks(service) };

@@ -79,7 +79,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Starts the clients on `host`. `addresses` are those of the nodes.
+    /// Starts the clients on `host`. `addresses` are the addresses of the nodes.
     #[must_use]
     pub fn start(host: &Host, addresses: &[String]) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -148,7 +148,7 @@ async fn run_client(
         Kind::Name => Some(UdpSocket::bind(("0.0.0.0", port)).await.expect("the port is free")),
         Kind::Page | Kind::Order => None,
     };
-    // Numbers of orders are unique: the first digits are those of the node.
+    // Numbers of orders are unique: the first digits are the number of the node.
     let mut order = node as u64 * 1_000_000;
     while !stop.load(Ordering::Relaxed) {
         order += 1;
@@ -205,6 +205,6 @@ async fn resolve_name(socket: &UdpSocket, address: &str, number: u64) -> io::Res
         Ok::<_, io::Error>(())
     };
     timeout(UDP_TIMEOUT, receive).await.map_err(|_| io::ErrorKind::TimedOut)??;
-    // The last four bits of the flags are the result, and the next number is that of the answers.
+    // The last four bits of the flags are the result, and the next number is the count of the answers.
     if response[3] & 15 == 0 && response[7] == 1 { Ok(()) } else { Err(io::Error::other("wrong answer")) }
 }

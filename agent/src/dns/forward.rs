@@ -54,7 +54,7 @@ struct ServerCache {
 #[derive(Debug, Clone)]
 struct UpstreamServer {
     resolver: TokioResolver,
-    /// Time of the last query that this server did not answer although another one did.
+    /// Time of the last query that this server did not answer although another server did.
     unresponsive_since: Option<Instant>,
 }
 

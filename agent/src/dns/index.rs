@@ -126,9 +126,9 @@ impl NameIndex {
     }
 
     /// Finds the services or tasks for a name in lower case. Searches the container's networks in the order
-    /// of their VNIs, first for services of its own stack, then for those of all stacks. As in Docker, a name
-    /// can end in that of a network, in which it is searched then. The result is empty if the name resolves
-    /// to tasks of which none can be reached now, and `None` if no network has the name.
+    /// of their VNIs, first for services of its own stack, then for the services of all stacks. As in Docker,
+    /// a name can end in the name of a network, in which it is searched then. The result is empty if the name
+    /// resolves to tasks of which none can be reached now, and `None` if no network has the name.
     pub fn find(&self, client: &DnsClient<'_>, name: &str) -> Option<Vec<NameTarget<'_>>> {
         let zones = || client.networks.iter().filter_map(|vni| self.zones.get(vni));
         let find = |stack| zones().find_map(|zone| zone.find(name, stack));

@@ -80,7 +80,7 @@ mod tests {
         Sample { start: START + minute * MINUTE + 200, millis: MINUTE, series: vec![series] }
     }
 
-    /// Returns the number of samples, and that of the minutes in them.
+    /// Returns the number of samples, and the number of the minutes in them.
     fn count(archive: &Archive, step: u64) -> (u64, u64) {
         let mut samples = 0;
         let mut minutes = 0;

@@ -329,7 +329,7 @@ devices:
         let offered = catalogue.offered_devices();
         let format_device =
             |device: &NodeDevice| format!("{} [{}] {}", device.name, device.aliases.join(" "), device.tasks);
-        // The number of tasks of `b` is that of its specification. `nvidia.com/gpu=all` is not offered,
+        // The number of tasks of `b` comes from its specification. `nvidia.com/gpu=all` is not offered,
         // because there are other devices of this kind.
         assert_eq!(
             offered.iter().map(format_device).collect::<Vec<_>>(),

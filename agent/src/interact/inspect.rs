@@ -117,7 +117,7 @@ async fn find_image_digests(
     let Some(spec) = assigned.as_ref().and_then(|task| task.container.as_ref().ok()) else {
         return ImageDigests::default();
     };
-    // A standalone container keeps its image, even if the image's name refers to another one now.
+    // A standalone container keeps its image, even if the image's name refers to another image now.
     let is_created_standalone = worker.status(task).is_some_and(|status| status.container.is_some());
     if is_created_standalone && let Ok(image) = worker.load_container_image(task, spec).await {
         return ImageDigests {

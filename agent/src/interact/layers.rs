@@ -209,7 +209,7 @@ impl<'a> Layers<'a> {
         let task = self.task_handle.task;
         let assigned = worker.assignment(task);
         let spec = assigned.as_ref().and_then(|task| task.container.as_ref().ok());
-        // A standalone container keeps its image, also if the image's name refers to another one by now.
+        // A standalone container keeps its image, also if the image's name refers to another image by now.
         if let Some(spec) = spec.filter(|spec| spec.lifecycle.is_some()) {
             let image = worker.load_container_image(task, spec).await;
             return image.map_err(|error| failed(self.task_handle, format_error(&error)));

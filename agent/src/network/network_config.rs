@@ -4,7 +4,7 @@
 //!
 //! Containers reach those on other nodes through a VXLAN device for each network. The VXLAN packets of
 //! encrypted networks pass through the node's only WireGuard device. A plain network that has nodes in other
-//! sites has a second VXLAN device for them, which is like that of an encrypted network.
+//! sites has a second VXLAN device for them, which is like the device of an encrypted network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};

@@ -36,8 +36,8 @@ use crate::settings::{Action, Settings};
 use crate::worker::Worker;
 
 impl Action {
-    /// Runs the action until it ends, or SIGTERM or SIGINT stops it. `namespaces` are those that a rootless
-    /// agent has entered.
+    /// Runs the action until it ends, or SIGTERM or SIGINT stops it. `namespaces` are the namespaces that a
+    /// rootless agent has entered.
     ///
     /// # Errors
     /// If the action fails. The agent itself fails only while it starts.

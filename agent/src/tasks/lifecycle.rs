@@ -62,7 +62,7 @@ pub struct SettingsChange {
     pub kernel_settings: Option<KernelSettings>,
     /// Restart policy, and the settings that `docker inspect` shows.
     pub lifecycle: Option<Lifecycle>,
-    /// Additional host names, including those of linked containers.
+    /// Additional host names, including the names of linked containers.
     pub extra_hosts: Option<Vec<(String, String)>>,
     /// Hardware address from the next start on; empty for the default.
     pub mac_address: Option<String>,

@@ -32,7 +32,7 @@ const STACK_TAG: &str = "stack=";
 const BY_HAND_TAG: &str = "started=by-hand";
 /// Start of the tag of a backup with holes. The size of its data without them follows, in bytes.
 const SPARSE_TAG: &str = "sparse-bytes=";
-/// Time to wait for the lock of another program. That of a machine that has died ends after 30 minutes.
+/// Time to wait for the lock of another program. The lock of a machine that has died ends after 30 minutes.
 const LOCK_WAIT: Duration = Duration::from_secs(35 * 60);
 /// Longest wait for a locked repository, for work that can be done after the next backup.
 const SHORT_LOCK_WAIT: Duration = Duration::from_secs(120);

@@ -1,5 +1,5 @@
-//! Tests of standalone containers (those of `docker run`), with fakes of the runtime, the images and the
-//! network. The fakes choose fixed values: 1000 for the first process id, 30,000 for published ports, and
+//! Tests of standalone containers (the containers of `docker run`), with fakes of the runtime, the images and
+//! the network. The fakes choose fixed values: 1000 for the first process id, 30,000 for published ports, and
 //! 10.0.0.2 for addresses.
 
 use std::net::Ipv4Addr;

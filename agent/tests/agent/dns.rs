@@ -260,8 +260,8 @@ fn the_server_uses_port_53_for_a_firewall_and_keeps_it_for_its_clients() {
         let container = router.attach(TaskId(1), AttachOptions::default()).await.unwrap();
         assert_resolves(&container, router.gateway());
 
-        // The server is now on the same port as that of an earlier version. A client such as nginx keeps its
-        // socket.
+        // The server is now on the same port as the server of an earlier version. A client such as nginx
+        // keeps its socket.
         run("nft", &["delete table inet mine"]);
         let client = inside(&container.netns, || UdpSocket::bind("0.0.0.0:0").unwrap());
         client.connect((DOCKER_RESOLVER, 53)).unwrap();

@@ -147,8 +147,8 @@ fn a_container_has_its_names_environment_and_mounts() {
         agent.assign(vec![web.clone()]).await;
         agent.wait_for_state(1, TaskState::Complete).await;
         let lines = agent.output(1);
-        // The new volume contains a copy of the image's `/data`. The numbers are those of the lines with the
-        // host name in `/etc/hosts`, and of the mounts at `/cache`.
+        // The new volume contains a copy of the image's `/data`. The numbers are the counts of the lines with
+        // the host name in `/etc/hosts`, and of the mounts at `/cache`.
         assert_eq!(lines, ["web-1", "shop/web.1 green", "from the image", "1", "1", "web-1"]);
         let created_file = node.path("data/volumes/shop_data/_data/new");
         assert_eq!(std::fs::read_to_string(&created_file).unwrap(), "kept\n");

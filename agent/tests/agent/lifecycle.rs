@@ -121,7 +121,7 @@ fn files_of_a_container_are_available_while_its_program_does_not_run() {
 
         let stat = |path: &str| What::StatPath(StatPath { path: path.as_bytes().to_vec().into() });
         match agent.interact(None, 1, stat("/vol/out")).next().await {
-            // The mode is that of a regular file (0o100_000) with the permissions 0o644.
+            // The mode is the mode of a regular file (0o100_000) with the permissions 0o644.
             Frame::Found(found) => assert_eq!((found.folder, found.size, found.mode), (false, 4, 0o100_644)),
             other => panic!("expected the properties, got {other:?}"),
         }

@@ -90,7 +90,7 @@ fn tasks_reach_each_other_and_are_reached_at_their_ports() {
         let taken = router.attach(TaskId(3), ports(&[port(80, Some(8080))])).await.unwrap_err();
         assert_eq!(taken.to_string(), "port 8080/tcp of the node is in use by task 1");
 
-        // A task that replaces another one waits until the other task has released the port.
+        // A task that replaces another task waits until the other task has released the port.
         let port = [port(80, Some(8080))];
         let (next, before) = tokio::join!(router.attach(TaskId(4), ports(&port)), router.detach(TaskId(1)));
         before.unwrap();

@@ -51,7 +51,7 @@ fn main() -> Result<(), Failure> {
     let temporary_directory = tempfile::tempdir()?;
     let dir = arguments.get(3).map_or(temporary_directory.path().to_owned(), PathBuf::from);
     runtime.block_on(measure(&dir, size))?;
-    // Use a separate process, so that its memory usage is only that of the restart.
+    // Use a separate process, so that its memory usage is only the usage of the restart.
     let status = Process::new(std::env::current_exe()?).arg("restart").arg(dir.join("1.redb")).status()?;
     if status.success() { Ok(()) } else { Err("the restart failed".into()) }
 }

@@ -180,7 +180,7 @@ impl Call {
     }
 
     /// Records in the new spec of a service its author, what its routes need, and whose rights its containers
-    /// have through Docker's socket. `networks` are those that its stack is about to declare.
+    /// have through Docker's socket. `networks` are the networks that its stack is about to declare.
     pub(crate) fn prepare_spec(
         &self,
         state: &State,

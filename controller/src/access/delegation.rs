@@ -1,6 +1,6 @@
 //! Client with which the leader acts in the name of a user who has asked for that earlier. Its calls pass the
-//! gate like those of `wharf`, so the user's current roles, permits and quotas apply, and the audit log names
-//! the user.
+//! gate like the calls of `wharf`, so the user's current roles, permits and quotas apply, and the audit log
+//! names the user.
 
 use std::{convert::Infallible, fmt, sync::Arc};
 

@@ -16,14 +16,14 @@ use crate::{
 use wharf_cluster::{command::Command, model::HolderRole, state::State};
 use wharf_identity::{Identity, Role};
 
-/// Time after which another use is recorded: from the same address, and from another one.
+/// Time after which another use is recorded: from the same address, and from another address.
 const USE_INTERVAL: Duration = Duration::from_secs(3600);
 const NEW_ADDRESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Admin id of the clients of the Docker socket in the controller's data directory.
 pub(crate) const SOCKET_ADMIN_ID: &str = "docker";
 
-/// Converts a role in certificates to that of the state.
+/// Converts a role in certificates to the role type of the state.
 pub(crate) fn to_holder_role(role: Role) -> HolderRole {
     match role {
         Role::Controller => HolderRole::Controller,

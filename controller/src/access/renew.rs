@@ -1,7 +1,7 @@
 //! Renews this controller's certificate, and the one in the admin's context in its data directory. Each
-//! controller has such a context, so that an admin whose own certificate has expired finds another one. If a
-//! certificate expired while the controller was off, or the cluster's certificate authority changes, the
-//! controller signs a new one itself.
+//! controller has such a context, so that an admin whose own certificate has expired finds another
+//! certificate. If a certificate expired while the controller was off, or the cluster's certificate authority
+//! changes, the controller signs a new one itself.
 
 use std::{
     path::Path,
@@ -36,11 +36,11 @@ use wharf_identity::{
 
 /// Interval at which the controller checks whether the admin's context has to be renewed.
 const CONTEXT_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Largest number of names in a controller's certificate: its current and earlier addresses, and those that
-/// clients use.
+/// Largest number of names in a controller's certificate: its current and earlier addresses, and the names
+/// that clients use.
 pub(crate) const MAX_NAMES: usize = 32;
 
-/// Renews the certificates whenever necessary, for ever. `name` is that of this controller.
+/// Renews the certificates whenever necessary, for ever. `name` is the name of this controller.
 pub(crate) async fn run(core: Arc<Core>, credentials: CredentialsCell, data_dir: DataDir, name: String) {
     let mut changes = core.published.subscribe_to(concerns_certificates);
     // After a start, the certificate authority is unknown until the replica has applied its log.
@@ -142,9 +142,9 @@ fn add_names(names: &mut Vec<SubjectName>, wanted: &[SubjectName]) {
     names.truncate(MAX_NAMES);
 }
 
-/// Returns whether the state's authorities are older than those of the credentials. That is so while a
-/// controller applies its log after a start, and it must not return to a replaced authority then. Both lists
-/// begin with their oldest authority.
+/// Returns whether the state's authorities are older than the authorities of the credentials. That is so
+/// while a controller applies its log after a start, and it must not return to a replaced authority then.
+/// Both lists begin with their oldest authority.
 fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
     in_state != in_credentials && in_state.first() != in_credentials.last()
 }
@@ -152,7 +152,7 @@ fn is_state_behind(in_state: &[CaHash], in_credentials: &[CaHash]) -> bool {
 /// Renews the admin's context if more than half of its lifetime has passed, and in a rotation. Users copy
 /// this file to new machines, also after years, or when their own certificate has expired. Writes one with a
 /// new identity if the file is missing, belongs to a cluster that this one has replaced, shares its identity
-/// with those of other controllers, or is revoked. So root on a controller can always become an admin.
+/// with the contexts of other controllers, or is revoked. So root on a controller can always become an admin.
 fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller: &str) -> Result<()> {
     let state = core.published.state();
     let authority = load_authority(&state).map_err(keep_message)?;

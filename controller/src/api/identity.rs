@@ -1,5 +1,5 @@
 //! Issues certificates: with a join token for a new member, with the current certificate for a renewal.
-//! [`login`] handles those of accounts.
+//! [`login`] handles the certificates of accounts.
 
 use std::{
     net::{IpAddr, SocketAddr},

@@ -1,4 +1,4 @@
-//! Certificates whose keys this controller generates: its own, and those of the admin's contexts.
+//! Certificates whose keys this controller generates: its own, and the certificates of the admin's contexts.
 
 use std::time::{Duration, SystemTime};
 

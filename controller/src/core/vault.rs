@@ -57,7 +57,7 @@ impl Vault {
 
     /// Saves the key of a term's leader and syncs it to the disk.
     ///
-    /// Until the cluster uses a key, each new leader may send another one. A late key of an earlier leader is
+    /// Until the cluster uses a key, each new leader may send another key. A late key of an earlier leader is
     /// ignored, because the newer leader relies on this controller having its own.
     ///
     /// # Errors

@@ -52,7 +52,7 @@ const QUEUE_LENGTH: usize = 2;
 const MAX_OFFER_DELAY: Duration = Duration::from_secs(25);
 /// Largest number of layers in one pull. A tag may move between the attempts at several mirrors.
 const MAX_LAYERS: usize = 512;
-/// Length of the longest digest, that of SHA-512.
+/// Length of the longest digest (SHA-512).
 const MAX_DIGEST_LENGTH: usize = 135;
 
 pub(super) struct Hooks;

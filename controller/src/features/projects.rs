@@ -4,8 +4,8 @@
 //! * `limits`: limits the files that nodes keep in memory
 //! * `directories`: turns writable relative paths into volumes; `existing_data` plans the upload of their
 //!   data, and `uploads` receives it; `in_place` uses a directory that a node has instead
-//! * `mount_kinds`: decides about the other mounts, and about those of older stacks; `versions`: compares and
-//!   dates their files
+//! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks; `versions`:
+//!   compares and dates their files
 //! * `staging`: prepares the project of a request for a plan, or for applying it
 
 mod contents;

@@ -19,8 +19,8 @@ const LARGE_STATE_TASKS: usize = 10_000;
 /// Number of tasks for each thread that shares a scan of all tasks.
 const TASKS_PER_THREAD: usize = 100_000;
 
-/// Runs `decision`, which works on `state` or a copy of it, on this thread or another one. Returns `None` if
-/// it panicked.
+/// Runs `decision`, which works on `state` or a copy of it, on this thread or another thread. Returns `None`
+/// if it panicked.
 pub(crate) async fn run_decision<T: Send + 'static>(
     state: &State,
     decision: impl FnOnce() -> T + Send + 'static,

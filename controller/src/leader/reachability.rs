@@ -23,8 +23,8 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
         tokio::time::sleep(INTERVAL).await;
         let redirected_agents = core.peer_statuses.redirected_agents(Instant::now());
         if redirected_agents.is_empty() {
-            // No agent tries another controller. Record that, so that the time for which another one was
-            // better starts again.
+            // No agent tries another controller. Record that, so that the time for which another controller
+            // was better starts again.
             reachability.find_better_leader(started.elapsed(), 0, &[]);
             continue;
         }

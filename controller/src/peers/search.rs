@@ -28,7 +28,7 @@ const MAX_CALL_AGE: Duration = Duration::from_secs(5);
 /// found soon.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// Controllers that call this one, and those that do not answer it.
+/// Controllers that call this one, and controllers that do not answer it.
 #[derive(Debug, Default)]
 pub(crate) struct PeerSearch {
     calls: Mutex<BTreeMap<u64, Call>>,
@@ -100,7 +100,7 @@ impl PeerSearch {
     }
 }
 
-/// Searches for the controllers that do not answer, for ever. `join_addresses` are those of `--join`.
+/// Searches for the controllers that do not answer, for ever. `join_addresses` are the addresses of `--join`.
 pub(crate) async fn find_moved_controllers(monitor: PeerMonitor, join_addresses: Vec<String>) {
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -35,8 +35,8 @@ const MAX_REPORT_AGE: Duration = Duration::from_secs(5);
 const MAX_CLOCK_AGE: Duration = Duration::from_secs(60);
 /// Longest interval between two connection attempts of an agent without a session.
 pub const AGENT_RETRY_INTERVAL: Duration = Duration::from_secs(20);
-/// Time for which a controller that transferred leadership, because another one reaches more agents, does not
-/// get it back for the same reason.
+/// Time for which a controller that transferred leadership, because another controller reaches more agents,
+/// does not get it back for the same reason.
 const LEADERSHIP_RETURN_DELAY: Duration = Duration::from_secs(120);
 /// Largest difference between two clocks that is not reported as an error.
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(5);
@@ -198,7 +198,7 @@ fn describe_own_clock_error(monitor: &PeerMonitor) -> Option<String> {
 pub(crate) fn list_other_controllers(monitor: &PeerMonitor) -> BTreeSet<u64> {
     let state = monitor.published.state();
     let members = state.controllers().map(|controller| controller.id.0);
-    // After a controller has joined, its own state and that of the others may still be behind, and not
+    // After a controller has joined, its own state and the states of the others may still be behind, and not
     // contain all members. Connected peers whose id this state has never assigned are such members. Other
     // connected peers are already included, or were removed.
     let new_members = monitor.peers.infos().into_keys().filter(|id| !state.has_assigned_id(*id));

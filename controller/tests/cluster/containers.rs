@@ -108,7 +108,7 @@ async fn a_container_is_created_once_and_renamed() {
     let missing = client.rename_container(rename(&service.name, "db")).await.unwrap_err();
     assert_eq!(missing.code(), Code::NotFound, "{missing}");
 
-    // A container that has to be on the node of another one.
+    // A container that has to be on the node of another container.
     let beside = |name: &str| CreateContainerRequest { beside: vec![name.to_owned()], ..request("db") };
     assert_eq!(create(&mut client, beside("run/none")).await.unwrap_err().code(), Code::NotFound);
     let (_, task) = create(&mut client, beside("run/web")).await.unwrap();

@@ -69,7 +69,7 @@ async fn no_task_moves_until_an_operator_declares_nodes_down() {
     assert_eq!(list_desired_tasks(&client, "n4").await.len(), 2);
     assert_eq!(list_desired_tasks(&client, "n1").await.len(), 2);
 
-    // One node reconnects and keeps its tasks. Another one is declared down.
+    // One node reconnects and keeps its tasks. Another node is declared down.
     agents[0].set_behavior(Behavior::Normal);
     wait_for_states(&client, &[("n1", "ready")]).await;
     let refused = declare_down(&client, &["n1"]).await.unwrap_err();
@@ -80,7 +80,7 @@ async fn no_task_moves_until_an_operator_declares_nodes_down() {
     declare_down(&client, &["n2"]).await.unwrap();
     wait_for_states(&client, &[("n2", "down")]).await;
     wait_for("the tasks of n2 run elsewhere", || async {
-        // Each node had two tasks, so n1 and n4 have six after they have got those of n2.
+        // Each node had two tasks, so n1 and n4 have six after they have got the tasks of n2.
         let moved =
             list_desired_tasks(&client, "n1").await.len() + list_desired_tasks(&client, "n4").await.len();
         (list_desired_tasks(&client, "n2").await.is_empty() && moved >= 6).then_some(())

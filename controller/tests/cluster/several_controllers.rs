@@ -200,7 +200,7 @@ async fn a_removed_controller_stops_and_the_others_continue() {
     cluster.wait_for_voters(2).await;
     assert!(matches!(ended.await.unwrap().unwrap_err().downcast_ref(), Some(ControllerError::Removed)));
 
-    // While one of the last two is down, the other one cannot be removed.
+    // While one of the last two is down, the other controller cannot be removed.
     let follower = cluster.follower().await;
     // The leader may step down before the follower has closed its log.
     let leader = cluster.settings[cluster.leader().await].name.clone();

@@ -25,7 +25,7 @@ async fn demote(client: &Client, name: &str) -> Result<(), Status> {
     client.clone().set_controller_votes(request).await.map(drop)
 }
 
-/// Returns the feature level that each controller supports, and that of the cluster.
+/// Returns the feature level that each controller supports, and the level of the cluster.
 async fn list_levels(cluster: &Cluster) -> (Vec<u32>, u32) {
     wait_for("levels", || async {
         let controllers = list_controllers(&mut cluster.any_client().await).await.ok()?;

@@ -1,5 +1,5 @@
-//! Tests disk failures of running replicas: a replica that cannot write stops with an error, and another one
-//! leads.
+//! Tests disk failures of running replicas: a replica that cannot write stops with an error, and another
+//! replica leads.
 
 use crate::replicas::Cluster;
 use wharf_controller::raft::{ProposeError, RaftConfig, RaftFailure};

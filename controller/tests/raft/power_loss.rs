@@ -234,7 +234,7 @@ impl LogTest {
     /// Checks that `image` is a log with the acknowledged or the attempted contents, and that it is usable.
     fn check(&self, image: Vec<u8>) -> Result<(), String> {
         if !self.is_created {
-            // An incomplete new log has a temporary name, and the next start creates another one.
+            // An incomplete new log has a temporary name, and the next start creates another log.
             return Ok(());
         }
         let file = LossyFile::with_content(image);

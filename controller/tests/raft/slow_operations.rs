@@ -22,7 +22,7 @@ fn write(sim: &mut Sim, count: usize) {
 }
 
 /// Runs the cluster until `done` returns true, but leaves the third replica's snapshots unread: creating and
-/// reading snapshots are jobs, and only those of the other two replicas are finished.
+/// reading snapshots are jobs, and only the jobs of the other two replicas are finished.
 fn run_without_restore_on_3(sim: &mut Sim, done: impl Fn(&Sim) -> bool) {
     for _ in 0..500 {
         if done(sim) {

@@ -103,7 +103,7 @@ impl GitSource {
     /// Sets the start of the expected commit ID.
     ///
     /// # Errors
-    /// If the checksum is not hexadecimal, or the address contains another one.
+    /// If the checksum is not hexadecimal, or the address contains another checksum.
     pub fn set_checksum(&mut self, checksum: &str) -> Result<()> {
         let checksum = checksum.to_ascii_lowercase();
         if checksum.is_empty() || !checksum.bytes().all(|b| b.is_ascii_hexdigit()) {

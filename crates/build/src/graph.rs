@@ -94,7 +94,7 @@ pub struct GraphStage {
 /// Graph of a build.
 #[derive(Debug, Clone)]
 pub struct BuildGraph {
-    /// All stages in order, including those that are not needed.
+    /// All stages in order, including the stages that are not needed.
     pub stages: Vec<GraphStage>,
     /// Number of the stage that becomes the image.
     pub target: usize,

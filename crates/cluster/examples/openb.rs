@@ -1,7 +1,7 @@
 //! Measures how many GPUs the scheduler gives out for Alibaba's trace "openb":
 //! `cargo run --release -p wharf-cluster --example openb -- NODES.csv PODS.csv [SEEDS]`.
 //!
-//! The method is that of Weng et al., "Beware of Fragmentation" (USENIX ATC 2023). The pods are shuffled.
+//! The method follows Weng et al., "Beware of Fragmentation" (USENIX ATC 2023). The pods are shuffled.
 //! Random ones are repeated or left out until they want 130 % of the GPUs. They come one by one and never
 //! leave, and a pod without a node is dropped. Each pod is a stack with default settings, so the scheduler
 //! knows only the pods that have come.

@@ -30,7 +30,7 @@ use std::time::Duration;
 use wharf_routes::control::{ANSWER_TIMES, Answers};
 use wharf_units::format_duration;
 
-/// Factor by which a rate of the new version may exceed that of the old one.
+/// Factor by which a rate of the new version may exceed the rate of the old one.
 const TOLERATED_FACTOR: f64 = 1.25;
 /// Rates of errors and of slow answers that are tolerated on top. A new task is slow until its caches are
 /// filled.

@@ -111,7 +111,7 @@ pub enum Command {
     },
     /// Records up to which entry a server has accepted the audit log. (Since feature level 5.)
     ConfirmAuditDelivery {
-        /// URL of the server. The command is ignored if the cluster has another one now.
+        /// URL of the server. The command is ignored if the cluster has another URL now.
         url: String,
         sequence: u64,
     },
@@ -204,8 +204,8 @@ pub enum Command {
         name: String,
         /// Spec, which must describe a run.
         spec: Arc<ServiceSpec>,
-        /// Preferred node for the task. If the node cannot run the task, the scheduler chooses another one. A
-        /// standalone container needs a node that can run it, and stays there.
+        /// Preferred node for the task. If the node cannot run the task, the scheduler chooses another node.
+        /// A standalone container needs a node that can run it, and stays there.
         node: Option<NodeId>,
     },
     /// Changes the name of a standalone container. (Since feature level 4.)
@@ -235,8 +235,8 @@ pub enum Command {
         data: Blob,
         /// Size of the plain content in bytes.
         size: u64,
-        /// True if the content may replace that of an existing secret or config. If false, the command is
-        /// rejected when one exists.
+        /// True if the content may replace the content of an existing secret or config. If false, the command
+        /// is rejected when one exists.
         replace: bool,
     },
     /// Replaces the labels of a secret or config that no stack declares. (Since feature level 4.)
@@ -516,7 +516,7 @@ pub enum Command {
     /// Proposed by orchestrators: state of a rollout.
     SetRollout {
         service: ServiceId,
-        /// Template version of the rollout. The command is ignored if the rollout has another one now.
+        /// Template version of the rollout. The command is ignored if the rollout has another version now.
         to: u64,
         /// New state. `RollingBack` also restores the previous template.
         state: RolloutState,

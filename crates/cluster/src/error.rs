@@ -1,4 +1,4 @@
-//! Errors of checks and plans. Those of commands are [`crate::state::Rejection`] and
+//! Errors of checks and plans. The errors of commands are [`crate::state::Rejection`] and
 //! [`crate::access::Refusal`].
 
 use thiserror::Error;

@@ -83,8 +83,8 @@ pub fn compute_allocation(
     let ports = template.container.ports.iter().filter(|port| occupies_ports && port.mode == PortMode::Host);
     for port in ports {
         let Some(range) = port.published.map(PortRange::from).or(port.published_range) else { continue };
-        // `load` has ports that tasks publish on this node only, `locations` those that services publish on
-        // all nodes.
+        // `load` has ports that tasks publish on this node only, `locations` the ports that services publish
+        // on all nodes.
         let is_free = |number: &u16| {
             !load.is_port_taken(*number, port.protocol) && !locations.is_published(*number, port.protocol)
         };

@@ -155,7 +155,7 @@ pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Co
     all.try_for_each(|changed| check_as_authors(state, changed, &command)).map(|()| command)
 }
 
-/// Returns the names whose digests a check asks for, the best first. `tags` are those of the repository.
+/// Returns the names whose digests a check asks for, the best first. `tags` are the tags of the repository.
 #[must_use]
 pub fn list_names_to_check(service: &Service, policy: &ImagePolicy, tags: &[String]) -> Vec<String> {
     let image = &service.spec.template.container.image;

@@ -4,9 +4,9 @@
 //! itself counts ids. So equal commands in equal order make equal states on every replica, and tests replay
 //! exactly.
 //!
-//! Decisions, such as those of the [`scheduler`] and the [`orchestrator`], read the [`state`] and return a
-//! [`command`]. The [`handlers`] turn each committed command into [`event`]s, which change the state. The
-//! crate's README shows the layers of all modules, and says where each state machine is described.
+//! Decisions, such as the decisions of the [`scheduler`] and the [`orchestrator`], read the [`state`] and
+//! return a [`command`]. The [`handlers`] turn each committed command into [`event`]s, which change the
+//! state. The crate's README shows the layers of all modules, and says where each state machine is described.
 
 pub mod access;
 pub mod audit;

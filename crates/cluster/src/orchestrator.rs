@@ -19,7 +19,7 @@
 //! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full
 //!   disk, for example
-//! * `stop_order`: stops tasks before those that they depend on
+//! * `stop_order`: stops tasks before the tasks that they depend on
 //! * `reaper`: deletes the records of ended tasks and removed services
 //! * `unreplaced_tasks`: finds failed tasks that get no successor, for users
 //! * `context`: queries that these modules share; `reconciliation`: collects their changes
@@ -107,8 +107,8 @@ pub struct Reconciliation {
 /// them once.
 #[must_use]
 pub fn reconcile(state: &State, scope: &Scope, now: Timestamp, limits: &Limits) -> Reconciliation {
-    // The state's time is that of the latest command. A leader whose clock is behind must not wait for its
-    // own clock.
+    // The state's time is the time of the latest command. A leader whose clock is behind must not wait for
+    // its own clock.
     let now = now.max(state.now());
     let mut changes = ReconciliationBuilder::default();
     let mut add_service = |service: &Service| {
@@ -131,7 +131,8 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         if let Some(successor) = context.state.service_named(&context.service.name) {
             changes.reconcile_at(successor.id, context.now);
         }
-        // So may those of a service with its directories, which can be the same service with another name.
+        // So may the tasks of a service with its directories, which can be the same service with another
+        // name.
         if context.service.has_directories() {
             let others = context.state.services_of(&context.service.name.stack);
             for other in others.filter(|other| !other.removing && other.shares_directory(context.service)) {

@@ -16,7 +16,7 @@ pub const SITE_LABEL: &str = "wharf.site";
 /// lost.
 const RELAYS: usize = 2;
 
-/// Tells from where a node's address can be reached. Each kind of node reaches those of the later kinds.
+/// Tells from where a node's address can be reached. Each kind of node reaches the nodes of the later kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reach {
     /// A private address, which a NAT gateway replaces on the way to the controllers.

@@ -1,7 +1,8 @@
 //! Routes by host name. They are not stored: the leader derives them from the labels of services, so a
 //! corrected rule needs no feature level, and a rollback restores them.
 //!
-//! * `builder`: joins the labels of all services to one table; `middlewares`: finds those that a route names
+//! * `builder`: joins the labels of all services to one table; `middlewares`: finds the middlewares that a
+//!   route names
 //! * `helpers`: the services and files that middlewares need; `entry_points`, `handshakes`: what routers get
 //!   from Traefik's options and files
 //! * `barriers`: keep the requests of unreadable routers closed; `shadows`: routes that get no requests

@@ -175,7 +175,7 @@ pub struct State {
     node_directories: OrdSet<(NodeId, DirectoryKey)>,
     /// Ports that are published on every node now, with their services.
     published_ports: OrdSet<(u16, Protocol, ServiceId)>,
-    /// Pairs of a service and another one that depends on it.
+    /// Pairs of a service and another service that depends on it.
     dependents: OrdSet<(ServiceName, ServiceName)>,
     /// Services that have an affinity, by the name of the service that it is about. Usually empty.
     affinity_owners: OrdMap<ServiceName, OrdSet<ServiceId>>,

@@ -234,7 +234,7 @@ fn parse_condition(operator: &str, version: &str) -> Option<std::ops::Range<Numb
         return operator.is_empty().then_some(LOWEST..HIGHEST);
     }
     let (start, parts) = parse_numbers(version, '.')?;
-    // Returns the first version whose first parts differ from those of `start`.
+    // Returns the first version whose first parts differ from the first parts of `start`.
     let find_end = |fixed_parts: usize| {
         let mut end = start;
         end[fixed_parts..].fill(0);

@@ -234,7 +234,8 @@ impl<F: Read + Seek> Backup<F> {
     }
 }
 
-/// Returns the checksum at the end of the file, if it matches and the length before it is that of the state.
+/// Returns the checksum at the end of the file, if it matches and the length before it is the length of the
+/// state.
 ///
 /// `start` contains the bytes before the header, which were already read from `file`. `size` is the size of
 /// the file, and `state_start` the position of the state in it.

@@ -39,7 +39,7 @@ pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str
     Ok(Reply::Show(show_plan(visitor, prepare(visitor, form, registry).await?).await?))
 }
 
-/// Applies the plan that the user has seen. If its result could be another one now, shows the new plan
+/// Applies the plan that the user has seen. If its result could be different now, shows the new plan
 /// instead.
 pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     let draft = prepare(visitor, form, registry).await?;

@@ -13,9 +13,9 @@ pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
 impl Scope {
     /// Returns the labels that clients see for the object `name`. Compose finds the objects of a project by a
-    /// label with the project's name. It would otherwise take those of the cluster and of all nodes for one
-    /// project, and for example remove the volumes of all of them. So the project of another endpoint also
-    /// has the place of this endpoint in its name.
+    /// label with the project's name. It would otherwise take the objects of the cluster and of all nodes for
+    /// one project, and for example remove the volumes of all of them. So the project of another endpoint
+    /// also has the place of this endpoint in its name.
     pub(crate) fn shown_labels(
         &self,
         name: &str,

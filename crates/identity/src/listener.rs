@@ -143,7 +143,8 @@ impl Table {
         Some(removed.connection)
     }
 
-    /// Returns whether a connection from `origin` can be added, after closing another one if necessary.
+    /// Returns whether a connection from `origin` can be added, after closing another connection if
+    /// necessary.
     fn make_room(&mut self, maximum: usize, origin: IpAddr, now: Instant) -> bool {
         if self.count < maximum {
             return true;

@@ -1,7 +1,7 @@
 //! Opens a connection from one node to another, with mutual TLS.
 //!
 //! Certificates of agents are only issued for clients, so that no node can pose as a server of the cluster.
-//! The node that connects therefore checks the other one like a client, and compares its id.
+//! The node that connects therefore checks the other node like a client, and compares its id.
 
 use std::io;
 use std::sync::Arc;

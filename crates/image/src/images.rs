@@ -270,7 +270,8 @@ impl Images {
         .await
     }
 
-    /// Lists all root filesystems, mounted or not, including those of a previous agent process.
+    /// Lists all root filesystems, mounted or not, including the root filesystems of a previous agent
+    /// process.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ImagesError> {
         self.run_blocking(|inner| inner.snapshots.as_ref().map_or(Ok(Vec::new()), |s| Ok(s.list()?))).await
     }

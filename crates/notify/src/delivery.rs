@@ -101,7 +101,7 @@ impl Hook {
     ///
     /// # Errors
     /// When the message has to be sent again. Except in a test, recipients that refuse it do not count if
-    /// another one has it.
+    /// another recipient has it.
     pub async fn deliver(
         &self,
         client: &impl HttpClient,

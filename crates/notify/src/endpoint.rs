@@ -1,5 +1,5 @@
-//! Reads the URL of a target. The forms are those of shoutrrr. No error quotes the URL, because it is a
-//! secret.
+//! Reads the URL of a target. The forms are the URL forms of shoutrrr. No error quotes the URL, because it is
+//! a secret.
 
 use std::ops::RangeInclusive;
 

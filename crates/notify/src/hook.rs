@@ -167,7 +167,7 @@ impl Hook {
         body.to_string()
     }
 
-    /// The headers and the signature are those of Standard Webhooks.
+    /// The headers and the signature follow Standard Webhooks.
     fn create_webhook_request(
         &self,
         webhook: &Webhook,

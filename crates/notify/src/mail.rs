@@ -26,7 +26,7 @@ pub struct Mail {
     pub(crate) encryption: Encryption,
     /// User and password.
     pub(crate) login: Option<(String, String)>,
-    /// Name with which the client greets the server; `None` for that of the machine.
+    /// Name with which the client greets the server; `None` for the name of the machine.
     pub(crate) client_host: Option<String>,
     pub(crate) from: String,
     from_name: String,

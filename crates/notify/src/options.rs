@@ -34,7 +34,7 @@ impl Options {
         }
     }
 
-    /// Checks that no option is left but those that only change the look of shoutrrr's messages.
+    /// Checks that no option is left but the options that only change the look of shoutrrr's messages.
     pub(crate) fn finish(mut self, ignored: &[&str]) -> Result<()> {
         ensure!(
             !self.take_flag(&["skiptlsverify", "disabletlsverification", "insecureskipverify"], false)?,

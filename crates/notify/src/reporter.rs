@@ -57,7 +57,7 @@ pub struct Situation<'a> {
     pub state: &'a State,
     /// Current rights of the target's owner.
     pub rights: &'a Rights,
-    /// All problems, also those that the owner may not read.
+    /// All problems, also the problems that the owner may not read.
     pub problems: &'a [Problem],
     /// Returns whether the problem with an id is known to be over. A new leader does not list all problems at
     /// once.
@@ -270,7 +270,7 @@ fn list_unreported<'a>(target: &NotifyTarget, situation: Situation<'a>) -> Vec<&
     due
 }
 
-/// Removes problems that have ended long ago, and those of stacks that the target no longer gets.
+/// Removes problems that have ended long ago, and the problems of stacks that the target no longer gets.
 fn forget_problems(
     target: &NotifyTarget,
     Situation { rights, now, .. }: Situation<'_>,

@@ -33,7 +33,7 @@ impl Default for RetryDelays {
 }
 
 impl RetryDelays {
-    /// Returns the time until the next attempt. `interval` is that of calls, or zero.
+    /// Returns the time until the next attempt. `interval` is the interval of calls, or zero.
     pub fn choose(&mut self, failure: &Failure, interval: Duration) -> Duration {
         let delay = match failure.kind {
             FailureKind::Temporary => self.temporary.next(),

@@ -11,7 +11,7 @@ use crate::{
     problem::{advise, create_problem, format_span},
 };
 
-/// Largest difference between a node's clock and those of the controllers.
+/// Largest difference between a node's clock and the clocks of the controllers.
 const MAX_NODE_OFFSET: Duration = Duration::from_secs(60);
 /// Largest difference between the cluster's time and these clocks. It loses that much in an hour.
 const MAX_CLUSTER_OFFSET: Duration = Duration::from_secs(6 * 60);
@@ -63,8 +63,8 @@ fn describe_cluster_time(clocks: u64, now: u64) -> Problem {
     create_problem(Kind::ClusterTimeWrong, CLUSTER, severity, title.to_owned(), &reason, remedies)
 }
 
-/// Returns a problem if a node's clock is far from those of the controllers. `offset` is positive if it is
-/// ahead.
+/// Returns a problem if a node's clock is far from the clocks of the controllers. `offset` is positive if it
+/// is ahead.
 #[must_use]
 pub fn find_clock_problem(node: &str, offset: i64) -> Option<Problem> {
     (offset.unsigned_abs() > to_millis(MAX_NODE_OFFSET)).then(|| {

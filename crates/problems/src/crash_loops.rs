@@ -36,7 +36,7 @@ pub(crate) fn has_ended_by_itself(task: &Task) -> bool {
     matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected | TaskState::Complete))
 }
 
-/// Returns whether a task has ended against the purpose of its service. That of a job is to complete.
+/// Returns whether a task has ended against the purpose of its service. The purpose of a job is to complete.
 pub(crate) fn has_failed(service: &Service, task: &Task) -> bool {
     has_ended_by_itself(task) && !(service.is_job() && task.state() == Some(TaskState::Complete))
 }

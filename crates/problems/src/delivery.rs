@@ -21,8 +21,8 @@ use crate::{
 /// Time for which a registry may give no answer about new images.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Returns the problems of a source: that of its repository, and that of the wanted commit of each of its
-/// stacks.
+/// Returns the problems of a source: the problem of its repository, and the problem of the wanted commit of
+/// each of its stacks.
 #[must_use]
 pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     let name = &*source.name;

@@ -95,7 +95,7 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
 }
 
 /// Replaces the advice for a service that finds no node, because its volumes are on different nodes. `homes`
-/// has their names, each with that of its node. The first volume stays.
+/// has their names, each with the name of its node. The first volume stays.
 pub fn explain_parted_volumes(problem: &mut Problem, homes: &[(&str, &str)]) {
     let Some((_, target)) = homes.first() else { return };
     let moves = homes.iter().filter(|(_, node)| node != target).map(|(name, node)| {

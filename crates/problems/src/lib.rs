@@ -5,13 +5,13 @@
 //! * `machines`, `disks`, `clocks`, `services`, `jobs`, `containers`, `routes`, `certificates`, `backups`,
 //!   `delivery`, `directories`, `dns_records`: the problems of these objects; `crash_loops`: decides for how
 //!   long a service keeps failing
-//! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: those that
-//!   still connect
+//! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: removed nodes
+//!   that still connect
 //! * `standbys`: copies of volumes that are too old, and failovers
 //! * `state_backups`: the backups of the cluster's own state
 //! * `updates`: names a recent update as a suspect
 //! * `states`: the state of a service or a stack in one word
-//! * `causes`: finds the problem of which another one is a consequence
+//! * `causes`: finds the problem of which another problem is a consequence
 //! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those
 //!   that have ended
 

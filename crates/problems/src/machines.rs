@@ -159,7 +159,7 @@ fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
     };
     let severity = if description.shutting_down { Severity::Warning } else { Severity::Critical };
     let title = match cause {
-        // That also affects the tasks that run.
+        // A network problem also affects the tasks that run.
         Some(TroubleCause::Network) => format!("The network of the containers on node {name} is broken"),
         _ => format!("Node {name} cannot start tasks"),
     };

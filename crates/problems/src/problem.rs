@@ -1,4 +1,4 @@
-//! Common parts of problems, and the selection of those that somebody reads.
+//! Common parts of problems, and the selection of the problems that somebody reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +66,7 @@ pub(crate) fn offer_log(task: &str) -> Remedy {
     Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
 }
 
-/// Offers the logs of a service or a slot, with those of its removed tasks.
+/// Offers the logs of a service or a slot, with the logs of its removed tasks.
 pub(crate) fn offer_all_logs(name: &str) -> Remedy {
     advise("Read its last logs:", format!("wharf logs --all --tail 50 {name}"))
 }

@@ -1,5 +1,5 @@
-//! Joins the problems of all objects to one list. Its cost follows the number of problems, not that of the
-//! objects.
+//! Joins the problems of all objects to one list. Its cost follows the number of problems, not the number of
+//! the objects.
 
 use std::{
     cmp::Reverse,
@@ -27,7 +27,7 @@ const PLANNED_TIME: Duration = Duration::from_secs(15 * 60);
 pub struct ProblemList {
     /// The worst first, and each cause before its consequences.
     pub problems: Vec<Problem>,
-    /// Ids of these problems, and of those that have not lasted long enough to be listed.
+    /// Ids of these problems, and of the problems that have not lasted long enough to be listed.
     present: BTreeSet<String>,
     /// False while a new leader has not examined all objects, or waits for the machines to connect.
     pub is_complete: bool,

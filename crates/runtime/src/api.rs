@@ -55,9 +55,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Removes the logs of a deleted container.
     async fn remove_logs(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Lists all containers, including those that a previous agent process started. A container whose shim
-    /// was killed is killed too and reported as [`Status::Exited`] with [`Exit::lost`]. A container whose
-    /// shim hangs delays the list by a few seconds at most; its status is then read from its files.
+    /// Lists all containers, including the containers that a previous agent process started. A container
+    /// whose shim was killed is killed too and reported as [`Status::Exited`] with [`Exit::lost`]. A
+    /// container whose shim hangs delays the list by a few seconds at most; its status is then read from its
+    /// files.
     async fn list(&self) -> Result<Vec<ListedContainer>, RuntimeError>;
 
     /// Returns a container's status, as in [`Self::list`].

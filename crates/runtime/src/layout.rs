@@ -210,7 +210,7 @@ pub(crate) enum Request {
     /// Attaches the client. Descriptors for output, error output and optionally input are sent with the
     /// request. Returns `Running`. The client stays attached while the connection is open; a byte that the
     /// client sends over it announces that the client will detach, which leaves the container's input open.
-    /// The fields are those of `api::AttachOptions`.
+    /// The fields are the fields of `api::AttachOptions`.
     Attach {
         /// The container waits until this client reads its output, and its input ends with this client.
         owner: bool,

@@ -89,7 +89,7 @@ impl<'a> Parser<'a> {
                 }
                 None => {
                     self.positionals.push(word);
-                    // Words after the start of a nested command, such as that of exec, belong to that
+                    // Words after the start of a nested command, such as the command of exec, belong to that
                     // command.
                     self.has_only_positionals |=
                         self.positional(self.positionals.len() - 1).is_some_and(Arg::is_trailing_var_arg_set);
@@ -175,8 +175,8 @@ impl<'a> Parser<'a> {
         // `names` is recognised by its id.
         let value_name = if (id, value_name) == ("names", "NAME") { id } else { value_name };
         let objects = |kinds: &[Kind]| Some(Names::Objects(kinds.to_vec()));
-        // Commands such as `wharf secret` take the names of their kind. Those of stacks, services and tasks
-        // take all three.
+        // Commands such as `wharf secret` take the names of their kind. The commands of stacks, services and
+        // tasks take all three.
         let own_kind = self.path.first().and_then(|command| Description::parse(command));
         let own_kind = own_kind.filter(|kind| kind.is_found_by_name()).map(|kind| kind.kind);
         let own_kind = own_kind.filter(|kind| !matches!(kind, Kind::Stack | Kind::Service | Kind::Task));
@@ -190,7 +190,7 @@ impl<'a> Parser<'a> {
                 ),
                 None => objects(&[Kind::Stack, Kind::Service]),
             },
-            // The name of a new object is not that of an existing one.
+            // The name of a new object is not the name of an existing one.
             (["volume" | "network", "create"], _) if argument.is_positional() => None,
             (["volume", ..], "name") => objects(&[Kind::Volume]),
             (_, "names") if own_kind.is_some() => objects(own_kind.as_slice()),

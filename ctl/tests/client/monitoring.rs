@@ -135,7 +135,7 @@ fn apply_fails_after_repeated_exits_and_prints_the_last_log_lines() {
         1,
         &["shop/web.1 failed 3 times: exit code 3", "last lines of shop/web.1:\n    no [31mdatabase"],
     );
-    // The shown lines are those of the latest attempt.
+    // The shown lines are the logs of the latest attempt.
     let request = &cluster.script.log_requests.lock().unwrap()[0];
     assert_eq!((request.target.as_str(), request.follow), ("t3", false));
 }

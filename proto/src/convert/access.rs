@@ -17,9 +17,9 @@ use wharf_cluster::{
     },
 };
 
-/// Largest number of roles, groups or patterns in a record. Each request reads those of its account.
+/// Largest number of roles, groups or patterns in a record. Each request reads the lists of its account.
 const MAX_LIST_LENGTH: usize = 256;
-/// Longest name of an account in bytes. That of a login contains a claim.
+/// Longest name of an account in bytes. The account name of a login contains a claim.
 const MAX_ACCOUNT_NAME_LENGTH: usize = 320;
 
 /// Parses `account`, `group`, `permit`, `quota` or `provider`.

@@ -35,7 +35,7 @@ impl TryFrom<v1::BackupPolicy> for BackupPolicy {
     }
 }
 
-/// Checks the settings for the cluster's repository, and returns those that are not secret.
+/// Checks the settings for the cluster's repository, and returns the settings that are not secret.
 ///
 /// # Errors
 /// When a field is invalid.
@@ -78,7 +78,7 @@ pub fn parse_copy_mode(text: &str) -> Result<Option<CopyMode>, Invalid> {
     (!text.is_empty()).then(|| parse_keyword("programs", text)).transpose()
 }
 
-/// Checks the name of a snapshot, which becomes that of a directory.
+/// Checks the name of a snapshot, which becomes the name of a directory.
 ///
 /// # Errors
 /// When the name is invalid.

@@ -17,7 +17,7 @@ const MAX_LABELS: usize = 32;
 const MAX_LABEL_LENGTH: usize = 100;
 
 impl v1::ImageTags {
-    /// Selects the tags of a repository that are in a range, and higher than that of `image`.
+    /// Selects the tags of a repository that are in a range, and higher than the tag of `image`.
     #[must_use]
     pub fn select(range: &VersionRange, image: &str, all: &[String]) -> Self {
         let current = ImageParts::split(image).tag;
@@ -31,7 +31,7 @@ impl v1::ImageTags {
 }
 
 impl v1::ImageVariant {
-    /// Describes an image with those of its labels that concern updates.
+    /// Describes an image with the subset of its labels that concern updates.
     #[must_use]
     pub fn new(id: String, is_native: bool, created: Option<u64>, labels: &BTreeMap<String, String>) -> Self {
         let shorten = |text: &String| text.chars().take(MAX_LABEL_LENGTH).collect::<String>();

@@ -102,7 +102,7 @@ impl From<&NetworkUse> for v1::NetworkUse {
             aliases: network.aliases.clone(),
             address: network.address.map(|address| address.to_string()).unwrap_or_default(),
             priority: network.priority,
-            // Only the networks of a task can be marked as removed, not those of a spec.
+            // Only the networks of a task can be marked as removed, not the networks of a spec.
             removed: false,
         }
     }

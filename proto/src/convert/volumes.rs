@@ -46,7 +46,7 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
         "standby",
         "is not possible with external, a driver or other driver_opts than size",
     )?;
-    // The options of a directory that its node has had before are those of its bind mount.
+    // The options of a directory that its node has had before are the options of its bind mount.
     let is_supported = |directory: &Arc<DirectorySpec>| {
         !spec.external && (spec.is_directory() || (directory.node.is_some() && spec.driver.is_empty()))
     };

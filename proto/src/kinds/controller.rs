@@ -60,7 +60,7 @@ fn format_answer(is_true: bool) -> &'static str {
     if is_true { "yes" } else { "no" }
 }
 
-/// Returns the feature level that the cluster uses, and that of the controller if it is higher.
+/// Returns the feature level that the cluster uses, and the level of the controller if it is higher.
 fn format_level(controller: &Controller) -> String {
     match (controller.cluster_level, controller.level) {
         // 0 means that the controller has not reported its level.

@@ -22,7 +22,7 @@ pub const SERVICES: Description = Description {
     ..Description::new(Kind::Service, "service", "services", &["service", "svc"])
 };
 
-/// Services whose tasks are to complete. Only their list differs from that of other services.
+/// Services whose tasks are to complete. Only their list differs from the list of other services.
 pub const JOBS: Description = Description { plural: "jobs", aliases: &["job"], ..SERVICES };
 
 /// Returns the state of the rollout. After its end, a new image that has not come is more important.

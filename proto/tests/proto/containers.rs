@@ -1,4 +1,5 @@
-//! Conversion of standalone containers (those of `docker run`) to messages and to entries of the Raft log.
+//! Conversion of standalone containers (the containers of `docker run`) to messages and to entries of the
+//! Raft log.
 
 use wharf_cluster::{
     command::{Command, Envelope, TaskReport},

@@ -153,7 +153,7 @@ impl From<v1::Members> for Known {
 struct Attempts {
     /// Start of the last completed attempt.
     last: Option<Instant>,
-    /// Set if the last attempt has failed: earliest time for another one.
+    /// Set if the last attempt has failed: earliest time for another attempt.
     retry_at: Option<Instant>,
 }
 

@@ -19,7 +19,7 @@ use crate::storage::{Storage, StorageError};
 const RECORD_KIND: &str = "keys";
 const RECORD_NAME: &str = "tokens";
 const KEY_BYTES: usize = 32;
-/// Time for which a token is valid. Clients that upload for longer request another one.
+/// Time for which a token is valid. Clients that upload for longer request another token.
 pub(crate) const TOKEN_LIFETIME: Duration = Duration::from_secs(5 * 60);
 
 /// Content of a token.
@@ -140,7 +140,7 @@ mod tests {
         let scopes = Scope::parse_list("repository:a:pull");
         let claims = Claims::new(Some(account), scopes, SystemTime::now());
         let bytes = serde_json::to_vec(&claims).unwrap();
-        // The signature is always that of the original claims, so changed content is a forgery.
+        // The signature is always the signature of the original claims, so changed content is a forgery.
         let sign = |key: &Key, content: &[u8]| {
             let signature = URL_SAFE_NO_PAD.encode(hmac::sign(key, &bytes));
             format!("{}.{signature}", URL_SAFE_NO_PAD.encode(content))

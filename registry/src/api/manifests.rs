@@ -76,7 +76,7 @@ pub(super) async fn put(
 }
 
 /// Returns the tags in the parameters `tag`, which a push by digest sets. With a tag in the path, the digest
-/// would always be that of SHA-256.
+/// would always use SHA-256.
 fn parse_tags(parts: &Parts) -> Result<Vec<Tag>, ApiError> {
     let parameters = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
     let names = parameters.filter(|(key, _)| key == "tag").map(|(_, name)| name);

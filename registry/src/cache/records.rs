@@ -10,7 +10,7 @@ use wharf_image::formats::digest::Digest;
 use crate::name::{Reference, RepoName};
 use crate::storage::{ImageInUse, Storage, StorageError};
 
-/// Kinds of the records: cached images, the repositories that contain them, and those of them that are
+/// Kinds of the records: cached images, the repositories that contain them, and the repositories that are
 /// public.
 const IMAGES: &str = "cached-images";
 const REPOSITORIES: &str = "cached-repositories";

@@ -2,8 +2,8 @@
 //!
 //! Registries are allowed by this registry's own settings, or by the cluster's setting for a cache. The
 //! latter allows all registries for members of the cluster. Accounts (clients that log in with a password)
-//! can only use those that the cluster has settings for, because they could otherwise make this registry
-//! connect to any machine. The cluster's logins are only kept in memory.
+//! can only use the registries that the cluster has settings for, because they could otherwise make this
+//! registry connect to any machine. The cluster's logins are only kept in memory.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;

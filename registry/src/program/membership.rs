@@ -166,8 +166,8 @@ fn warn_of_missing_names(credentials: &Credentials, args: &ServeArgs, directory:
     }
 }
 
-/// Stores the addresses of the controllers after each change, so that the next start finds those that have
-/// joined or moved.
+/// Stores the addresses of the controllers after each change, so that the next start finds the controllers
+/// that have joined or moved.
 async fn save_changed_controllers(dialer: Dialer, directory: PathBuf) {
     let mut saved = Vec::new();
     loop {

@@ -86,7 +86,7 @@ impl StagedFile {
     }
 
     /// Gives the file its name. The name can be lost in a power failure until [`sync_name`] has returned.
-    /// That happens later, before another object refers to the file.
+    /// The sync happens later, before another object refers to the file.
     pub(super) fn rename(mut self) -> io::Result<()> {
         if let Some(temporary) = &self.temporary {
             fs::rename(temporary, &self.path)?;

@@ -56,7 +56,7 @@ pub struct ImageInUse {
     pub reference: String,
 }
 
-/// Number and size of deleted objects, or of those that would be deleted.
+/// Number and size of deleted objects, or of the objects that would be deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GarbageStats {
     /// Number of expired tags.

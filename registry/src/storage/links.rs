@@ -7,7 +7,7 @@
 //! again, it gets new content.
 //!
 //! A garbage collection deletes links only in a sweep, which it announces (see `sweeps`). A request waits
-//! until no sweep is running. If another one ran while the request wrote, the request starts again.
+//! until no sweep is running. If another sweep ran while the request wrote, the request starts again.
 
 use std::time::{Duration, SystemTime};
 
@@ -67,7 +67,7 @@ impl Storage {
                     return Ok(None);
                 }
             }
-            // The content may have been condemned in the meantime. If it is that of an existing link,
+            // The content may have been condemned in the meantime. If it is the content of an existing link,
             // `Replace` replaces the link in the next round.
             let (is_usable, last_sweep) =
                 tokio::try_join!(self.is_usable(&current), self.wait_for_sweep(repo))?;

@@ -42,8 +42,8 @@ impl Storage {
         self.objects.put(&path, json).await
     }
 
-    /// Lists the referrers of `subject` after `last`, sorted by digest, optionally only those of one type. A
-    /// page is about as large as the largest manifest, and at most twice that size.
+    /// Lists the referrers of `subject` after `last`, sorted by digest, optionally only the referrers of one
+    /// type. A page is about as large as the largest manifest, and at most twice that size.
     pub async fn referrers(
         &self,
         repo: &RepoName,

@@ -55,8 +55,8 @@ impl Storage {
     }
 
     /// Appends a chunk to an upload. Returns the new size of the upload. If the client is interrupted, the
-    /// data received so far is stored, and the error is returned. `algorithm` is that of the blob's digest;
-    /// with another one, the last request has to read the data again.
+    /// data received so far is stored, and the error is returned. `algorithm` is the algorithm of the blob's
+    /// digest; with another algorithm, the last request has to read the data again.
     pub async fn append(
         &self,
         repo: &RepoName,
@@ -175,8 +175,8 @@ impl Storage {
         let Some(end) = self.close_finished_upload(id, upload).await? else {
             return Err(self.out_of_order(repo, id).await);
         };
-        // If the store already has the same content, garbage collection deletes that of the chunk: an earlier
-        // attempt of this request may have linked it.
+        // If the store already has the same content, garbage collection deletes the content of the chunk: an
+        // earlier attempt of this request may have linked it.
         self.publish(repo, &chunk.content, Some(end), digest).await?;
         // The records are deleted last, so that a client can repeat the request if it receives no response.
         self.delete_upload_records(id).await

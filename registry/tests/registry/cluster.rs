@@ -407,7 +407,7 @@ async fn joins_once_and_keeps_its_identity() {
     let other = Controller::start().await;
     let address = other.address.to_string();
     let token = other.token.to_string();
-    // Without an answer, the token may be that of a rotation which has begun meanwhile.
+    // Without an answer, the token may be the token of a rotation which has begun meanwhile.
     start_process(dir.path(), &["--join", "127.0.0.1:1", "--token", &token]).await.kill();
     let message = start_and_fail(dir.path(), &["--join", &address, "--token", &token]).await;
     assert!(message.contains("another cluster") && message.contains("identity"), "{message}");

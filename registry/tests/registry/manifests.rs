@@ -93,7 +93,7 @@ async fn accepts_indexes_and_docker_media_types() {
 async fn rejects_references_to_missing_content() {
     let registry = Registry::start().await;
     let (mut manifest, _) = registry.push_image("app", "v1", 1).await;
-    // The blob exists in the registry, but not in this repository. Its seed 77 differs from those of the
+    // The blob exists in the registry, but not in this repository. Its seed 77 differs from the seeds of the
     // images.
     let other = random_bytes(10, 77);
     registry.push_blob("elsewhere", &other).await;

@@ -17,7 +17,7 @@ pub fn own_cpu_time() -> Duration {
     process_cpu_time(std::process::id()).unwrap_or_default()
 }
 
-/// Returns the CPU time of a process and all its descendants, including those that have ended.
+/// Returns the CPU time of a process and all its descendants, including the descendants that have ended.
 pub fn tree_cpu_time(pid: u32) -> Duration {
     TreeUsage::read(&[pid]).cpu_time
 }
@@ -76,7 +76,7 @@ impl Stat {
         // The name in parentheses can contain any character.
         let (_, rest) = stat.rsplit_once(')')?;
         // Fields are counted from 0 after the name: 1 is the parent, 8 the faults of children, 11 and 12 are
-        // the own times, 13 and 14 those of children.
+        // the own times, 13 and 14 the times of children.
         let fields: Vec<&str> = rest.split_whitespace().collect();
         // User and system time are adjacent fields.
         let time = |index: usize| -> Option<u64> {

@@ -344,7 +344,7 @@ impl Scenario {
         self.wait_until_rest(|_| {})
     }
 
-    /// Runs without visitors, until the services have stopped changing and those that can sleep do so.
+    /// Runs without visitors, until the services have stopped changing and the services that can sleep do so.
     fn wait_until_rest(&mut self, mut attend: impl FnMut(&mut Self)) -> Checked {
         self.visitors.rates.clear();
         let start = self.platform.now();
@@ -405,7 +405,8 @@ impl Scenario {
         complaints.collect()
     }
 
-    /// Returns the problems of stacks in which everything works, and those of the cluster if all stacks work.
+    /// Returns the problems of stacks in which everything works, and the problems of the cluster if all
+    /// stacks work.
     fn list_false_alarms(&self) -> Vec<Complaint> {
         let troubles = self.list_troubles(self.calm_since);
         let is_false = |problem: &&Problem| {

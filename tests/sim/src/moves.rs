@@ -30,7 +30,8 @@ pub struct Move {
     volume: Option<String>,
 }
 
-/// Returns the moves that have not ended, those of tasks first. The volumes of these appear a second time.
+/// Returns the moves that have not ended, the moves of tasks first. The volumes of these appear a second
+/// time.
 pub fn list_moves(state: &State) -> impl Iterator<Item = Move> {
     let tasks = state.tasks().filter_map(|task| {
         let moving = task.moving.as_ref()?;

@@ -39,7 +39,7 @@ impl Rng {
         if from.is_empty() { None } else { from.get(self.index(from.len())) }
     }
 
-    /// Returns one of some values. Those that are listed several times are more likely.
+    /// Returns one of some values. Values that are listed several times are more likely.
     pub fn pick<T: Copy, const N: usize>(&mut self, values: [T; N]) -> T {
         values[self.index(N)]
     }

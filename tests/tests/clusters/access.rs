@@ -169,7 +169,7 @@ fn check_sockets(cluster: &Cluster, user: &Docker<'_>, image: &str) {
     admin.run_ok(&split("rm -f full proxy runner"));
 }
 
-/// Of several requests at one moment, only those that fit are accepted.
+/// Of several requests at one moment, only the requests that fit are accepted.
 fn check_quota(cluster: &Cluster) {
     let warnings =
         String::from_utf8(cluster.run(&split("quota set team --stacks shop --memory 1g --tasks 0")).stderr)

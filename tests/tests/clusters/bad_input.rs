@@ -75,7 +75,7 @@ fn invalid_input_gives_clear_errors() {
     wait_for_message(&cluster, "dead/main", &["10.88.0.2:5999"]);
     let rootfs = tempfile::tempdir().expect("create a directory");
     wharf_tests::busybox_rootfs(rootfs.path());
-    // The image is for another processor than that of the nodes.
+    // The image is for another processor than the processor of the nodes.
     let other = format!("{registry}/other:1");
     let directory = rootfs.path().to_str().expect("the path is valid UTF-8");
     cluster.run_ok(&["image", "import", directory, &other, "--platform", "linux/s390x"]);

@@ -1,5 +1,5 @@
-//! Tests which data binds a service to a node: that of bind mounts, and not new volumes. The nodes of a test
-//! cluster share the machine's disk, so each has its own path.
+//! Tests which data binds a service to a node: the data of bind mounts, and not new volumes. The nodes of a
+//! test cluster share the machine's disk, so each has its own path.
 
 use std::{fs, path::Path};
 use wharf_tests::{Cluster, import_busybox, wait_until};

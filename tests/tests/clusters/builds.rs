@@ -64,7 +64,7 @@ fn an_image_is_built_on_a_node_pushed_and_run() {
         second_output.matches("CACHED").count(),
         output.matches("DONE").count() - output.matches("pull ").count()
     );
-    // The last digest in the output is that of the image.
+    // The last digest in the output is the digest of the image.
     let digest = |text: &str| -> Option<String> {
         text.rsplit("sha256:").next().map(|d| d.chars().take(64).collect())
     };

@@ -110,7 +110,7 @@ services:
     }
 }
 
-/// Each stack reaches its own `db` by this name, and that of another stack as `db.STACK`.
+/// Each stack reaches its own `db` by this name, and the `db` of another stack as `db.STACK`.
 fn check_names_in_shared_networks(cluster: &Cluster, image: &str) {
     cluster.run_ok(&["network", "create", "meeting"]);
     for name in ["first", "second"] {
@@ -145,8 +145,8 @@ networks:
     cluster.run_ok(&["rm", "stack", "first", "second", "--yes"]);
 }
 
-/// As with Docker Compose, a program ends, a container is found by its name, and another one uses Docker's
-/// socket.
+/// As with Docker Compose, a program ends, a container is found by its name, and another container uses
+/// Docker's socket.
 fn check_file_for_docker_compose(cluster: &Cluster, image: &str) {
     let file = cluster.write_file(
         "moved.yaml",

@@ -110,8 +110,8 @@ fn volumes_keep_the_order_of_their_calls_after_each_failure() {
     cluster.run_ok(&["node", "activate", &old]);
     cluster.wait_for_running("storage/driver", 2, 60);
 
-    // The agent is lost. Its container stands for that of a machine that is off, so the driver forgets its
-    // mounts.
+    // The agent is lost. Its container stands for the container of a machine that is off, so the driver
+    // forgets its mounts.
     cluster.kill_agent(new_index);
     driver.storage().steps.values_mut().for_each(|step| *step = 1.min(*step));
     wait_until(

@@ -311,7 +311,7 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
     large.apply(&[]);
     assert_eq!(run_in(cluster, "large/app.1", "echo /app/*"), "/app/app.db /app/log /app/main.py\n");
 
-    // The uploaded files become few enough to travel. Those that the project lacks stay.
+    // The uploaded files become few enough to travel. The files that the project lacks stay.
     fs::remove_file(large.directory.join("videos/first")).unwrap();
     large.write("videos/index", "2");
     assert_contains(&large.apply(&[]), &["./videos (index) is merged", "A rollback cannot undo that"]);

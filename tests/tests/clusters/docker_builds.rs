@@ -71,7 +71,7 @@ fn cancel_build(cluster: &Cluster, docker: &Docker, name: &str, base: &str) {
     wait_until("the command of the build has ended", 30, || is_running(&command), |runs| !runs);
 }
 
-/// Builds the images of a project, one of which is the base of another one.
+/// Builds the images of a project, one of which is the base of another image.
 fn build_with_compose(cluster: &Cluster, docker: &Docker, name: &str, base: &str) {
     let project = "
 services:

@@ -196,7 +196,7 @@ fn containers_start_once_while_the_leader_fails() {
     let (mut cluster, image) = start_cluster(3);
     let docker = cluster.docker();
     docker.run_ok(&["run", "--rm", &image, "true"]);
-    // `docker` is connected to the first controller, so another one has to lead.
+    // `docker` is connected to the first controller, so another controller has to lead.
     cluster.run_ok(&["controller", "transfer-leader", "c2"]);
     wait_until("the second controller leads", 20, || cluster.leader(), |leader| *leader == 1);
     let names: Vec<String> = (0..12).map(|number| format!("job-{number}")).collect();

@@ -1,5 +1,6 @@
-//! A project of Docker Compose, at the Docker endpoint of a single node, at those of several nodes, and at
-//! that of the cluster. The cluster of the first test is also used to compare answers with those of Docker.
+//! A project of Docker Compose, at the Docker endpoint of a single node, at the endpoints of several nodes,
+//! and at the endpoint of the cluster. The cluster of the first test is also used to compare answers with the
+//! answers of Docker.
 
 mod answers;
 
@@ -196,7 +197,7 @@ fn the_same_project_runs_separately_on_several_nodes() {
         let networks = docker.run_ok(&["network", "ls", "--format", "{{.Name}}"]);
         let own = networks.lines().filter(|name| !["bridge", "host", "none"].contains(name));
         assert_eq!(own.collect::<BTreeSet<_>>(), ["lab", "shop_default"].into());
-        // All containers are in `lab`, but each finds those of its own node.
+        // All containers are in `lab`, but each finds the containers of its own node.
         let read = || docker.run_ok(&["exec", "shop-web-1", "wget", "-qO-", "http://db/nodes"]);
         let node = read();
         assert_eq!((node.lines().count(), read()), (1, node.clone()));

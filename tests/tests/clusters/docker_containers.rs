@@ -1,4 +1,5 @@
-//! Sessions of users with `docker` at a node's own endpoint, which works like that of a local Docker daemon.
+//! Sessions of users with `docker` at a node's own endpoint, which works like the endpoint of a local Docker
+//! daemon.
 
 use std::{fs, process::Command};
 use wharf_tests::{Cluster, Docker, Options, Terminal, import_busybox, wait_for, wait_until};

@@ -1,5 +1,5 @@
 //! Runs a program that uses docker-py (`tests/docker/sdk.py`) at both endpoints of the Docker Engine API:
-//! that of a node, and that of the cluster.
+//! the endpoint of a node, and the endpoint of the cluster.
 
 use std::path::Path;
 use wharf_tests::{Cluster, Docker, Options, import_busybox};

@@ -146,8 +146,8 @@ fn recreate_a_container(docker: &Docker, endpoint: &Endpoint, image: &str) {
     docker.run_ok(&["rm", "-f", "web"]);
 }
 
-/// Sends a script to the shell of a container, and then another one to the same container, as GitLab's runner
-/// does.
+/// Sends a script to the shell of a container, and then another script to the same container, as GitLab's
+/// runner does.
 fn run_two_scripts_in_a_container(docker: &Docker, image: &str) {
     docker.run_ok(&["create", "-i", "--name", "job", image, "sh"]);
     for (script, code, output) in [("echo one | tee /step", 0, "one\n"), ("cat /step; exit 3", 3, "one\n")] {

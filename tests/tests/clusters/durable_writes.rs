@@ -151,7 +151,7 @@ fn writes_are_synced_before_they_are_acknowledged() {
 fn a_follower_syncs_before_it_confirms() {
     const WRITES: usize = 20;
     let cluster = start_controllers(3);
-    // Each of the two followers is tested while the other one is stopped.
+    // Each of the two followers is tested while the other follower is stopped.
     for offset in [1, 2] {
         let leader = cluster.leader();
         let follower = (leader + offset) % 3;

@@ -102,7 +102,7 @@ fn frozen_controllers_affect_no_task() {
     cluster.apply(&stack::sleeper(&image, 6));
     let before = processes(&cluster.wait_for_running("idle/sleeper", 6, 60));
 
-    // The leader is frozen until another one is elected, and for longer than the timeout of nodes.
+    // The leader is frozen until another leader is elected, and for longer than the timeout of nodes.
     let frozen = cluster.leader();
     signal_controller(&cluster, frozen, Signal::SIGSTOP);
     wait_until("another controller leads", 30, || cluster.leader(), |leader| *leader != frozen);

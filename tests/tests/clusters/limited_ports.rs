@@ -106,7 +106,7 @@ fn list_open_ports<'a>(from: &Host, ports: &[&'a str]) -> Vec<&'a str> {
     probes.into_iter().filter_map(|(port, probe)| probe.join().expect("no panic").then_some(port)).collect()
 }
 
-/// Waits until one host reaches all ports, and then expects that the other one reaches none.
+/// Waits until one host reaches all ports, and then expects that the other host reaches none.
 #[track_caller]
 fn expect_only(allowed: &Host, refused: &Host, ports: &[&str]) {
     wait_until("all ports answer", 60, || list_open_ports(allowed, ports), |open| open == ports);

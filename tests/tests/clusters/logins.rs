@@ -206,7 +206,7 @@ fn logins_follow_the_provider(cluster: &Cluster, provider: &Process) {
     });
 }
 
-/// The provider dates its tokens back, so they are like those that somebody has kept.
+/// The provider dates its tokens back, so they are like tokens that somebody has kept.
 fn kept_tokens_bring_nothing_back(cluster: &Cluster) {
     let login = format!("auth login {} --provider corp", admin(cluster, "auth url"));
     let eve = Machine::new(cluster, "eve")
@@ -262,7 +262,7 @@ fn options_choose_the_flow_and_the_scopes(cluster: &Cluster) {
     wait_for("the first login ends", 60, || waiting.output().contains("logged in as corp:lee").then_some(()));
 }
 
-/// The identity tokens have only a subject, as those of Authelia.
+/// The identity tokens have only a subject, as the tokens of Authelia.
 fn claims_come_from_user_info(cluster: &Cluster) {
     let login = format!("auth login {} --provider corp", admin(cluster, "auth url"));
     let kim = Machine::new(cluster, "kim")

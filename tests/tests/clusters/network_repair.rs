@@ -308,8 +308,8 @@ fn wait_until_a2_is_avoided(cluster: &Cluster, node: &str) {
     let _ = wait_until(&format!("{node} avoids the task on a2"), 60, ask, is_avoided);
 }
 
-/// Gives the VNI of a plain network to another link, so that the agent cannot create its tunnel. That of `db`
-/// is intact.
+/// Gives the VNI of a plain network to another link, so that the agent cannot create its tunnel. The network
+/// of `db` is intact.
 fn check_damage_that_stays(cluster: &Cluster) {
     let host = cluster.agent_host(1);
     let tunnel = read_lines(host, "links | grep '^vx[0-9]'").pop_last().unwrap();

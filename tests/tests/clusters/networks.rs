@@ -38,7 +38,7 @@ fn services_are_reachable_by_name_and_published_port() {
     check_port_range(&cluster, &image);
     check_options_of_networks_and_ports(&cluster, &image);
 
-    // `db` is only in an internal network, and `api` also in another one.
+    // `db` is only in an internal network, and `api` also in another network.
     let reaches_outside =
         |task, seconds| cluster.run(&["exec", task, "ping", "-c1", seconds, "10.88.0.2"]).status.success();
     assert!(reaches_outside("shop/api.1", "-W30") && !reaches_outside("shop/db.1", "-W1"));
@@ -80,8 +80,8 @@ fn services_are_reachable_by_name_and_published_port() {
         String::is_empty,
     );
     for index in 0..3 {
-        // The names of links to containers start with `wh`, as does that of the node's bridge `wharf0`, which
-        // remains.
+        // The names of links to containers start with `wh`, as does the name of the node's bridge `wharf0`,
+        // which remains.
         wait_until(
             "no link is left",
             30,

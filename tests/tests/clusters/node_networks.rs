@@ -89,7 +89,8 @@ fn check_blocking_firewall(cluster: &Cluster) {
     wait_for_node(cluster, "a2", |node| node.message.is_empty());
 }
 
-/// Returns a stack with a task on each node in each of three networks. `mtu` is that of the network `narrow`.
+/// Returns a stack with a task on each node in each of three networks. `mtu` is the MTU of the network
+/// `narrow`.
 fn create_stack(image: &str, mtu: u32) -> String {
     let services = ["plain", "secret", "narrow"].map(|name| {
         format!(
@@ -186,7 +187,7 @@ fn containers_fit_into_a_small_mtu() {
     let tasks = list_task_ids(&cluster);
     check_several_networks_and_ipv6(&cluster, &image);
 
-    // Running containers follow the link, the option of the agent, and that of their network.
+    // Running containers follow the link, the option of the agent, and the option of their network.
     cluster.apply(&create_stack(&image, 1300));
     cluster.kill_agent(1);
     (0..2).for_each(|agent| cluster.agent_host(agent).run_ip("link set eth0 mtu 1500"));

@@ -101,7 +101,7 @@ fn add_mail_targets(cluster: &Cluster, servers: &Servers) {
     assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
     assert_eq!(servers.wait_for("ops@example.org", 1)[0]["title"], "Prüfung: Test message from Wharf");
 
-    // A test needs all recipients. Later messages go to those that exist.
+    // A test needs all recipients. Later messages go to the recipients that exist.
     let file = cluster.write_file("url.txt", &create_url(PASSWORD, 465, "gone@example.org,boss@example.org"));
     let arguments = format!("--url-file {file} --ca-file {authority} --severity critical");
     expect_failure(cluster, &arguments, "refuses recipient 1: 550 5.1.1 is unknown");

@@ -86,7 +86,7 @@ secrets:
   key: { file: ./key.txt }
 "#;
 
-/// Backups that hang. They would delay those of other volumes in their stack.
+/// Backups that hang. They would delay the backups of other volumes in their stack.
 const HANGING: &str = r#"name: late
 services:
   db:

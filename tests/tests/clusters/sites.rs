@@ -15,7 +15,7 @@ fn run_script(host: &Host, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Moves an agent's machine behind a new router, which forwards no port and chooses another one for each
+/// Moves an agent's machine behind a new router, which forwards no port and chooses another port for each
 /// destination.
 fn put_behind_router(cluster: &mut Cluster, agent: u8) -> Host {
     let index = usize::from(agent);

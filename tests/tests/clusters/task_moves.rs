@@ -20,7 +20,7 @@ pub(crate) fn start_cluster(agents: u8) -> (Cluster, Criu) {
 
 /// Returns a stack with Redis, and a client that counts there through a single connection to the service's
 /// virtual IP. The client sends its requests faster than they are answered, so each side keeps sending while
-/// the other one is paused.
+/// the other side is paused.
 fn create_stack(image: &str) -> String {
     format!(
         r#"name: shop

@@ -124,7 +124,7 @@ fn rclone_has_the_data_of_services_and_containers() {
     assert_eq!(list_mounts(&mounts), [""; 0]);
 }
 
-/// Calls that a plugin has received, such as `Mount`, without those that only read.
+/// Calls that a plugin has received, such as `Mount`, without the calls that only read.
 type Calls = Arc<Mutex<Vec<String>>>;
 
 /// Answers one request like a plugin for disks that all nodes can attach.

@@ -71,10 +71,10 @@ fn pax_record(key: &[u8], value: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the fuzzer's first inputs: the kinds of entries that layers have, and known attempts to write
-/// outside the target directory. The types are those of tar: `0` is a file, `1` a hard link, `2` a symbolic
-/// link, `3` a device, `5` a directory, `6` a FIFO. A file whose name starts with `.wh.` deletes a file of a
-/// lower layer. `base` is a file of the lower layer, and `secret` and `outside/file` are files outside the
-/// target directory.
+/// outside the target directory. The types are the type flags of tar: `0` is a file, `1` a hard link, `2` a
+/// symbolic link, `3` a device, `5` a directory, `6` a FIFO. A file whose name starts with `.wh.` deletes a
+/// file of a lower layer. `base` is a file of the lower layer, and `secret` and `outside/file` are files
+/// outside the target directory.
 pub fn seeds() -> Vec<Vec<u8>> {
     [
         "5a/\n0a/f data\n1h a/f\n2s ../a/f\n3c\n6p\n0a/.wh.b\n0a/.wh..wh..opq",

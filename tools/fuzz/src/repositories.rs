@@ -3,8 +3,8 @@
 
 use wharf_proto::cluster::sources::{Listing, Remote};
 
-/// Parses the first line as an address, the second as that of a submodule, and all as a list. `git` must get
-/// the address that was checked, and nothing that it could take for an option.
+/// Parses the first line as an address, the second as the address of a submodule, and all as a list. `git`
+/// must get the address that was checked, and nothing that it could take for an option.
 pub fn check(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut lines = text.lines();

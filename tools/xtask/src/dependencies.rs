@@ -8,7 +8,7 @@ const FOUNDATIONS: [&str; 4] = ["files", "sops", "tls", "units"];
 /// Crates in `tests` that may use all others.
 const TESTS: [&str; 3] = ["bench", "formats", "sim"];
 
-/// The other crates without the prefix `wharf-`, each with those that it may use.
+/// The other crates without the prefix `wharf-`, each with the crates that it may use.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("routes", ""),
     ("image", ""),

@@ -100,7 +100,7 @@ pub fn find_rust_files(directory: &Path) -> Result<Vec<PathBuf>> {
 
 /// Returns the files with this extension below `directory`, without build output and hidden directories.
 pub fn find_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
-    // The name `.` is that of the current directory, which is not hidden.
+    // The name `.` is the name of the current directory, which is not hidden.
     let is_ignored = |name: &str| name == "target" || (name.starts_with('.') && name.len() > 1);
     let mut files = Vec::new();
     for entry in WalkDir::new(directory)

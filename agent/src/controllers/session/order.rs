@@ -21,7 +21,7 @@ impl Position {
     /// Starts a session. `held` is the generation of the assignment that the agent has.
     ///
     /// # Errors
-    /// If the controller's term is older than that of the assignment.
+    /// If the controller's term is older than the term of the assignment.
     pub fn start(term: u64, session: u64, held: &Generation) -> Result<Self, SessionError> {
         if term < held.term {
             return Err(SessionError::Deposed { controller_term: term, assignment_term: held.term });

@@ -1,4 +1,4 @@
-//! Tests which answers each container gets. The services, tasks and addresses are those of `dns_data`.
+//! Tests which answers each container gets. The services, tasks and addresses come from `dns_data`.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn names_resolve_to_services_and_tasks_in_the_networks_of_the_client() {
         (SHOP, A, "web.4", "10.64.3.3"),
         (SHOP, A, "cache.1", "10.64.1.4"),
         (SHOP, PTR, "3.3.64.10.in-addr.arpa", "web-4."),
-        // A name can end in that of a network.
+        // A name can end in the name of a network.
         (SHOP, A, "db.shop_back", "10.64.0.2"),
         (SHOP, A, "Postgres.Shop_Back", "10.64.0.2"),
         (SHOP, A, "web.front", "10.65.0.3"),

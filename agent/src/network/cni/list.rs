@@ -29,8 +29,8 @@ impl PluginList {
 
     /// Returns the configuration for a plugin: its own part of the list and the keys that the specification
     /// adds ("Deriving execution configuration from plugin configuration"). `runtime` contains values for
-    /// `runtimeConfig`, of which the plugin gets those that its `capabilities` name. `previous` is the result
-    /// of the plugin before it in the list, or null.
+    /// `runtimeConfig`, of which the plugin gets the values that its `capabilities` name. `previous` is the
+    /// result of the plugin before it in the list, or null.
     pub(super) fn plugin_config(&self, plugin: &PluginConfig, runtime: &Value, previous: &Value) -> Value {
         let mut config = plugin.0.clone();
         config.insert("cniVersion".to_owned(), self.version.clone().into());

@@ -46,7 +46,7 @@ impl ArpSocket {
         let packet =
             [&FORMAT[..], &REQUEST, &mac_address, &sender.octets(), &[0; 6], &target.octets()].concat();
         match sendto(self.socket.as_raw_fd(), &packet, &self.broadcast, MsgFlags::empty()) {
-            // A busy link loses the packet, and another one follows.
+            // A busy link loses the packet, and another packet follows.
             Ok(_) | Err(Errno::EAGAIN | Errno::ENOBUFS) => Ok(()),
             Err(error) => Err(error),
         }

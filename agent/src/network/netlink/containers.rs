@@ -64,7 +64,7 @@ impl Netlink {
             .up()
             .build();
         let mut created = self.handle.link().add(message.clone()).execute().await;
-        // The kernel deletes the link of a removed namespace some time later. That of the container's
+        // The kernel deletes the link of a removed namespace some time later. The link of the container's
         // previous start may still exist.
         if created.as_ref().is_err_and(|error| has_errno(error, libc::EEXIST)) {
             if !self.delete_link(link.name).await? {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::ping::{ATTEMPTS, INTERVAL};
 use crate::network::rules::VXLAN_PORT;
 
-/// Returns whether a connection to an unused address is answered. Any port would do; that of the tunnels
+/// Returns whether a connection to an unused address is answered. Any port would do; the port of the tunnels
 /// tells the reader of a firewall's log who connects.
 ///
 /// # Errors

@@ -3,7 +3,8 @@
 //! A server that listens on all addresses of its container answers from the address that its route to the
 //! client has, whichever address got the packet. If these differ, the answer belongs to no known connection,
 //! and its source is not translated back. So packets to published ports go to the source address of the
-//! container's default route, which is that of its answers to all clients outside the cluster's networks.
+//! container's default route, which is the source address of its answers to all clients outside the cluster's
+//! networks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

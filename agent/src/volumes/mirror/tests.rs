@@ -79,7 +79,8 @@ fn list_tree(path: &Path) -> Vec<String> {
 /// Makes a random change. Many are not possible, such as writing to a directory.
 fn change_randomly(root: &Path, random: &mut fastrand::Rng) -> io::Result<()> {
     const NAMES: [&str; 9] = ["a", "b", "c", "d", "d/a", "d/b", "d/d", "d/d/a", "a/a"];
-    // User 7 may read. The entries are those of the owner, this user, the group, the mask and others.
+    // User 7 may read. The entries are the permissions of the owner, this user, the group, the mask and
+    // others.
     const ACL: &[u8] =
         b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x04\0\x07\0\0\0\x04\0\x05\0\xff\xff\xff\xff\
                          \x10\0\x05\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";

@@ -188,7 +188,7 @@ impl Worker {
         let _ = fs::remove_file(self.hold_file(task));
     }
 
-    /// Undoes each part of a hold, also if another one fails.
+    /// Undoes each part of a hold, also if another part fails.
     async fn continue_container(&self, task: TaskId, hold: &HoldRecord) -> Result<()> {
         // This comes first, because it waits for CRIU, which must not see packets.
         let resumed = match self.change_pause(task, false).await {

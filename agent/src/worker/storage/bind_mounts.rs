@@ -187,7 +187,7 @@ mod tests {
         let expected =
             format!("node a1: {} does not exist, and cannot be mounted at /etc/passwd.", path.display());
         assert!(missing.starts_with(&expected) && missing.contains("configs"), "{missing}");
-        // Both names are those of files, the mount is read-only, or the spec does not allow it.
+        // Both names are the names of files, the mount is read-only, or the spec does not allow it.
         bind("app.yml", "/app/app.yml", false, true).unwrap_err();
         bind("site", "/usr/share/site", true, true).unwrap_err();
         bind("other", "/data", false, false).unwrap_err();

@@ -231,8 +231,8 @@ mod tests {
         volumes.remove(TaskId(3));
         assert!(exists("used"));
 
-        // The program of the first task did not start. That of the second may have written the file before
-        // the error.
+        // The program of the first task did not start. The program of the second may have written the file
+        // before the error.
         for (task, name) in [(4, "empty"), (5, "full")] {
             mount(task, name);
             let new = volumes.mark_used(TaskId(task));

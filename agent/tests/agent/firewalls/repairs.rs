@@ -39,7 +39,7 @@ const UFW: &str = "*filter
 COMMIT
 ";
 
-/// Rules like those of Oracle Cloud's images: the policies accept, and the last rules reject everything.
+/// Rules like the rules of Oracle Cloud's images: the policies accept, and the last rules reject everything.
 const LAST_REJECT: &str = "*filter
 :INPUT ACCEPT [0:0]
 :FORWARD ACCEPT [0:0]

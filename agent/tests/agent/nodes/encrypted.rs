@@ -30,7 +30,7 @@ fn encrypted_networks(node_number: u8, keys: Option<Keys>) -> Vec<NodeNetwork> {
     networks
 }
 
-/// Sends each of two nodes the keys of the other one, as the controllers do.
+/// Sends each of two nodes the keys of the other node, as the controllers do.
 async fn share_keys(nodes: [(&Host, &Arc<Router>); 2]) {
     for ((host, router), (_, other)) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
         let mut key = other.public_keys().unwrap();

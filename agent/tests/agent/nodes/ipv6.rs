@@ -16,7 +16,7 @@ pub(super) fn add_ipv6_address(host: &Host) -> Ipv6Addr {
 pub(super) fn networks_with_ipv6(node_number: u8) -> Vec<NodeNetwork> {
     let mut networks = networks(node_number);
     networks[0].ipv6 = true;
-    // Those of `add_ipv6_address`.
+    // The addresses of `add_ipv6_address`.
     for peer in networks.iter_mut().flat_map(|network| &mut network.peers) {
         peer.addresses.push(format!("fd00:7::{}", peer.node));
     }

@@ -11,7 +11,7 @@ use super::*;
 /// Number of connections from each client. The kernel sends fewer ICMP messages than this in a short time.
 const CONNECTIONS: usize = 40;
 
-/// Opens connections one after the other. Returns those that were not refused at once, as text.
+/// Opens connections one after the other. Returns the connections that were not refused at once, as text.
 fn list_failures(to: SocketAddr) -> Vec<String> {
     let connect = |_| match TcpStream::connect_timeout(&to, FAILURE_TIMEOUT) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => None,

@@ -1,4 +1,4 @@
-//! Tests the routing rules for replies beside those of other programs, and after an upgrade.
+//! Tests the routing rules for replies beside the rules of other programs, and after an upgrade.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use super::*;
 const TAILSCALE: &str = "ip rule add fwmark 0x80000/0xff0000 lookup main priority 5210
 ip rule add lookup 52 priority 5270
 ip route add 192.168.7.9 dev eth0 table 52";
-/// Replaces the rules by those of an earlier agent. The first node has the position 10 in the ingress
+/// Replaces the rules by the rules of an earlier agent. The first node has the position 10 in the ingress
 /// network.
 const DOWNGRADE: &str = "for family in -4 -6; do
   for priority in 747 748 749; do while ip $family rule del priority $priority 2>/dev/null; do :; done; done

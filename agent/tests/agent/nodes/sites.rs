@@ -12,7 +12,7 @@ use super::{
     read_answer, remove_all, run, serve_connections,
 };
 
-/// Describes the other one of the nodes 1 and 2. Node 2 is not at the address that it reports.
+/// Describes the other node of the pair 1 and 2. Node 2 is not at the address that it reports.
 fn describe_other(node_number: u8, key: &str, has_relay: bool) -> NetworkNews {
     let (other, address, way, partner_way) = match node_number {
         1 => ("2", "192.168.7.99", "inward", "client"),
@@ -29,7 +29,7 @@ fn describe_other(node_number: u8, key: &str, has_relay: bool) -> NetworkNews {
     NetworkNews { networks, relay_partners: Some(RelayPartners { nodes }), ..Default::default() }
 }
 
-/// Sends each node the key of the other one. The first round may replace the keys.
+/// Sends each node the key of the other node. The first round may replace the keys.
 async fn share_keys(nodes: [(&Host, &Arc<Router>); 2], has_relay: bool) {
     for ((host, router), (_, other)) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])].repeat(2) {
         let key = other.public_keys().unwrap().borrow().unwrap().to_string();

@@ -143,7 +143,8 @@ fn udp_servers_are_reached_like_tcp_servers() {
         let [a_ipv6, b_ipv6] = [&a, &b].map(add_ipv6_address);
         let client_ipv6 = add_ipv6_address(&client);
         let near = b.attach(&router_b, 1, &["shop"]).await;
-        // Its first network, from which it answers other machines, is not that of the service's virtual IP.
+        // Its first network, from which it answers other machines, is not the network of the service's
+        // virtual IP.
         let server_task = b.attach(&router_b, 2, &["other", "shop", "ingress"]).await;
         let far = a.attach(&router_a, 3, &["shop"]).await;
         let stranger = a.attach(&router_a, 4, &["other"]).await;
@@ -230,7 +231,7 @@ fn a_udp_client_that_never_pauses_reaches_the_next_task() {
             sender.close();
         }
 
-        // The same applies to ports of a single node, as those of `docker run`.
+        // The same applies to ports of a single node, as the ports of `docker run`.
         let sender = Sender::start(&client, vec![(b.address(), 8081).into()]);
         for task in [20, 21] {
             sleep(POLL_INTERVAL);

@@ -17,7 +17,7 @@ use wharf_identity::Role;
 /// Person, program or container that makes a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
-    /// Name for people: that of the account, `admin ID` for an admin's certificate, or
+    /// Name for people: the name of the account, `admin ID` for an admin's certificate, or
     /// `container shop/web.1`.
     pub name: Arc<str>,
     /// Id of the account; `None` for an admin's certificate, and for the containers that it has created.
@@ -32,7 +32,7 @@ impl Actor {
     /// Returns the actor that the gate has found for a client's request.
     ///
     /// # Errors
-    /// When the request is not that of a client.
+    /// When the request is not the request of a client.
     pub fn from_extensions<T>(request: &Request<T>) -> Result<&Actor, Status> {
         request.extensions().get().ok_or_else(|| Status::internal("the gate has found no user for this call"))
     }

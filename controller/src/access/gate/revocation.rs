@@ -149,7 +149,7 @@ impl HttpBody for CheckedBody {
 }
 
 /// Connection of a client of Docker's API, which fails when the client loses rights. This includes
-/// connections that a request has taken over, such as that of `docker exec`.
+/// connections that a request has taken over, such as the connection of `docker exec`.
 pub struct CheckedConnection<S> {
     stream: S,
     check: RightsCheck,

@@ -22,7 +22,7 @@ pub(super) fn convert_task(state: &State, service: &Service, task: &Task) -> v1:
 }
 
 pub(super) fn convert_service(service: &Service) -> v1::Service {
-    // A standalone container has a single template, which is that of its spec.
+    // A standalone container has a single template, which is the template of its spec.
     let templates = service.templates.iter().filter(|_| !service.is_standalone());
     let versions = templates.map(|(version, template)| v1::TemplateVersion {
         version: *version,

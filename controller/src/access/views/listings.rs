@@ -93,7 +93,7 @@ pub(crate) fn describe_routes(
     .collect()
 }
 
-/// Describes one route. `shadow` says why another one gets its requests.
+/// Describes one route. `shadow` says why another route gets its requests.
 pub(crate) fn describe_route(
     state: &State,
     entrances: &BTreeSet<Entrance>,
@@ -178,7 +178,7 @@ pub(crate) fn describe_route(
     }
 }
 
-/// Returns the certificates that the caller may see, also those that were not requested yet.
+/// Returns the certificates that the caller may see, also the certificates that were not requested yet.
 pub(crate) fn list_certificates(
     state: &State,
     routing: &Routing,

@@ -267,7 +267,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
     let versions = service.templates.iter().map(|(version, template)| v1::TemplateVersion {
         version: *version,
         created: template.created.0,
-        // A standalone container has a single template, which is that of its spec.
+        // A standalone container has a single template, which is the template of its spec.
         template: (!service.is_standalone()).then(|| (&*template.spec).into()),
         running: counts.by_template.get(version).copied().unwrap_or(0),
     });

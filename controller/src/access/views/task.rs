@@ -78,7 +78,7 @@ impl View for v1::Task {
                 affected.ids.extend(state.load(*node).tasks.iter().map(|task| task.0));
             }
             // This also covers renamed nodes: a node gets a new name only together with the removal of
-            // another one.
+            // another node.
             Event::NodeRemoved { .. } => affected.everything = true,
             _ => {}
         }

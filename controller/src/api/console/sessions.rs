@@ -61,7 +61,7 @@ pub(super) async fn open_for_account(core: &Core, id: &str) -> Result<String, St
     Ok(secret)
 }
 
-/// Exchanges the secret of a link for that of a cookie.
+/// Exchanges the secret of a link for the secret of a cookie.
 pub(super) async fn redeem_link(core: &Core, secret: &str, address: SocketAddr) -> Result<String, Status> {
     let result = exchange_link(core, hash_secret(secret), address).await;
     let outcome = result.as_ref().map(|(_, actor)| &*actor.name).map_err(|status| ("", status));

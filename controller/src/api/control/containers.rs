@@ -172,7 +172,7 @@ fn create_spec(
 }
 
 /// Returns the node on which the container has to be, if there is one: the one that the request names, or
-/// that of the containers whose namespaces or volumes the new one uses (`beside`).
+/// the node of the containers whose namespaces or volumes the new one uses (`beside`).
 fn find_required_node(
     core: &Core,
     state: &State,
@@ -198,7 +198,7 @@ fn find_required_node(
 }
 
 /// Returns the best node for the container. Nodes with other containers that have the label
-/// `preferred_label`, such as those of the same Compose project, are preferred.
+/// `preferred_label`, such as the containers of the same Compose project, are preferred.
 async fn choose_node(
     state: Arc<State>,
     name: String,

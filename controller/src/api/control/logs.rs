@@ -1,5 +1,5 @@
 //! Logs of a task, or of all tasks of a service, which are read from the agents that store them. `target`
-//! decides which logs a request gets, `removed` adds those of removed tasks, `task` reads one of them, and
+//! decides which logs a request gets, `removed` adds the logs of removed tasks, `task` reads one of them, and
 //! `merge` sorts the lines of several.
 
 mod merge;

@@ -46,7 +46,7 @@ pub(super) async fn plan_stack(
     // Users learn of a missing permit or a full quota before they confirm.
     call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
     crate::features::projects::check_stack_files(call, &state, &spec)?;
-    // The time of the state is that of the last change.
+    // The time of the state is the time of the last change.
     let now = call.proposer.now();
     let rights = call.rights().clone();
     let planned = tokio::task::spawn_blocking(move || {

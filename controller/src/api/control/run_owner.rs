@@ -13,7 +13,7 @@ use wharf_cluster::{
 };
 
 /// Labels a run with its stack, records its rights through Docker's socket, and checks it. Also creates its
-/// missing volumes in this stack, because those that a node creates belong to nobody.
+/// missing volumes in this stack, because the volumes that a node creates belong to nobody.
 pub(super) async fn assign_owner(
     call: &Call,
     request: RequestId,

@@ -15,7 +15,7 @@ use wharf_cluster::{
 /// Service or task that a user names in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServiceOrTask {
-    /// All tasks of a service, including those that start later.
+    /// All tasks of a service, including the tasks that start later.
     Service(ServiceId),
     /// Single task.
     Task(TaskId),
@@ -52,8 +52,8 @@ impl ServiceOrTask {
 
 /// Returns the tasks with this name, or the task with this id, oldest first.
 pub(super) fn find_tasks<'a>(state: &'a State, text: &str) -> Vec<&'a Arc<Task>> {
-    // The name of a task is that of its service, a dot and the slot. Try every dot, because both parts can
-    // contain dots: the slot of a global service is the name of the node.
+    // The name of a task is the name of its service, a dot and the slot. Try every dot, because both parts
+    // can contain dots: the slot of a global service is the name of the node.
     let named = text.rmatch_indices('.').find_map(|(dot, _)| {
         let service = state.service_named(&text.split_at(dot).0.parse().ok()?)?;
         let tasks: Vec<_> = state.tasks_of(service.id).filter(|task| state.task_name(task) == text).collect();

@@ -1,4 +1,4 @@
-//! Sets the cluster's time back to that of the controllers' clocks.
+//! Sets the cluster's time back to the time of the controllers' clocks.
 
 use std::time::Duration;
 

@@ -85,7 +85,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Sends the objects `first`, which are those of `index`, and then every change.
+    /// Sends the objects `first`, which are the objects as of `index`, and then every change.
     async fn run(mut self, changes: Changes, first: Vec<Object>, index: u64) {
         let core = self.core.clone();
         let ended = tokio::select! {

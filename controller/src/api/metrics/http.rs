@@ -161,7 +161,7 @@ async fn answer(
     create_response(StatusCode::OK, "application/json", list_targets(&state, &rights, &networks).to_string())
 }
 
-/// Adds all series except those of the controllers. `state` is `None` if it may be outdated.
+/// Adds all series except the series of the controllers. `state` is `None` if it may be outdated.
 fn add_cluster(page: &mut Page, state: Option<&State>, rights: &Rights, usage: Option<ClusterUsage>) {
     let is_current = u8::from(state.is_some());
     page.add("wharf_cluster_up", "1 if a leader has confirmed the state.", &Labels::default(), is_current);

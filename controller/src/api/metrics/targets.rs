@@ -10,8 +10,8 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Returns the targets that a reader may see. `networks` are those of the scraper; it is in all of them if
-/// the list is empty.
+/// Returns the targets that a reader may see. `networks` are the networks of the scraper; it is in all of
+/// them if the list is empty.
 pub(super) fn list_targets(state: &State, rights: &Rights, networks: &[&str]) -> Value {
     let running =
         state.tasks().filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);

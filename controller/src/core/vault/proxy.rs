@@ -9,7 +9,7 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{ProxyCertificate, ProxyFile};
 
-/// Purpose of encrypted data. It cannot be decrypted for another one.
+/// Purpose of encrypted data. It cannot be decrypted for another purpose.
 #[derive(Clone, Copy, Debug)]
 pub enum ProxySecret<'a> {
     /// Key of the certificate with this fingerprint.
@@ -64,7 +64,7 @@ impl Vault {
         plain.map_err(|error| Status::internal(format!("cannot decrypt {}: {error}", purpose.name())))
     }
 
-    /// Decrypts the secrets among the files of a table. Removes those that cannot be decrypted.
+    /// Decrypts the secrets among the files of a table. Removes the secrets that cannot be decrypted.
     pub fn decrypt_proxy_files(&self, state: &State, files: &mut Vec<ProxyFile>) {
         files.retain_mut(|file| {
             let kind = if file.kind == "secret" { FileKind::Secret } else { FileKind::Config };

@@ -91,7 +91,7 @@ impl Write for ChunkWriter {
 }
 
 /// Replaces this cluster, which has to be empty, by the one in a backup. The response contains a certificate
-/// for the restored cluster, because its certificate authority is another one.
+/// for the restored cluster, because its certificate authority is different.
 pub(crate) async fn restore(
     core: &Arc<Core>,
     request: Request<Streaming<RestoreRequest>>,

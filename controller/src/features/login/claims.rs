@@ -59,7 +59,7 @@ impl Applicant {
         let mut subject = json!([provider.issuer, claims.get("sub")]);
         if provider.is_for_jobs {
             // Jobs with one subject can match different rules, and a renamed repository passes its subjects
-            // on to another one.
+            // on to another repository.
             subject = json!([
                 subject,
                 JOB_OWNER_CLAIMS.map(|claim| claims.get(claim)),

@@ -264,8 +264,8 @@ impl ImageSpread {
         found
     }
 
-    /// Returns some of the nodes that have a blob or are getting it: those that follow `node` in the order of
-    /// places.
+    /// Returns some of the nodes that have a blob or are getting it: the nodes that follow `node` in the
+    /// order of places.
     fn list_candidates(
         &self,
         tree: &Tree,

@@ -150,7 +150,7 @@ impl<'a> Staging<'a> {
         Ok(!has_guesses)
     }
 
-    /// Splits off the mounts that `x-wharf-from` decides, and those that are paths of nodes already. The
+    /// Splits off the mounts that `x-wharf-from` decides, and the mounts that are paths of nodes already. The
     /// latter get that path, also if their service is new, or the project is somewhere else now.
     fn take_node_paths(
         &self,
@@ -453,8 +453,8 @@ impl<'a> Staging<'a> {
     }
 }
 
-/// Completes the files of each source by those of the sources within it that have the same volume. The client
-/// leaves them out if they look like data, and the node would take that for their removal.
+/// Completes the files of each source by the files of the sources within it that have the same volume. The
+/// client leaves them out if they look like data, and the node would take that for their removal.
 fn add_inner_files(offered: &mut BTreeMap<String, Offered<'_>>, arrangement: &Arrangement) {
     let find_volume = |source: &str| arrangement.find_mount(source).map(|mount| mount.volume);
     // Outer sources come first, so that an entry which exists has all files below it.

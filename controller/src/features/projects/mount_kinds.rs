@@ -224,7 +224,7 @@ mod tests {
                 PreviousMounts::new(&state, "shop", root).decide(&offer("web", Meaning::Node), new);
             assert!(matches!(decision, Decision::KeepOnNode { path, .. } if path == old), "{decision:?}");
         }
-        // The user may have moved the directory with its data, so another one counts. The plan warns.
+        // The user may have moved the directory with its data, so another directory counts. The plan warns.
         let state = create_state(local);
         let decision =
             PreviousMounts::new(&state, "shop", None).decide(&offer("web", Meaning::Node), "/srv/shop/data");

@@ -28,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lifetime of a challenge's record in caches, in seconds.
 const RECORD_TTL: u32 = 120;
 pub(super) const DNS_PORT: u16 = 53;
-/// Beginning of the text that marks an address as that of a cluster. The id of the cluster follows.
+/// Beginning of the text that marks an address as the address of a cluster. The id of the cluster follows.
 const MARK_PREFIX: &str = "wharf-cluster=";
 
 /// Way to remove a created record.

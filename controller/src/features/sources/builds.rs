@@ -127,7 +127,7 @@ impl Builder<'_> {
         })
     }
 
-    /// Returns the digest of a build's inputs, and its image. `images` are those of all services.
+    /// Returns the digest of a build's inputs, and its image. `images` are the images of all services.
     async fn build_image(
         &self,
         project: &Project,
@@ -156,7 +156,7 @@ impl Builder<'_> {
         let build = build.clone();
         let (dockerfile, files) = run_blocking(move || read_inputs(&checkout, &build)).await?;
         request.dockerfile = dockerfile;
-        // The times of files are those of the checkout.
+        // The times of files are the times of the checkout.
         let entries = files.iter().flat_map(|files| {
             files.manifest.entries().map(|entry| (&files.name, &entry.path, &entry.kind, entry.mode))
         });
@@ -366,8 +366,8 @@ fn read_text(checkout: &Checkout, path: &Path) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// Lists the files of a context. Links in it stay links, so only its own path and those of the ignore files
-/// have to be checked.
+/// Lists the files of a context. Links in it stay links, so only its own path and the paths of the ignore
+/// files have to be checked.
 fn list_context(
     checkout: &Checkout,
     name: Option<String>,

@@ -87,7 +87,7 @@ async fn download(
     directory: &str,
 ) -> Result<(), AttemptError> {
     // Each way downloads more than the one before. With the filter, the checkout gets the contents that it
-    // needs. Old servers, and those that only serve files, send nothing but whole branches and tags.
+    // needs. Old servers, and servers that only serve files, send nothing but whole branches and tags.
     let ways: [&[&str]; 3] = [
         &["--filter=blob:none", "--depth=1", "origin", commit],
         &["--depth=1", "origin", commit],

@@ -50,7 +50,7 @@ const PROXY_VARIABLES: [&str; 6] =
     ["http_proxy", "https_proxy", "HTTPS_PROXY", "all_proxy", "no_proxy", "NO_PROXY"];
 /// First version that connects to given addresses instead of resolving a name.
 const PINNING_VERSION: [u32; 2] = [2, 37];
-/// User name for a token, unless the source has another one. GitHub, GitLab and Gitea accept it.
+/// User name for a token, unless the source has another user name. GitHub, GitLab and Gitea accept it.
 const TOKEN_USER: &str = "x-access-token";
 /// Largest output of a command, and of its errors, in bytes.
 const MAX_OUTPUT: u64 = 32 << 20;
@@ -314,7 +314,7 @@ impl Git {
                 "the server needs a valid token, or has no such repository; to set one: wharf source set {name} --token-file FILE"
             )
         } else if has("SSL certificate") || has("verification failed") {
-            // The texts are those of curl with OpenSSL and with GnuTLS.
+            // The texts are the messages of curl with OpenSSL and with GnuTLS.
             format!(
                 "the server's certificate is not trusted, or has expired; for an authority of your own: wharf source set {name} --ca-file FILE"
             )

@@ -194,7 +194,8 @@ impl Job {
         })
     }
 
-    /// Keeps the services of the volumes from falling asleep, and wakes those that have a command to run.
+    /// Keeps the services of the volumes from falling asleep, and wakes the services that have a command to
+    /// run.
     async fn wake_services(&self, volumes: &[&JobVolume]) {
         let state = self.core.published.state();
         let services: BTreeSet<ServiceId> =

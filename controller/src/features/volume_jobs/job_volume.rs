@@ -27,7 +27,7 @@ pub(crate) struct JobVolume {
     /// Name under which its backups are looked for.
     pub(crate) source: String,
     pub(crate) policy: Option<Arc<BackupPolicy>>,
-    /// True if `policy` is that of the request, and not that of a stack.
+    /// True if `policy` is the policy of the request, and not the policy of a stack.
     pub(crate) is_policy_requested: bool,
     /// The cluster's repository at the start of the job.
     pub(crate) cluster_repository: Option<Arc<ClusterRepository>>,
@@ -170,8 +170,8 @@ impl JobVolume {
             && (!is_directory || self.node == other.node)
     }
 
-    /// Fails unless the job may read the secrets of its repository now. `rights` are those of the user who
-    /// has started it.
+    /// Fails unless the job may read the secrets of its repository now. `rights` are the permissions of the
+    /// user who has started it.
     pub(crate) fn check_policy(&self, state: &State, rights: Option<&Rights>) -> Result<()> {
         let policy = self.find_policy()?;
         let check_permits = || {

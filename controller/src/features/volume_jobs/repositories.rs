@@ -157,7 +157,7 @@ pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     while let Some(&first) = rest.first() {
         let same: Vec<_> = rest.extract_if(.., |other| other.shares_repository_with(first)).collect();
         let failure = check_repository(job, first).await.err();
-        // The result is that of the volumes' own repository only if the user has named no other.
+        // The result is the status of the volumes' own repository only if the user has named no other.
         if !first.is_policy_requested {
             record_check(job, same.iter().map(|volume| volume.name.clone()).collect(), failure.as_ref())
                 .await;

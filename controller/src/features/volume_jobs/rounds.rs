@@ -14,8 +14,8 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Records a round, and returns whether another one is likely to shorten the last one. That is not so if
-    /// the programs write as fast as the copy, or if most of the time is needed for finding the changes.
+    /// Records a round, and returns whether another round is likely to shorten the last one. That is not so
+    /// if the programs write as fast as the copy, or if most of the time is needed for finding the changes.
     pub(super) fn record(&mut self, duration: Duration) -> bool {
         self.count += 1;
         let is_shrinking =

@@ -64,7 +64,7 @@ struct JobStatus {
 }
 
 impl RunningJobs {
-    /// Adds a job with these volumes. `stack` is that of the task which it moves.
+    /// Adds a job with these volumes. `stack` is the stack of the task which it moves.
     pub(crate) fn add(
         &self,
         state: &State,
@@ -77,7 +77,7 @@ impl RunningJobs {
         let started = crate::base::clock::now().0;
         let mut jobs = self.running.lock();
         jobs.retain(|job| job.strong_count() > 0);
-        // With ids from the clock, that of an earlier leader's job does not cancel another one.
+        // With ids from the clock, the id of an earlier leader's job does not cancel another job.
         let others: Vec<_> = jobs.iter().filter_map(Weak::upgrade).collect();
         let mut ids = (started..).map(|number| format!("{:08x}", number & 0xffff_ffff));
         let id = ids.find(|id| others.iter().all(|other| other.id != *id)).unwrap_or_default();

@@ -78,7 +78,7 @@ impl Uploader {
     }
 }
 
-/// Fails unless a node sees the directory that a client would upload. `name` is that of any volume of the
+/// Fails unless a node sees the directory that a client would upload. `name` is the name of any volume of the
 /// client's stack.
 pub(crate) async fn check_directory(
     sessions: &Sessions,

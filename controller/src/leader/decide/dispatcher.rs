@@ -259,7 +259,7 @@ impl DispatcherState {
         self.last_session
     }
 
-    /// Removes a session whose stream has ended. The node gets the full timeout to start another one.
+    /// Removes a session whose stream has ended. The node gets the full timeout to start another session.
     pub fn close_session(&mut self, session: SessionKey) {
         if self.is_open(session) {
             self.remove_session(session.node);

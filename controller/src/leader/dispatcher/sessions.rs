@@ -134,7 +134,7 @@ impl Sessions {
         self.with_dispatcher(|dispatcher, _, now| dispatcher.is_responding(node, now))
     }
 
-    /// Returns the number of agents that respond here. `redirected_agents` are those that tried other
+    /// Returns the number of agents that respond here. `redirected_agents` are the agents that tried other
     /// controllers. Also returns for each of these controllers the number of its agents that do not respond
     /// here. The leader compares these numbers, to transfer its leadership to a controller that more agents
     /// can reach.

@@ -235,7 +235,7 @@ impl Peers {
         self.records.lock().iter().map(|(id, record)| (*id, record.info.clone())).collect()
     }
 
-    /// Returns the addresses that peers have sent, by id, without those that do not answer.
+    /// Returns the addresses that peers have sent, by id, without the addresses that do not answer.
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<u64, String> {
         let found = self.found_addresses.lock().clone();

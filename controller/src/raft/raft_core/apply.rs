@@ -29,7 +29,7 @@ pub(super) enum PendingReply<T> {
 ///
 /// While a snapshot is being restored, which may take long, no entries are applied. The replica still accepts
 /// entries from the leader, because a quorum may need its acknowledgement. The entries are already durable,
-/// so those that exceed the size limit are read from the log again when it is their turn.
+/// so the entries that exceed the size limit are read from the log again when it is their turn.
 pub(super) struct ApplyQueue<T> {
     entries: VecDeque<Entry>,
     /// Size of `entries` in bytes.

@@ -1,8 +1,8 @@
 //! Shortens the time without a leader.
 //!
 //! An election starts early when the connection from the leader has ended. The kernel closes the connections
-//! of a process that has ended, but not those of a slow one. So this causes no elections on a busy machine,
-//! as a shorter timeout would.
+//! of a process that has ended, but not the connections of a slow one. So this causes no elections on a busy
+//! machine, as a shorter timeout would.
 
 use ::raft::{INVALID_ID, StateRole, eraftpb::Message};
 

@@ -24,7 +24,7 @@ struct Round {
     sequence: u64,
     /// Tick at which the round started.
     started_at: u64,
-    /// Leader that was asked. The round is repeated if another one is elected.
+    /// Leader that was asked. The round is repeated if another leader is elected.
     leader: u64,
     readers: Vec<Reader>,
 }

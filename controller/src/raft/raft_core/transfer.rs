@@ -79,8 +79,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             reply(Ok(()));
         } else {
             self.raw.transfer_leader(to);
-            // raft-rs gives up after one election timeout. Allow another one for the first message of the new
-            // leader.
+            // raft-rs gives up after one election timeout. Allow another timeout for the first message of the
+            // new leader.
             let deadline = self.now + 2 * self.config.election_ticks as u64;
             if let Some(previous) =
                 self.transfer.0.replace(PendingTransfer { successor: to, deadline, reply })

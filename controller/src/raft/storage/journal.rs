@@ -155,8 +155,8 @@ fn record_size(payload_size: usize) -> usize {
     (HEADER_BYTES + payload_size).next_multiple_of(RECORD_ALIGNMENT)
 }
 
-/// Encodes a record with padding. Of the hard states, the record contains only that of the last batch, which
-/// replaces the others.
+/// Encodes a record with padding. Of the hard states, the record contains only the hard state of the last
+/// batch, which replaces the others.
 fn encode(batches: &[Batch], epoch: u64, sequence: u64) -> Vec<u8> {
     let hard_state =
         batches.last().map(|batch| codec::encode_hard_state(&batch.hard_state)).unwrap_or_default();

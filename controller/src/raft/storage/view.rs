@@ -23,7 +23,7 @@ pub(crate) struct LogView<D> {
     /// Position before the first entry.
     compacted: LogPosition,
     last_index: u64,
-    /// Terms of all entries, also of those that are only on disk.
+    /// Terms of all entries, also of the entries that are only on disk.
     terms: TermRuns,
     /// Newest entries, up to `last_index` without gaps.
     cache: VecDeque<Entry>,
@@ -90,7 +90,7 @@ impl<D: Store> LogView<D> {
         Batch { hard_state: self.hard_state.clone(), ..Batch::default() }
     }
 
-    /// Appends entries and removes those that they replace.
+    /// Appends entries and removes the entries that they replace.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first().map(|entry| entry.index) else { return };
         self.terms.truncate(first);

@@ -41,8 +41,8 @@ fn a_costly_snapshot_waits_for_as_many_changes() {
     sim.run_until("the log to be compacted", |sim| sim.status(1).first_index > before);
 }
 
-/// A corrupt snapshot on the leader's disk cannot be sent. The leader must create another one from its state
-/// in memory, even if no entry was applied since.
+/// A corrupt snapshot on the leader's disk cannot be sent. The leader must create another snapshot from its
+/// state in memory, even if no entry was applied since.
 #[test]
 fn a_leader_replaces_a_corrupt_snapshot() {
     let mut sim = Sim::with_voters(3);

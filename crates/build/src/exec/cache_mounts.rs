@@ -1,4 +1,4 @@
-//! Deletes the directories of `RUN --mount=type=cache`, except those that a command has mounted.
+//! Deletes the directories of `RUN --mount=type=cache`, except the directories that a command has mounted.
 
 use std::collections::BTreeMap;
 use std::fs;

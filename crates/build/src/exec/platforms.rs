@@ -180,8 +180,8 @@ struct PlatformEvents {
 
 impl EventHandler for PlatformEvents {
     fn handle_event(&self, event: Event) {
-        // Steps are counted from 1. With two platforms, one gets the odd numbers, and the other one the even
-        // numbers.
+        // Steps are counted from 1. With two platforms, one gets the odd numbers, and the other platform the
+        // even numbers.
         let number = |step: u32| (step - 1) * self.count + self.position + 1;
         self.events.handle_event(match event {
             Event::Started { step, name, work } => {

@@ -128,7 +128,7 @@ pub(crate) fn is_public(address: IpAddr) -> bool {
         IpAddr::V4(address) => !SPECIAL_NETWORKS.iter().any(|(network, length)| {
             (address.to_bits() ^ Ipv4Addr::from(*network).to_bits()) >> (32 - length) == 0
         }),
-        // 2000::/3 has the global addresses. Those of Teredo and 6to4 contain IPv4 addresses.
+        // 2000::/3 has the global addresses. The addresses of Teredo and 6to4 contain IPv4 addresses.
         IpAddr::V6(address) => {
             let [first, second, ..] = address.segments();
             first >> 13 == 1 && first != 0x2002 && (first, second) != (0x2001, 0)

@@ -41,7 +41,7 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
                 "you may not push {name}: {host} is not the cluster's own registry (see: wharf registry ls); {advice}"
             ))
         }),
-        // Docker's clients mean Docker Hub by every name without a registry, also by those of their own
+        // Docker's clients mean Docker Hub by every name without a registry, also by the names of their own
         // builds.
         ImageWrite::Store(_) if host == DOCKER_HUB => check_repository(state, rights, shorten(repository)),
         ImageWrite::Store(_) => Err(Refusal(format!(
@@ -109,8 +109,8 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     })
 }
 
-/// Returns whether the repositories below this first component are those of the cluster's endpoint of
-/// Docker's API, or copies from another registry (`docker.io`, or `reg_5000` with a port).
+/// Returns whether the repositories below this first component are the repositories of the cluster's endpoint
+/// of Docker's API, or copies from another registry (`docker.io`, or `reg_5000` with a port).
 fn is_reserved(first: &str) -> bool {
     let is_port = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     matches!(first, "docker" | "localhost")

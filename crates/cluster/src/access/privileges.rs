@@ -74,8 +74,8 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-/// Kernel parameters that only affect the container: those that Kubernetes calls safe, and the backlog of
-/// sockets.
+/// Kernel parameters that only affect the container: the parameters that Kubernetes calls safe, and the
+/// backlog of sockets.
 const SAFE_SYSCTLS: [&str; 13] = [
     "kernel.shm_rmid_forced",
     "net.core.somaxconn",
@@ -339,7 +339,7 @@ fn find_log_privilege(logging: &LogConfig) -> Option<Privilege> {
     (!is_local || !has_safe_options).then(|| Privilege::new("log-driver", driver))
 }
 
-/// Returns the privileges of a volume, without those of its backups.
+/// Returns the privileges of a volume, without the privileges of its backups.
 pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
     let VolumeSpec { options, driver, csi, labels: _, external: _, backup: _, directory: _, standby: _ } =
         spec;

@@ -303,7 +303,7 @@ impl Resource {
 }
 
 /// Checks new limits for an existing container (`docker update`). Only its node stores them, so a quota
-/// allows none above those that it has counted.
+/// allows none above the limits that it has counted.
 ///
 /// # Errors
 /// When a limit rises under a quota, or the settings need a permit.

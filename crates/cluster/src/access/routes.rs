@@ -157,7 +157,7 @@ pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result
 }
 
 /// Returns the host names that a stack may use without a permit. An admin who turns previews on means them to
-/// have their names below those of the main stack.
+/// have their names below the host names of the main stack.
 pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
     let source = state.find_source_of_preview(stack);
     let source = source.filter(|source| source.author.find_rights(state).is_admin());

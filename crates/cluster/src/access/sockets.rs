@@ -1,4 +1,4 @@
-//! Rights of containers that mount Docker's socket: those of their creator, reduced by a label.
+//! Rights of containers that mount Docker's socket: the rights of their creator, reduced by a label.
 
 use super::{Refusal, Rights};
 use crate::{
@@ -38,10 +38,10 @@ pub enum SocketUpdate {
     Partial,
 }
 
-/// Sets the account whose rights a new spec has through the socket. `account` is that of the caller, and
-/// `None` for an admin's certificate. The previous creator stays if the caller has at least the same rights.
-/// So a colleague's deployment replaces no tasks, and an admin's change gives no rights to somebody else's
-/// program.
+/// Sets the account whose rights a new spec has through the socket. `account` is the account of the caller,
+/// and `None` for an admin's certificate. The previous creator stays if the caller has at least the same
+/// rights. So a colleague's deployment replaces no tasks, and an admin's change gives no rights to somebody
+/// else's program.
 ///
 /// # Errors
 /// When the label with the role is invalid.

@@ -57,7 +57,7 @@ fn find_ready_node(state: &State, volume: &Volume) -> Option<NodeId> {
 }
 
 /// Returns whether the cluster has made a backup in the repository that `volume` finds at a location. A
-/// directory may be another one on each node.
+/// directory may be another directory on each node.
 #[must_use]
 pub fn is_repository_known(state: &State, volume: &Volume, location: &str) -> bool {
     let is_directory = is_directory(location);

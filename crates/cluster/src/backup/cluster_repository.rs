@@ -33,7 +33,7 @@ impl Section<'_> {
         }
     }
 
-    /// Returns the location of the section. `base` is that of the cluster's repository.
+    /// Returns the location of the section. `base` is the location of the cluster's repository.
     #[must_use]
     pub fn locate(self, base: &str) -> String {
         format!("{}/{}", base.trim_end_matches('/'), self.to_path())

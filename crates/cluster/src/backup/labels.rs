@@ -1,5 +1,5 @@
-//! Reads the labels with which a service says how its volumes are backed up: those of Wharf, and those of
-//! offen/docker-volume-backup, stack-back and nautical-backup.
+//! Reads the labels with which a service says how its volumes are backed up: the labels of Wharf, and the
+//! labels of offen/docker-volume-backup, stack-back and nautical-backup.
 
 use crate::{
     access::may_labels_control,
@@ -44,7 +44,7 @@ pub struct BackupCommand {
     pub task: TaskId,
     /// Line for the shell.
     pub command: String,
-    /// User; empty for that of the container.
+    /// User; empty for the user of the container.
     pub user: String,
 }
 
@@ -78,8 +78,8 @@ pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceN
         .find(|name| state.service_named(name).is_some_and(lacks_task))
 }
 
-/// Returns the services that must not sleep while a volume is copied: those that have to wake for their
-/// command, and those that are awake, because the end of a task would spoil the copy.
+/// Returns the services that must not sleep while a volume is copied: services that have to wake for their
+/// command, and services that are awake, because the end of a task would spoil the copy.
 #[must_use]
 pub fn list_services_to_keep_awake(state: &State, volume: &str) -> Vec<ServiceId> {
     let needed = list_sleepers(state, volume)

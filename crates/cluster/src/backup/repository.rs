@@ -1,4 +1,4 @@
-//! Parses the location of a repository for backups. The syntax is that of restic.
+//! Parses the location of a repository for backups. The syntax is the syntax of restic.
 
 use crate::error::InvalidValue;
 

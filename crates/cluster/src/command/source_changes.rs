@@ -52,7 +52,7 @@ pub enum PollResult {
     Failed(String),
 }
 
-/// The leader's findings about a commit. The fields become those of its deployment.
+/// The leader's findings about a commit. The fields become the fields of its deployment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of a deployment")]
 pub struct Preparation {

@@ -5,7 +5,7 @@ const MAX_NAME_IN_VOLUME_KEY: usize = 22;
 const MAX_NAME_IN_PLAIN_KEY: usize = 32;
 
 /// Returns `pvc-UUID-NAME`, with a hash of `unique` as the UUID. Volumes of Kubernetes begin like this, and
-/// some drivers, such as that of `JuiceFS`, silently keep the data of all others.
+/// some drivers, such as the driver of `JuiceFS`, silently keep the data of all others.
 pub(super) fn create_volume_key(name: &str, unique: &str) -> String {
     let first = hash(unique);
     let digits = format!("{first:016x}{:016x}", hash(&format!("{first} {unique}")));

@@ -7,7 +7,7 @@ use crate::{
     state::State,
 };
 
-/// Returns the plugins of a node that do the work of `role`, also those that are not ready.
+/// Returns the plugins of a node that do the work of `role`, also the plugins that are not ready.
 fn list_plugins<'a>(
     state: &State,
     node: &'a Node,

@@ -42,7 +42,8 @@ impl Request {
 }
 
 impl Retries {
-    /// Returns those of a plan's calls that may be made now, and forgets calls that are no longer needed.
+    /// Returns the subset of a plan's calls that may be made now, and forgets calls that are no longer
+    /// needed.
     pub fn select_due<'a>(
         &mut self,
         state: &State,

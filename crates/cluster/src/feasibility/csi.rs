@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
 };
 
-/// Nodes of CSI volumes, with those that the placements accepted so far add.
+/// Nodes of CSI volumes, with the nodes that the placements accepted so far add.
 #[derive(Clone, Debug)]
 pub(super) struct CsiLocations<'a> {
     state: &'a State,
@@ -106,7 +106,7 @@ impl<'a> CsiLocations<'a> {
         stops_first && node.is_some_and(|node| check_placement_rules(candidate, node).is_err())
     }
 
-    /// Checks that the node can have the volumes of `candidate` beside those of its other tasks.
+    /// Checks that the node can have the volumes of `candidate` beside the volumes of its other tasks.
     fn check_limit(
         &self,
         volume: &Volume,

@@ -1,6 +1,6 @@
 //! Checks whether the volumes and networks of a task allow it to run on a node. A volume is usually on one
-//! node, and only tasks on this node can use it. The checks know the nodes in the state, and those that the
-//! placements accepted so far will add.
+//! node, and only tasks on this node can use it. The checks know the nodes in the state, and the nodes that
+//! the placements accepted so far will add.
 
 use super::{
     Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,

@@ -28,7 +28,7 @@ impl State {
     }
 
     /// Returns the task of the service `short` on `node` in whose container `job` runs its command. Tasks
-    /// that run come before those that are starting, whatever their nodes.
+    /// that run come before tasks that are starting, whatever their nodes.
     fn find_task_for_command(&self, job: ServiceId, short: &str, node: &Node) -> Result<TaskId, Reason> {
         let name = ServiceName::new(self.service(job).map_or("", |job| &job.name.stack), short);
         let tasks = || {
@@ -152,7 +152,7 @@ impl Locations<'_> {
         users.get(&service).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the slot of `candidate` and those of its service's tasks in `load`. The scheduler may just
+    /// Returns the slot of `candidate` and the slots of its service's tasks in `load`. The scheduler may just
     /// have placed these tasks, before the ones that will use their namespaces.
     fn find_owner_slots(&self, candidate: Candidate<'_>, load: &NodeLoad) -> BTreeSet<Slot> {
         let mut slots = BTreeSet::from([candidate.slot]);

@@ -22,7 +22,7 @@ type Users = BTreeMap<Arc<str>, BTreeMap<NodeId, Arc<SlotDirectory>>>;
 /// Directories of a stack, by their path.
 type StackPaths = BTreeMap<Arc<str>, Users>;
 
-/// Directories in the state, and those that the placements accepted so far will add.
+/// Directories in the state, and the directories that the placements accepted so far will add.
 #[derive(Clone, Debug)]
 pub(super) struct SharedPaths<'a> {
     state: &'a State,
@@ -113,7 +113,7 @@ impl<'a> SharedPaths<'a> {
     }
 }
 
-/// Returns the users of a path, and those of the paths around and within it.
+/// Returns the users of a path, and the users of the paths around and within it.
 fn list_overlapping<'a>(paths: &'a StackPaths, path: &'a str) -> impl Iterator<Item = &'a Users> {
     let longer = paths.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
     let inner = longer.map_while(move |(other, users)| Some((other.strip_prefix(path)?, users)));

@@ -42,7 +42,7 @@ fn handle_report(state: &State, node: NodeId, report: &DirectoryReport) -> Optio
     let task = state.task(report.task).filter(|task| task.node == Some(node))?;
     let key = find_directory(state, task, &report.path)?;
     let known = state.directory(&key);
-    // A directory on another node is the one that a user has chosen, or that of a newer task.
+    // A directory on another node is the one that a user has chosen, or the directory of a newer task.
     if known.is_some_and(|known| known.node != node) {
         return None;
     }

@@ -155,8 +155,8 @@ pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<Stack
     Ok(spec)
 }
 
-/// Returns the events that store the secrets and configs of the stack `spec`, and delete those that nothing
-/// needs afterwards.
+/// Returns the events that store the secrets and configs of the stack `spec`, and delete the secrets and
+/// configs that nothing needs afterwards.
 pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
     let stack: Arc<str> = spec.name.as_str().into();
     let mut events = Vec::new();
@@ -224,7 +224,8 @@ fn is_needed_by_driver(state: &State, file: &StoredFile) -> bool {
     file.kind == FileKind::Secret && state.csi_volumes_with_secret(&file.name).next().is_some()
 }
 
-/// Returns the events that remove a stack's secrets and configs, except those that other stacks use.
+/// Returns the events that remove a stack's secrets and configs, except the secrets and configs that other
+/// stacks use.
 pub(super) fn derive_stack_removal(state: &State, stack: &str) -> Vec<Event> {
     state
         .files()

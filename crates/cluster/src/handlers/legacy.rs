@@ -32,9 +32,9 @@ pub(super) fn limit_existing_containers(state: &State, to: Level) -> impl Iterat
 
 /// Returns the event with the settings of a cluster whose level rises, if they change.
 ///
-/// Proxies serve the labels of services from level 5 on, and those of standalone containers from level 6 on.
-/// Traefik's labels that exist before are meant for Traefik, which may protect the services in ways that the
-/// labels do not show.
+/// Proxies serve the labels of services from level 5 on, and the labels of standalone containers from level 6
+/// on. Traefik's labels that exist before are meant for Traefik, which may protect the services in ways that
+/// the labels do not show.
 pub(super) fn choose_settings(state: &State, to: Level) -> Option<Event> {
     let has_labels = |service: &&Arc<Service>| {
         let mut labels = service.spec.labels.keys().chain(service.spec.template.container.labels.keys());

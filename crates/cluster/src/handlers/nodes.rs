@@ -144,7 +144,7 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
 }
 
 /// Fails if users of a node's Docker socket have created objects there. Their names contain the name of the
-/// node, which changes when it replaces another one.
+/// node, which changes when it replaces another node.
 fn check_no_local_objects(state: &State, node: &Node) -> Result<(), Rejection> {
     let services = state.services_of(RUN_STACK).map(|service| &*service.name.service);
     let volumes = state.volumes().map(|volume| &*volume.name);

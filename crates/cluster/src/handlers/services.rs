@@ -57,7 +57,8 @@ fn update_stack_versions(state: &State, stacks: impl IntoIterator<Item = Arc<str
         .collect()
 }
 
-/// Returns the version of `template` in `service`: that of an equal existing template, else the next number.
+/// Returns the version of `template` in `service`: the version of an equal existing template, else the next
+/// number.
 fn choose_template_version(service: &Service, template: &TaskTemplate) -> u64 {
     let equal = service.templates.iter().rev().find(|(_, existing)| *existing.spec == *template);
     match equal {
@@ -83,7 +84,7 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
         return Ok(None);
     }
     wanted.author = author;
-    // Executions with parameters must not be dropped silently, nor be taken for those of a schedule.
+    // Executions with parameters must not be dropped silently, nor be taken for the executions of a schedule.
     if wanted.parameters.is_empty() != service.spec.parameters.is_empty()
         && service.executions.iter().any(|execution| !execution.has_ended())
     {
@@ -174,7 +175,7 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
                 });
             }
         }
-        // The events of stacks come before those of their services.
+        // The events of stacks come before the events of their services.
         events.splice(0..0, update_stack_versions(state, stacks));
         Ok(events)
     })

@@ -76,8 +76,8 @@ impl<'a> Draft<'a> {
             None => deployments.push(deployment.clone()),
         }
         if deployments.len() > KEPT_DEPLOYMENTS {
-            // Commits for other parts of a large repository must not displace those that have changed the
-            // stack.
+            // Commits for other parts of a large repository must not displace the commits that have changed
+            // the stack.
             let older = &deployments[..KEPT_DEPLOYMENTS / 2];
             let dropped = older.iter().position(|old| old.applied.is_none() && old.state.is_final());
             let dropped = dropped.or_else(|| older.iter().position(|old| old.state.is_final()));
@@ -103,7 +103,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Begins the deployment of a commit, in place of those that have not changed the stack yet.
+    /// Begins the deployment of a commit, in place of the deployments that have not changed the stack yet.
     fn begin(&mut self, name: &str, revision: &Revision, is_requested: bool) {
         let known = &self.edit_stack(name).deployments;
         let commit =
@@ -199,7 +199,7 @@ fn set(wanted: &Source) -> Handler<'_> {
                 .into_iter()
                 .for_each(|stack| draft.record_former_preview(stack));
         }
-        // The same commit can mean something else now, and the repository may be another one.
+        // The same commit can mean something else now, and the repository may be another repository.
         for stack in known.into_iter().flat_map(|known| known.stacks.keys()) {
             draft.supersede(stack, &[DeploymentState::Preparing, DeploymentState::Waiting]);
             draft.edit_stack(stack).wanted = None;

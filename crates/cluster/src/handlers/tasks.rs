@@ -31,7 +31,7 @@ use std::{
 };
 
 /// Creates tasks, unless their slot already has a wanted task with the same template: one that should be
-/// ready or running, and has not lost its slot. A task waits if another one of its slot may run.
+/// ready or running, and has not lost its slot. A task waits if another task of its slot may run.
 pub(crate) fn create(tasks: &[NewTask]) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| derive_creation(state, tasks))
 }
@@ -102,7 +102,7 @@ fn is_leaving_node(state: &State, task: &Task) -> bool {
 pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| {
         let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();
-        // Nodes of volumes and networks, including those that earlier placements of this command add.
+        // Nodes of volumes and networks, including the nodes that earlier placements of this command add.
         let mut locations = Locations::new(state);
         let mut placed: BTreeSet<TaskId> = BTreeSet::new();
         let mut events = Vec::with_capacity(placements.len());

@@ -9,7 +9,7 @@ use crate::{
     state::{Rejection, State},
 };
 
-/// `from` is the time of the leader. That of the state is only as recent as its last command.
+/// `from` is the time of the leader. The time of the state is only as recent as its last command.
 pub(crate) fn set_back(from: Timestamp, to: Timestamp) -> Handler<'static> {
     let audit = move |_: &State| {
         let detail = format!("back by {} s", from.duration_since(to).as_secs());

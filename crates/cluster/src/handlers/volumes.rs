@@ -180,8 +180,8 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
     events
 }
 
-/// Returns the events that remove the anonymous volumes of a service that is deleted now, except those that
-/// other services use.
+/// Returns the events that remove the anonymous volumes of a service that is deleted now, except the volumes
+/// that other services use.
 pub(super) fn derive_anonymous_volume_removal(state: &State, service: &Service) -> Vec<Event> {
     let templates = service.templates.values();
     let names: BTreeSet<&str> =

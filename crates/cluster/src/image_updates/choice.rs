@@ -47,7 +47,7 @@ pub type Variants = BTreeMap<String, ImageVariant>;
 /// Knowledge of a check about a registry.
 #[derive(Clone, Debug, Default)]
 pub struct RegistryAnswers {
-    /// Tags that succeed that of the service.
+    /// Tags that succeed the tag of the service.
     pub tags: Vec<String>,
     /// Higher tag with another form.
     pub other_form: Option<String>,

@@ -11,12 +11,12 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Gives the services of a whole stack that follow new images their present ones, where those of `spec` would
-/// be a step back or come too early. The names must have their registries. Returns notes for the plan.
+/// Gives the services of a whole stack that follow new images their present ones, where the images of `spec`
+/// would be a step back or come too early. The names must have their registries. Returns notes for the plan.
 pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
     let mut notes = Vec::new();
     let jobs = list_following_jobs(state, spec);
-    // Services that keep their image, by this image and by that of the file.
+    // Services that keep their image, by this image and by the image of the file.
     let mut wake_reasons: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
     for (name, wanted) in &mut spec.services {
         let Some(policy) = find_policy(state, wanted) else { continue };

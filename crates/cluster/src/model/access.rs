@@ -102,7 +102,7 @@ impl AccessValue {
 /// Person or program with roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// Random id in the account's certificates. A later account of the same name has another one, so it does
+    /// Random id in the account's certificates. A later account of the same name has another id, so it does
     /// not accept them.
     pub id: Arc<str>,
     /// Way in which the holder proves its identity.

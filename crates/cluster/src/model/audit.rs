@@ -25,10 +25,10 @@ pub struct AuditEntry {
     /// Name of the object.
     #[serde(rename = "o", skip_serializing_if = "is_default")]
     pub object: String,
-    /// Further names and numbers, such as those of the secrets that a service gets.
+    /// Further names and numbers, such as the names of the secrets that a service gets.
     #[serde(rename = "d", skip_serializing_if = "is_default")]
     pub detail: String,
-    /// Result. The state machine sets that of a command.
+    /// Result. The state machine sets the result of a command.
     #[serde(rename = "r", skip_serializing_if = "is_default")]
     pub result: AuditResult,
     /// Number of further equal attempts that this entry stands for.

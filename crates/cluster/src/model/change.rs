@@ -82,7 +82,7 @@ impl Service {
         matches!(state, Some(RolloutState::Updating | RolloutState::Paused))
     }
 
-    /// Returns whether the tasks are being replaced by those of an earlier template.
+    /// Returns whether the tasks are being replaced by tasks of an earlier template.
     #[must_use]
     pub fn is_rolling_back(&self) -> bool {
         self.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::RollingBack)

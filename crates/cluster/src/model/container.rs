@@ -16,7 +16,7 @@ use super::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, path::Path};
 
-/// Settings of a container. Field names are those of the Compose specification.
+/// Settings of a container. Field names are the keys of the Compose specification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerSpec {

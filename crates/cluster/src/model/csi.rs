@@ -66,7 +66,7 @@ pub struct CsiPlugin {
     pub max_volumes: u64,
 }
 
-/// Declared settings of a driver's volume. Most are those of Swarm's `x-cluster-spec`.
+/// Declared settings of a driver's volume. Most are the settings of Swarm's `x-cluster-spec`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CsiSpec {
@@ -74,7 +74,7 @@ pub struct CsiSpec {
     pub scope: CsiScope,
     /// Tasks that may use the volume at the same time.
     pub sharing: CsiSharing,
-    /// Type of the file system; empty means that of [`CsiHandle::fs_type`].
+    /// Type of the file system; empty means the value of [`CsiHandle::fs_type`].
     pub fs_type: String,
     /// Mount options, which may contain passwords.
     pub mount_flags: Vec<String>,
@@ -84,7 +84,7 @@ pub struct CsiSpec {
     pub limit_bytes: u64,
     /// Places where the volume may be created; empty allows all.
     pub requisite: Vec<Topology>,
-    /// Places that the driver should choose, after that of the first task.
+    /// Places that the driver should choose, after the place of the first task.
     pub preferred: Vec<Topology>,
     /// Names of secrets, by the key under which the driver gets them.
     pub secrets: BTreeMap<String, String>,

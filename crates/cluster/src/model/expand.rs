@@ -210,8 +210,8 @@ pub fn expand_volume_names<'a>(
 }
 
 /// Returns whether a volume name with placeholders can expand to `volume`. Only with `allow_empty` can
-/// placeholders expand to nothing, such as that of an empty label. Below feature level 4, this case is
-/// ignored.
+/// placeholders expand to nothing, such as the placeholder of an empty label. Below feature level 4, this
+/// case is ignored.
 #[must_use]
 pub fn may_expand_to(name: &str, volume: &str, allow_empty: bool) -> bool {
     let (Some(first), Some(last)) = (name.find(OPEN), name.rfind(CLOSE)) else { return name == volume };

@@ -93,7 +93,7 @@ pub enum CgroupNamespace {
     Host,
 }
 
-/// Devices of the node that a container may use, besides those that every container has.
+/// Devices of the node that a container may use, besides the devices that every container has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Devices {

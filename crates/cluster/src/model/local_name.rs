@@ -5,13 +5,13 @@
 //! user of node `a1` calls `web` has the name `web@a1` in the cluster. Names that users choose cannot contain
 //! `@`.
 //!
-//! The name contains the node's name and not its id: a machine that replaces another one takes over its name,
-//! and with it these objects.
+//! The name contains the node's name and not its id: a machine that replaces another machine takes over its
+//! name, and with it these objects.
 
 use super::ServiceName;
 use std::borrow::Cow;
 
-/// Separates the local name from that of the node.
+/// Separates the local name from the name of the node.
 pub const SEPARATOR: char = '@';
 
 /// Returns the name in the cluster of what users of a node call `name`.

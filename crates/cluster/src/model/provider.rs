@@ -31,7 +31,8 @@ pub struct Provider {
     pub scopes: Vec<String>,
     /// Claim that names the account; empty for the usual ones.
     pub name_claim: String,
-    /// Certificates of the authorities that the issuer's server may use, PEM; empty for those of the machine.
+    /// Certificates of the authorities that the issuer's server may use, PEM; empty for the CAs of the
+    /// machine.
     pub ca_pem: String,
     /// Duration of a login in milliseconds.
     pub lifetime: u64,

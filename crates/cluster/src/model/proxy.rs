@@ -135,8 +135,8 @@ pub struct AcmeSettings {
     pub challenges: Vec<ChallengeKind>,
     /// Service that creates the records for DNS-01.
     pub dns: Option<DnsProvider>,
-    /// Name servers that are asked for the aliases of these records; empty for those of the leader. (Since
-    /// feature level 6.)
+    /// Name servers that are asked for the aliases of these records; empty for the name servers of the
+    /// leader. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub resolvers: Vec<SocketAddr>,
     /// Customer account to which the authority binds the ACME account. (Since feature level 6.)
@@ -258,7 +258,7 @@ pub struct SiteCertificate {
 pub struct IssuedCertificate {
     /// Names and wildcards that it is valid for.
     pub names: Vec<String>,
-    /// The certificate and those of its issuers, as PEM.
+    /// The certificate and the certificates of its issuers, as PEM.
     pub chain: String,
     /// Encrypted private key.
     pub key: Blob,

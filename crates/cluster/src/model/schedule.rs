@@ -78,7 +78,7 @@ impl Execution {
     }
 }
 
-/// State of an execution. Only `Waiting` and `Running` are followed by another one.
+/// State of an execution. Only `Waiting` and `Running` are followed by another state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExecutionState {
     /// Tasks run, or are to run.

@@ -233,7 +233,7 @@ pub struct Service {
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "template")]
     pub template_version: u64,
-    /// Templates by version: those that tasks run, and some older ones for rollbacks.
+    /// Templates by version: the templates that tasks run, and some older ones for rollbacks.
     pub templates: OrdMap<u64, TemplateVersion>,
     /// Current or last rollout.
     pub rollout: Option<Rollout>,

@@ -92,7 +92,7 @@ pub enum SourceSecret {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Source {
-    /// Name, which is also that of its main stack.
+    /// Name, which is also the name of its main stack.
     pub name: Arc<str>,
     /// Number of the last change of its settings or of its wanted commits. No number is used twice, also not
     /// after a removal.

@@ -41,7 +41,7 @@ pub fn is_directory_volume(driver: &str, options: &BTreeMap<String, String>) -> 
 /// Checks the option `size` of a local volume, if it has one.
 ///
 /// # Errors
-/// With the reason, if the option is invalid or conflicts with another one.
+/// With the reason, if the option is invalid or conflicts with another option.
 pub fn check_size_option(options: &BTreeMap<String, String>) -> Result<(), InvalidValue> {
     let Some(text) = options.get(SIZE_OPTION) else { return Ok(()) };
     if options.len() > 1 {

@@ -14,7 +14,7 @@ const STABLE_TIME: Duration = Duration::from_secs(60);
 
 /// Returns the time between the end of a program that ran for `run_time`, and its next start.
 /// `previous_delay` is the delay before its last start, if that was a restart after a failure too, and
-/// `policy_delay` that of the restart policy.
+/// `policy_delay` the delay of the restart policy.
 #[must_use]
 pub fn calculate_restart_delay(
     policy_delay: Duration,

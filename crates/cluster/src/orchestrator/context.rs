@@ -1,5 +1,6 @@
-//! Queries about a service that all orchestrators need: those of replicated and global services, of jobs, and
-//! of runs. A run is the single task of a `wharf run` or a standalone container. It gets no successor.
+//! Queries about a service that all orchestrators need: the orchestrators of replicated and global services,
+//! of jobs, and of runs. A run is the single task of a `wharf run` or a standalone container. It gets no
+//! successor.
 
 use super::{Limits, reconciliation::Start};
 use crate::{

@@ -12,7 +12,8 @@ use crate::{
     planted_bugs::{self, Bug},
 };
 
-/// Progress of an execution or of one of its slots. That of the execution is the highest of its slots.
+/// Progress of an execution or of one of its slots. The progress of the execution is the highest of its
+/// slots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
     Complete,

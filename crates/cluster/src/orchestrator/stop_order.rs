@@ -70,7 +70,7 @@ fn has_csi_volumes(context: &Context<'_>, task: &Task) -> bool {
 }
 
 /// Returns the delay for `task` on a node that is being drained or shuts down; `None` if it may stop now.
-/// Tasks on the node whose services depend on that of `task` stop first.
+/// Tasks on the node whose services depend on the service of `task` stop first.
 pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<StopDelay> {
     let node = context.state.node(task.node?).filter(|node| node.must_release_tasks())?;
     // A task that uses the namespaces of an ended task is of no use to others.

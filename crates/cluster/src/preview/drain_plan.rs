@@ -33,7 +33,7 @@ pub struct DrainPlan {
 /// Volumes that have to stay together, because tasks use several of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedMove {
-    /// Names of those that are on the drained node.
+    /// Names of the volumes that are on the drained node.
     pub volumes: Vec<String>,
     /// New node, or the reason why there is none.
     pub to: Result<NodeId, Obstacle>,

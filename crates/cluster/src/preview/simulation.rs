@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 /// Largest number of simulated batches of a rollout. Longer rollouts are simulated with larger batches.
 const MAX_BATCHES: u32 = 64;
 /// Largest number of simulated rounds for each service. Each batch of a rollout needs a few rounds, and
-/// services are updated only after those that they depend on. A preview that needs more shows the state that
-/// was reached.
+/// services are updated only after the services that they depend on. A preview that needs more shows the
+/// state that was reached.
 const MAX_ROUNDS: usize = 1_000;
 /// Largest number of services for which [`MAX_ROUNDS`] is counted.
 const MAX_COUNTED_SERVICES: usize = 10;

@@ -37,7 +37,7 @@ pub struct RebalancePlan {
     pub nodes: Vec<NodeGain>,
     /// Services that are spread unevenly or run on a node that is short of memory, and why their tasks stay.
     pub staying: Vec<(ServiceId, &'static str)>,
-    /// True if the plan has [`MAX_MOVES`], so that another one may find more.
+    /// True if the plan has [`MAX_MOVES`], so that another plan may find more.
     pub is_incomplete: bool,
     /// True if tasks stay only because they are newer than the report of their node.
     pub lacks_reports: bool,

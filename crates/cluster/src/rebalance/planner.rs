@@ -400,7 +400,7 @@ fn is_uneven(high: usize, low: usize) -> bool {
     high.saturating_sub(low) > (high / LOAD_TOLERANCE).max(tolerated)
 }
 
-/// Keeps the first node of those that have the same values of all preferences. No other one is better.
+/// Keeps the first of the nodes that have the same values of all preferences. No other one is better.
 fn keep_first_of_groups(mut nodes: Vec<&Standing>) -> Vec<&Standing> {
     let mut seen = BTreeSet::new();
     nodes.retain(|node| seen.insert(node.groups.iter().rev().nth(1).map(|group| group.1)));

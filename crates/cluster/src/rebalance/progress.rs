@@ -60,7 +60,7 @@ pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> V
             MoveProgress::Due
         });
     }
-    // A move may need the room that another one frees.
+    // A move may need the room that another move frees.
     if all
         .iter()
         .any(|found| matches!(found, MoveProgress::Due | MoveProgress::Waiting | MoveProgress::Moving))

@@ -108,8 +108,8 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
         .collect()
 }
 
-/// Returns the addresses at which visitors reach a node. That of a NAT gateway is left out, because it may
-/// forward no port.
+/// Returns the addresses at which visitors reach a node. The address of a NAT gateway is left out, because it
+/// may forward no port.
 #[must_use]
 pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
     if let Some(label) = node.labels.get(PUBLIC_ADDRESS_LABEL) {

@@ -222,8 +222,8 @@ pub fn list_entrances(state: &State, routing: &Routing) -> BTreeSet<Entrance> {
     state.nodes().flat_map(|node| routing.list_ports(state, node)).map(|(entrance, _)| entrance).collect()
 }
 
-/// Returns the challenge for the next attempt. After a failure, another one is tried, unless the authority
-/// has only put the attempt off.
+/// Returns the challenge for the next attempt. After a failure, another challenge is tried, unless the
+/// authority has only put the attempt off.
 ///
 /// # Errors
 /// Returns the reason if no challenge is possible.

@@ -1,5 +1,5 @@
-//! Decides from which entry points a router inherits: those in Traefik's files, else those of a Traefik in
-//! its stack, else the cluster's default. A plan says what results.
+//! Decides from which entry points a router inherits: those in Traefik's files, else the entry points of a
+//! Traefik in its stack, else the cluster's default. A plan says what results.
 
 use super::{Routing, certificates::choose_issuer, helpers::may_rely_on};
 use crate::{

@@ -58,8 +58,8 @@ impl<'a> Middlewares<'a> {
     }
 
     /// Returns the actions of the middlewares that a route of `user` inherits from Traefik's files, and of
-    /// those that it names. `trusts_users` is true if the users of its stack could have declared the route
-    /// themselves.
+    /// the middlewares that it names. `trusts_users` is true if the users of its stack could have declared
+    /// the route themselves.
     pub(super) fn resolve(
         &self,
         routing: &mut Routing,

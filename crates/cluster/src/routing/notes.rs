@@ -1,4 +1,4 @@
-//! Notes of a plan about routes: those that will not work, and ports that the proxies leave to services.
+//! Notes of a plan about routes: routes that will not work, and ports that the proxies leave to services.
 
 use super::{
     Routing, describe_shadow, entry_points::write_inheritance_notes, publishes_port, read_declarations,

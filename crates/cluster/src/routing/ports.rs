@@ -44,7 +44,7 @@ pub(crate) fn publishes_port(container: &ContainerSpec, port: u16) -> Option<Por
         .map(|(.., mode)| mode)
 }
 
-/// Returns the services that have ports of the proxies, and adds those that may get one to `inputs`.
+/// Returns the services that have ports of the proxies, and adds the services that may get one to `inputs`.
 pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, bool>) -> Vec<PortOwner> {
     let options = &state.proxy_settings().options;
     let mut owners = Vec::new();

@@ -56,8 +56,8 @@ pub(super) fn list_replaced<'a>(
     group.previous_tasks(task).map(|previous| &**previous).filter(is_replaced).collect()
 }
 
-/// Claims the node at `position` for a task of `group`, if it fits once the leaving tasks and those that it
-/// replaces have ended.
+/// Claims the node at `position` for a task of `group`, if it fits once the leaving tasks and the tasks that
+/// it replaces have ended.
 pub(super) fn claim(group: &Group<'_>, view: &mut ClusterView<'_>, position: usize, task: &Task) {
     let mut load = predict_load(view, position);
     let candidate = group.candidate(task.slot);

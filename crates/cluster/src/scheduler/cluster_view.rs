@@ -14,7 +14,7 @@ use std::{borrow::Cow, sync::Arc};
 #[derive(Clone)]
 pub(super) struct ClusterView<'a> {
     entries: Vec<NodeEntry<'a>>,
-    /// Nodes on which each volume and network exists, including those that the current decisions add.
+    /// Nodes on which each volume and network exists, including the nodes that the current decisions add.
     locations: Locations<'a>,
     /// Nodes on which each volume and network exists in the state.
     applied_locations: Locations<'a>,

@@ -1,8 +1,8 @@
 //! Rates how much of a node's devices a placement makes useless for other tasks (fragmentation).
 //!
 //! A free part of a device is useless for a task if it is too small, or if its node lacks the CPUs or the
-//! memory. The tasks that run or wait in the cluster stand for those that will come. The best node for a task
-//! is the one where they lose least. This extends "fragmentation gradient descent" (Weng et al., USENIX
+//! memory. The tasks that run or wait in the cluster stand for the tasks that will come. The best node for a
+//! task is the one where they lose least. This extends "fragmentation gradient descent" (Weng et al., USENIX
 //! ATC 2023) by memory, and by the number of tasks for which the CPUs and the memory suffice.
 
 use super::cluster_view::NodeEntry;

@@ -1,4 +1,4 @@
-//! Places a group of tasks: those of one service and template version that have no node.
+//! Places a group of tasks: the tasks of one service and template version that have no node.
 
 use super::{
     Decisions, MAX_PLACEMENTS, UnplacedGroup, claims,
@@ -196,7 +196,7 @@ impl<'a> Group<'a> {
         self.tasks().take(if neighbours::must_take_turns(self) { 1 } else { MAX_PLACEMENTS })
     }
 
-    /// Adds the waiting tasks to `view`, and returns those that have found a node.
+    /// Adds the waiting tasks to `view`, and returns the tasks that have found a node.
     fn try_placement(&self, view: &mut ClusterView<'_>) -> Vec<(&Task, NodeId)> {
         let avoided = BTreeSet::new();
         let mut queue: Option<NodeQueue<'_>> = None;

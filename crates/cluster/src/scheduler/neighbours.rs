@@ -16,7 +16,7 @@ enum Wish {
     Present,
     Absent,
     /// The other service wants to be near this one, and has no such neighbour on the node yet. A task then
-    /// returns to the node of those that follow it, but not all tasks go there.
+    /// returns to the node of the tasks that follow it, but not all tasks go there.
     PresentAlone,
 }
 
@@ -27,7 +27,8 @@ pub(super) struct Neighbours {
 }
 
 impl Neighbours {
-    /// Collects the wishes from the affinities of `candidate`, and from those that its stack has about it.
+    /// Collects the wishes from the affinities of `candidate`, and from the affinities that its stack has
+    /// about it.
     pub(super) fn new(state: &State, candidate: Candidate<'_>) -> Self {
         let mut wishes = Vec::new();
         if let Some(service) = state.service(candidate.service) {

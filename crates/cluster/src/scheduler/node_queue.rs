@@ -1,5 +1,5 @@
-//! Priority queue of the nodes that can run the tasks of one group: those of the same service and template
-//! version.
+//! Priority queue of the nodes that can run the tasks of one group: the tasks of the same service and
+//! template version.
 //!
 //! The queue is a tree with one level for each placement preference, and one branch for each value of the
 //! preference. Tasks are first spread over these values. Each leaf is a heap of nodes by rank. A node is
@@ -122,7 +122,7 @@ impl<'a> NodeQueue<'a> {
         let mut branches = Vec::with_capacity(values.len());
         let mut order = BinaryHeap::with_capacity(values.len());
         for members in values.values() {
-            // Tasks on nodes that cannot run another one count too. Otherwise this value would get more than
+            // Tasks on nodes that cannot run another task count too. Otherwise this value would get more than
             // its share.
             let tasks = members
                 .iter()

@@ -194,8 +194,8 @@ impl VictimCost {
     }
 }
 
-/// Removes the tasks from `victims` whose capacity is not needed. `load` is that of their node without all of
-/// them.
+/// Removes the tasks from `victims` whose capacity is not needed. `load` is the load of their node without
+/// all of them.
 fn spare_victims(
     state: &State,
     victims: &mut Vec<&Task>,

@@ -64,8 +64,8 @@ impl Listing {
 }
 
 /// Returns the arguments of `git` that list the references which a source needs. Only `--heads` and `--tags`
-/// keep the server from sending those of all pull requests, because `git` applies patterns itself. But these
-/// options also hide `HEAD`.
+/// keep the server from sending the references of all pull requests, because `git` applies patterns itself.
+/// But these options also hide `HEAD`.
 #[must_use]
 pub fn list_poll_arguments(spec: &SourceSpec) -> Vec<String> {
     let needs_tags = !spec.tags.is_empty();

@@ -1,4 +1,5 @@
-//! Checks the affinities of services: rules that keep their tasks near or far from those of other services.
+//! Checks the affinities of services: rules that keep their tasks near or far from the tasks of other
+//! services.
 //!
 //! A rule is checked when a task is placed. A running task that breaks a required rule of its own is replaced
 //! as in an update, so it continues until its successor has a node. Within a stack, the other service heeds

@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub struct KnownIdentity<'a> {
     /// Role.
     pub role: HolderRole,
-    /// Name for users: that of the controller, node or account, or else the id.
+    /// Name for users: the name of the controller, node or account, or else the id.
     pub name: &'a str,
     /// Time since which the cluster knows it.
     pub created: Timestamp,

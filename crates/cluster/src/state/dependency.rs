@@ -129,7 +129,8 @@ fn list_completion_conditions<'a>(
     conditions.filter(|dependency| dependency.condition == Condition::Completed)
 }
 
-/// Returns the tasks of a service that can meet a condition. Those of a job's earlier runs are being removed.
+/// Returns the tasks of a service that can meet a condition. The tasks of a job's earlier runs are being
+/// removed.
 fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Vec<&'a Arc<Task>> {
     let all = service.templates.keys().copied();
     let accepted: BTreeSet<u64> = all

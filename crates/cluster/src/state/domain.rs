@@ -22,8 +22,8 @@ pub(crate) trait Domain {
         None
     }
 
-    /// Returns whether the record may be a repetition, such as that of a task that fails again and again. It
-    /// then replaces the earlier one. The state is that before the event.
+    /// Returns whether the record may be a repetition, such as the record of a task that fails again and
+    /// again. It then replaces the earlier one. The state is that before the event.
     fn is_repeatable(&self, _: &State, _: &Event) -> bool {
         false
     }

@@ -12,8 +12,8 @@ use crate::{
 };
 use std::{borrow::Cow, fmt, sync::Arc};
 
-/// Reason why a node cannot run a task: that of the first filter that rejects the node. Explanations list
-/// reasons with the same number of nodes in the order of these variants, which is not the order of the
+/// Reason why a node cannot run a task: the reason of the first filter that rejects the node. Explanations
+/// list reasons with the same number of nodes in the order of these variants, which is not the order of the
 /// filters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
@@ -220,7 +220,7 @@ pub fn get_property<'a>(property: &NodeProperty, node: &'a Node) -> Cow<'a, str>
         NodeProperty::Hostname => &node.description.hostname,
         NodeProperty::Os => &node.description.platform.os,
         NodeProperty::Architecture => &node.description.platform.architecture,
-        // Swarm's other role, `manager`, is that of controllers, which run no tasks.
+        // Swarm's other role, `manager`, is the role of controllers, which run no tasks.
         NodeProperty::Role => "worker",
         NodeProperty::Label(name) => find_label(&node.labels, name),
         NodeProperty::EngineLabel(name) => find_label(&node.description.labels, name),

@@ -78,7 +78,7 @@ impl State {
         let service = self.service(service).filter(|service| service.is_standalone())?;
         let task = self.tasks_of(service.id).find(|task| task.is_wanted())?;
         let address = task.fixed_address(&self.template_of(task)?.container, &network.name)?;
-        // Such an address is reserved as that of the service, which has no virtual IP.
+        // Such an address is reserved as the address of the service, which has no virtual IP.
         let is_reserved = network.services.get(&service.id) == Some(&address);
         // Several containers can have the same address, of which one runs.
         let has_address = is_reserved
@@ -216,8 +216,8 @@ impl Domain for Networks {
     }
 }
 
-/// Applies `event` to `networks` if it is about a network. They are those of the state, or a copy while a
-/// command is checked.
+/// Applies `event` to `networks` if it is about a network. They are the networks of the state, or a copy
+/// while a command is checked.
 pub(crate) fn apply_event(networks: &mut OrdMap<Arc<str>, Arc<Network>>, event: &Event, now: Timestamp) {
     match event {
         Event::NetworkRecorded { name, stack, spec, vni, subnet } => {

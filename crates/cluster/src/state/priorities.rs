@@ -15,8 +15,8 @@ impl State {
         !self.priorities.is_empty()
     }
 
-    /// Returns the priority with which the tasks of a service get and keep their room. It inherits that of
-    /// the services in its stack that need it, also through others, while these have tasks.
+    /// Returns the priority with which the tasks of a service get and keep their room. It inherits the
+    /// priority of the services in its stack that need it, also through others, while these have tasks.
     #[must_use]
     pub fn find_priority(&self, service: &Service) -> i32 {
         let mut priority = service.priority();

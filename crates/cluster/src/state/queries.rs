@@ -116,7 +116,7 @@ impl State {
         self.stacks.get(name)
     }
 
-    /// Returns the services, by id, including those that are being removed.
+    /// Returns the services, by id, including the services that are being removed.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services.values()
     }
@@ -265,8 +265,8 @@ impl State {
         self.history.records()
     }
 
-    /// Returns the services that use something, such as a volume: their current template or that of a live
-    /// task does. `uses` tells whether a template does.
+    /// Returns the services that use something, such as a volume: their current template or the template of a
+    /// live task does. `uses` tells whether a template does.
     pub(super) fn services_using(&self, uses: impl Fn(&TaskTemplate) -> bool) -> BTreeSet<ServiceName> {
         let is_user = |service: &&Arc<Service>| {
             let is_declared = !service.removing && uses(&service.spec.template);

@@ -58,7 +58,7 @@ impl State {
         known.filter_map(|registry| Some((&registry.host, registry.login.as_ref()?))).collect()
     }
 
-    /// Returns the images that nodes may need, by name: those of the services' current templates, of the
+    /// Returns the images that nodes may need, by name: the images of the services' current templates, of the
     /// templates that tasks run, and of older ones for rollbacks.
     #[must_use]
     pub fn images_in_use(&self) -> BTreeSet<&str> {

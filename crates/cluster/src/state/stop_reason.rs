@@ -111,7 +111,7 @@ impl State {
         })
     }
 
-    /// Returns whether a task shares namespaces with another one that has ended or is stopping.
+    /// Returns whether a task shares namespaces with another task that has ended or is stopping.
     fn has_ended_namespaces(&self, task: &Task) -> bool {
         let mut owners = task.allocation.iter().flat_map(|allocation| allocation.namespace_owners.values());
         owners.any(|owner| {

@@ -1,5 +1,5 @@
 //! Changes of several services: their order, and what returns when one of them fails. In the simulated
-//! cluster, containers of `job` images complete, and those of `failing` images exit with an error.
+//! cluster, containers of `job` images complete, and containers of `failing` images exit with an error.
 
 use crate::{
     dependencies::add_dependency,

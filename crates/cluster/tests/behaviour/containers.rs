@@ -40,7 +40,7 @@ fn create(world: &mut World, name: &str, spec: ServiceSpec, node: NodeId) -> Ser
     id
 }
 
-/// Returns a report of a container's node. `exit_code` is that of the last start, if it has ended.
+/// Returns a report of a container's node. `exit_code` is the exit code of the last start, if it has ended.
 fn report(world: &World, id: ServiceId, phase: ContainerPhase, exit_code: Option<i32>) -> TaskReport {
     let task = world.state.tasks_of(id).next().unwrap();
     let template = world.state.template_of(task).unwrap();

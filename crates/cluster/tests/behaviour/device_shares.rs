@@ -97,7 +97,7 @@ fn tasks_go_where_they_leave_the_devices_usable() {
             spec.template.placement.strategy = strategy;
             place(world, stack, spec).map(|found| found.0)
         };
-        // The rest of a device is used before another one is begun, and a node stays free for a task with
+        // The rest of a device is used before another device is begun, and a node stays free for a task with
         // two.
         let mut world = start_with(&[(8, 2), (8, 2)]);
         let first = choose(&mut world, "a", want(1, 1, 500));
@@ -116,7 +116,7 @@ fn tasks_go_where_they_leave_the_devices_usable() {
         }
         assert_eq!(choose(&mut world, "e", want(4, 1, 1000)), Some(with_gpus));
 
-        // A task that runs anywhere leaves the GPUs to those that accept no others.
+        // A task that runs anywhere leaves the GPUs to the tasks that accept no others.
         let mut world = start_with(&[(8, 2), (8, 2)]);
         let special = modify(want(1, 1, 1000), |spec| {
             spec.template.placement.constraints.push("node.hostname==node-1".parse().unwrap());

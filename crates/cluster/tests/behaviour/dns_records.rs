@@ -139,7 +139,7 @@ fn records_of_others_change_only_by_a_takeover() {
     assert_eq!(plan(&world, &[], &[], &[77]), expect(&[], &[], &[], RecordStatus::OtherCluster));
     assert_eq!(plan(&world, &[1], &[2, 77], &[]), expect(&[], &[], &[1], RecordStatus::Kept));
     assert_eq!(plan(&world, &[1], &[], &[77]), expect(&[2], &[], &[1, 2], RecordStatus::OtherCluster));
-    // A copy of this cluster has made this record, unless the address is that of a removed node.
+    // A copy of this cluster has made this record, unless the address is the address of a removed node.
     assert_eq!(plan(&world, &[77], &[], &[]), expect(&[], &[], &[], RecordStatus::OtherCluster));
     world.propose(store("shop.test", &[77])).unwrap();
     assert_eq!(plan(&world, &[77], &[], &[]), expect(&[1, 2], &[77], &[1, 2], RecordStatus::Kept));
@@ -184,7 +184,7 @@ fn public_addresses_come_from_the_machine_or_its_label() {
         let addresses = list_public_addresses(&world.state, world.state.node(node).unwrap());
         Vec::from_iter(addresses.iter().map(ToString::to_string)).join(" ")
     };
-    // The advertised address, those of the interfaces, and the result.
+    // The advertised address, the addresses of the interfaces, and the result.
     for (advertised, own, expected) in [
         ("10.0.0.2", "10.0.0.2 203.0.113.5 2001:db8::5 fd00::5", "203.0.113.5 2001:db8::5"),
         ("203.0.113.6", "203.0.113.5 203.0.113.6", "203.0.113.6"),

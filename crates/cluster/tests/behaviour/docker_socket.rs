@@ -1,4 +1,5 @@
-//! Recognition of Docker's sockets in bind mounts, and the nodes on which containers get that of the cluster.
+//! Recognition of Docker's sockets in bind mounts, and the nodes on which containers get the socket of the
+//! cluster.
 
 use crate::world::{
     World,

@@ -1,5 +1,5 @@
-//! Jobs with parameters. In the simulated cluster, containers of `job` images complete, those of `failing`
-//! images exit with an error, and all others run until they are stopped.
+//! Jobs with parameters. In the simulated cluster, containers of `job` images complete, containers of
+//! `failing` images exit with an error, and all others run until they are stopped.
 
 use crate::world::{
     World,

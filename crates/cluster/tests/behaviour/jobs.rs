@@ -1,5 +1,5 @@
 //! Jobs: services whose tasks complete. In the simulated cluster, containers of `job` images complete, and
-//! those of `failing` images exit with an error.
+//! containers of `failing` images exit with an error.
 
 use crate::world::{
     World,

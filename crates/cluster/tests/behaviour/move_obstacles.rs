@@ -27,7 +27,7 @@ fn mount_directory(read_only: bool) -> ServiceSpec {
     create_service(|container| container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only }])
 }
 
-/// Starts to move the task of a service to the other one of two nodes, and returns the reason of a refusal.
+/// Starts to move the task of a service to the other of two nodes, and returns the reason of a refusal.
 fn find_obstacle(world: &mut World, service: &str) -> Option<String> {
     world.run_until_idle();
     let task = world.running(service).remove(0);

@@ -1,5 +1,5 @@
-//! Services whose tasks use the namespaces of another service's tasks: those of slot 1 use those of slot 1,
-//! and so on. `World::at_newest_level` simulates a cluster with this number of nodes.
+//! Services whose tasks use the namespaces of another service's tasks: the tasks of slot 1 use the namespaces
+//! of slot 1, and so on. `World::at_newest_level` simulates a cluster with this number of nodes.
 
 use crate::world::{
     World,

@@ -67,8 +67,8 @@ fn a_network_assigns_addresses_and_is_removed_with_its_stack() {
     // The first VNI and the first subnet that the cluster assigns.
     assert_eq!((network.vni, network.subnet.to_string().as_str()), (4096, "10.64.0.0/18"));
     let addresses: Vec<String> = network.services.values().map(ToString::to_string).collect();
-    // The first two addresses are not assigned, because they could be mistaken for those of the network
-    // itself.
+    // The first two addresses are not assigned, because they could be mistaken for the addresses of the
+    // network itself.
     assert_eq!(addresses, ["10.64.0.2", "10.64.0.3"]);
     assert!(network.nodes.is_empty(), "no node has tasks in the network");
     world.run_until_idle();
@@ -440,7 +440,7 @@ fn an_automatic_port_does_not_change() {
     assert_eq!((published(&world, "blog/web"), published(&world, "blog/zoo")), (vec![30_001], vec![30_002]));
     world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
     world.run_until_idle();
-    // `web` now has two ports without a number. The first keeps its number. The second gets that of the
+    // `web` now has two ports without a number. The first keeps its number. The second gets the number of the
     // removed stack.
     world
         .apply(

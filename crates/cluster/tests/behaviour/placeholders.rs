@@ -74,7 +74,7 @@ fn names_with_placeholders_are_recognised() {
     ] {
         assert_eq!(may_expand_to(name, volume, false), expected, "{name} {volume}");
     }
-    // `true`: placeholders can expand to nothing, such as those of empty labels.
+    // `true`: placeholders can expand to nothing, such as the placeholders of empty labels.
     for (name, volume, expected) in [
         ("data{{.Service.Labels.x}}", "data", true),
         ("{{.Service.Labels.x}}-data", "data", true),

@@ -1,5 +1,5 @@
 //! Placement of tasks, and reasons why tasks have no node. [`World`] is a simulated cluster. Applying a stack
-//! without services removes those that it had.
+//! without services removes the services that it had.
 
 use crate::world::{
     World,

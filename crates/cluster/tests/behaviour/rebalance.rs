@@ -1,4 +1,4 @@
-//! Rebalancing moves few tasks, by the update settings of their services, and only those that can move
+//! Rebalancing moves few tasks, by the update settings of their services, and only tasks that can move
 //! without harm.
 
 use crate::world::{

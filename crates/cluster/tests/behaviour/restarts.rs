@@ -1,5 +1,5 @@
 //! Restarts of ended tasks. In the simulated cluster, containers of `failing` images exit with an error,
-//! those of `job` images complete, and `missing` images cannot be pulled.
+//! containers of `job` images complete, and `missing` images cannot be pulled.
 
 use crate::world::{
     World,

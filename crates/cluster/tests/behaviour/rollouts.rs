@@ -1,5 +1,5 @@
 //! Rollouts: order, delays, failures and rollbacks. In the simulated cluster, containers of `failing` images
-//! exit with an error when they start, those of `job` images complete, and each node has 1,000 bytes of
+//! exit with an error when they start, containers of `job` images complete, and each node has 1,000 bytes of
 //! memory. With `update_config`, the monitoring period is five seconds: if a new task fails after it has run
 //! for longer, the update ignores that.
 

@@ -1,5 +1,5 @@
-//! The tables of Traefik's labels in the manual: those that work, those that close a route, and those without
-//! an effect.
+//! The tables of Traefik's labels in the manual: labels that work, labels that close a route, and those
+//! without an effect.
 
 use crate::{
     route_settings::change_settings,

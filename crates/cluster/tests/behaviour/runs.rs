@@ -1,6 +1,6 @@
 //! Runs (services of one task that is never replaced), and tasks that an operator stops or pauses.
 //!
-//! In the simulated cluster, tasks of `job…` images complete at once, those of `failing…` images fail, and
+//! In the simulated cluster, tasks of `job…` images complete at once, tasks of `failing…` images fail, and
 //! others run until they are stopped. The cluster starts at feature level 1.
 
 use crate::world::{
@@ -42,7 +42,7 @@ fn a_run_is_placed_on_the_requested_node_if_it_is_eligible() {
         matches!(&conflict, Rejection::Conflict(message) if message.contains("wharf rm service run/once")),
         "{conflict:?}"
     );
-    // If the requested node is not eligible, the scheduler selects another one.
+    // If the requested node is not eligible, the scheduler selects another node.
     world.lose_node(node);
     start(&mut world, "twice", run_spec("web:1"), Some(node)).unwrap();
     assert_eq!(world.tasks("run/twice")[0].node, None);

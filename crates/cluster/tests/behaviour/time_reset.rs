@@ -31,7 +31,7 @@ fn apply(world: &mut World, image: &str) {
     world.run_for(2 * MINUTE);
 }
 
-/// Returns the times in the state that its controllers have recorded, without that of the reset itself.
+/// Returns the times in the state that its controllers have recorded, without the time of the reset itself.
 fn list_times(world: &World) -> Vec<u64> {
     let mut times = Vec::new();
     for mut item in world.state.snapshot_items() {

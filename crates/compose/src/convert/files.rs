@@ -8,7 +8,8 @@ use wharf_cluster::model::FileKind;
 /// Default mode of a secret's or config's file, as in Docker.
 const DEFAULT_MODE: u32 = 0o444;
 
-/// Returns the secrets to store in the cluster: all except those that are only used for building images.
+/// Returns the secrets to store in the cluster: all except the secrets that are only used for building
+/// images.
 pub(super) fn stored_secrets(project: &compose::Project) -> impl Iterator<Item = &compose::StoredFile> {
     let uses = |files: &[compose::FileUse], key: &str| files.iter().any(|file| file.source == key);
     let is_stored = move |key: &str| {

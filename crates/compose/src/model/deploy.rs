@@ -21,7 +21,7 @@ pub struct Deploy {
     pub labels: BTreeMap<String, String>,
     /// Limits and reservations of each task.
     pub resources: Resources,
-    /// Reserved devices (`resources.reservations.devices`), including those of `gpus`.
+    /// Reserved devices (`resources.reservations.devices`), including the devices of `gpus`.
     pub devices: Vec<DeviceRequest>,
     /// Rules for choosing nodes, without [`Service::platform`](super::Service::platform).
     pub placement: Placement,

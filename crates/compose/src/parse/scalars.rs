@@ -80,7 +80,7 @@ fn format_float(sign: &str, digits: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// The texts on the right are those of `docker compose config`.
+    /// The texts on the right are the output of `docker compose config`.
     #[test]
     fn scalars_become_text_and_differences_from_docker_are_known() {
         for (text, expected) in

@@ -216,8 +216,8 @@ volumes: {pg: {}}
     ]);
     let project = load_all(&files, &["compose.yaml"]).unwrap_or_else(|error| panic!("{error}")).project;
     assert_eq!(project.name, "main");
-    // Variables of the including project have precedence over those of the included one, such as `SHARED`
-    // here.
+    // Variables of the including project have precedence over the variables of the included one, such as
+    // `SHARED` here.
     let postgres = &project.services["postgres"];
     assert_eq!(
         (postgres.container.image.as_str(), postgres.container.environment["S"].as_str()),
@@ -354,7 +354,7 @@ fn names_from_the_directory_have_the_same_limit_as_given_ones() {
     assert!(error.contains(&too_long) && error.contains("add name: to the file"), "{error}");
     assert_eq!(load_in(&too_long, &format!("name: short\n{services}")).unwrap(), "short");
 
-    // The names of secrets and configs start with that of the project.
+    // The names of secrets and configs start with the name of the project.
     let secret = |key: &str| format!("{services}\nsecrets: {{{key}: {{content: x}}}}");
     load_in(&"a".repeat(40), &secret(&"b".repeat(22))).unwrap();
     let error = load_in(&"a".repeat(40), &secret(&"b".repeat(23))).unwrap_err();

@@ -92,7 +92,7 @@ const SERVICE_PIECES: &[&str] = &[
 ];
 
 fn service() -> impl Strategy<Value = String> {
-    // All characters except those that YAML files cannot contain.
+    // All characters except the characters that YAML files cannot contain.
     let text = "[^\\x00-\\x08\\x0b-\\x1f\\x7f\u{80}-\u{9f}\u{fffe}\u{ffff}\u{feff}]{0,20}";
     (
         prop::collection::btree_map("[A-Za-z_][A-Za-z0-9_.]{0,8}", text, 0..4),

@@ -1,5 +1,5 @@
 //! Lets the connections of a BuildKit client find each other: one connection registers a value, such as the
-//! client's session, and another one looks it up. A lookup waits if it comes first.
+//! client's session, and another connection looks it up. A lookup waits if it comes first.
 
 use std::{collections::BTreeMap, time::Duration};
 

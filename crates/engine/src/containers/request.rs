@@ -1,11 +1,11 @@
 //! The request to create a container. Its parts are also what `docker inspect` returns, because tools create
-//! containers again from them. So they have all fields of the API, including those that Wharf does not
+//! containers again from them. So they have all fields of the API, including the fields that Wharf does not
 //! support.
 //!
 //! Most lists are an `Option`, because Docker's responses distinguish a missing list from an empty one. For
 //! all other lists and maps, `json::parse` reads `null` as empty. `deserialize_words` also accepts a single
-//! text instead of a list. Fields with `skip_serializing_if` are those that Docker omits from its responses
-//! if they are not set.
+//! text instead of a list. Fields with `skip_serializing_if` are the fields that Docker omits from its
+//! responses if they are not set.
 
 use std::collections::BTreeMap;
 

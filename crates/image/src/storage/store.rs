@@ -172,7 +172,7 @@ impl ImageStore {
         self.write(&mut self.records.write(), record)
     }
 
-    /// Marks an image as offered, unless its name refers to another one by now. Returns the image's current
+    /// Marks an image as offered, unless its name refers to another image by now. Returns the image's current
     /// record.
     pub(crate) fn mark_offered(&self, image: Arc<ImageRecord>) -> Result<Arc<ImageRecord>, StoreError> {
         let mut records = self.records.write();

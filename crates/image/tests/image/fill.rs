@@ -75,7 +75,7 @@ fn a_directory_with_content_stays_unchanged() {
     let directory = TestDirectory::new();
     let (image, volume) = create_directories(&directory);
     lchown(&image, Some(7), None).unwrap();
-    // The name only resembles that of a copy.
+    // The name only resembles the name of a copy.
     fs::create_dir(volume.join(".wharf-copy-mine")).unwrap();
     fill(&image, &volume, &IdMaps::default()).unwrap();
     assert_eq!(list(&volume), [".wharf-copy-mine"]);

@@ -95,13 +95,13 @@ impl Bench {
         self.set_table(options, "~routers.all.rule=PathPrefix(`/`)");
     }
 
-    /// Replaces the routes with those of some labels, in the order of their names. `~` stands for
+    /// Replaces the routes with the routes of some labels, in the order of their names. `~` stands for
     /// `traefik.http.`.
     pub fn set_labels(&self, lines: &str) {
         self.set_table(Options::default(), lines);
     }
 
-    /// Replaces the settings, and the routes with those of some labels.
+    /// Replaces the settings, and the routes with the routes of some labels.
     pub fn set_table(&self, options: Options, lines: &str) {
         let pairs = lines.lines().filter_map(|line| line.trim().split_once('='));
         let labels: Labels =

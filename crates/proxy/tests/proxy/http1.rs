@@ -1,4 +1,4 @@
-//! Requests and answers in HTTP/1 that pass, and those that are refused.
+//! Requests and answers in HTTP/1 that pass, and requests and answers that are refused.
 
 use std::io::{Read, Write};
 

@@ -59,7 +59,7 @@ fn guess_hosts(text: &str) -> impl Iterator<Item = Rule> {
     })
 }
 
-/// Checks a regular expression in the syntax of Go, and returns it in that of the crate `regex`.
+/// Checks a regular expression in the syntax of Go, and returns it in the syntax of the crate `regex`.
 ///
 /// # Errors
 /// Returns the cause if it is invalid.

@@ -1,6 +1,6 @@
-//! User namespaces. The processes of a rootless agent, and those of an unprivileged LXC container, are root
-//! only in a user namespace. The kernel denies them operations on resources that belong to the initial
-//! namespace.
+//! User namespaces. The processes of a rootless agent, and the processes of an unprivileged LXC container,
+//! are root only in a user namespace. The kernel denies them operations on resources that belong to the
+//! initial namespace.
 
 use std::fs::{self, File};
 use std::io;

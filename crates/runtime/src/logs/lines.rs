@@ -131,7 +131,7 @@ mod tests {
             json::encode(&mut lines, stream, text, &BTreeMap::new(), at);
         }
         fs::write(dir.path().join(JSON_FILE), lines).unwrap();
-        // The incomplete lines come last, that of stdout first.
+        // The incomplete lines come last, the line of stdout first.
         let expected =
             [(7, 2, true), (MAX_PIECE_SIZE + 3, 3, true), (12, 5, false), (MAX_PIECE_SIZE, 4, false)];
         assert_eq!(read(dir.path(), None), expected);

@@ -2,7 +2,7 @@
 //!
 //! After the mounts, OCI runtimes create files in `ROOTFS/dev` as root of the node, and follow a link at this
 //! path. So `/dev` must be no link, and no mount may replace the root filesystem, with which it could bring
-//! one. Mounts in `/proc` could present other files to the runtime as those of the kernel.
+//! one. Mounts in `/proc` could present other files to the runtime as files of the kernel.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

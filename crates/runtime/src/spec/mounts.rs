@@ -107,7 +107,7 @@ fn build_default_mounts(spec: &ContainerSpec, host: &HostFacts) -> Vec<OciMount>
         IpcMode::Host => {}
     }
     match spec.ipc {
-        // A container that uses the IPC namespace of another one also uses its `/dev/shm`.
+        // A container that uses the IPC namespace of another container also uses its `/dev/shm`.
         IpcMode::Private => mounts.push(match &spec.shared_namespaces.shm {
             Some(shm) => new_bind_mount(shm, "/dev/shm", &host_bind_options),
             None => new_mount("tmpfs", "/dev/shm", &["nosuid", "noexec", "nodev", "mode=1777", &shm_size]),

@@ -135,8 +135,8 @@ fn name_definition(key: &str) -> Option<String> {
     })
 }
 
-/// Reads a file that another one names. The path is one in Traefik's container, so a file of its name beside
-/// the other one comes first.
+/// Reads a file that another file names. The path is one in Traefik's container, so a file of its name beside
+/// the other file comes first.
 fn read_beside(other: &Path, named: &str) -> anyhow::Result<String> {
     let beside = other.with_file_name(Path::new(named).file_name().unwrap_or_default());
     std::fs::read_to_string(&beside)

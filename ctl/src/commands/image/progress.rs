@@ -87,7 +87,7 @@ mod tests {
         resolve(100);
         assert_eq!(transfer(b"base", LayerPhase::Downloading, 40, 100), (40, Some(100)));
         assert_eq!(transfer(b"base", LayerPhase::Downloading, 100, 100), (100, Some(100)));
-        // The second image has the layer of the first one, and another one.
+        // The second image has the layer of the first one, and another layer.
         resolve(150);
         assert_eq!(transfer(b"base", LayerPhase::AlreadyPresent, 100, 100), (200, Some(250)));
         assert_eq!(transfer(b"app", LayerPhase::Downloading, 50, 50), (250, Some(250)));

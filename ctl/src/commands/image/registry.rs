@@ -39,7 +39,7 @@ pub fn registry_options(client: Option<&Client>, plain_http: Option<&str>) -> Re
     options
 }
 
-/// Returns the credentials for a registry: those of the arguments, or those in Docker's configuration.
+/// Returns the credentials for a registry: the credentials in the arguments, or in Docker's configuration.
 ///
 /// # Errors
 /// If a user name is given and the password variable is not set.

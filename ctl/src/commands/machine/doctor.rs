@@ -154,7 +154,7 @@ impl Report {
         Ok(members)
     }
 
-    /// Checks the cluster's own registries, and that of the context.
+    /// Checks the cluster's own registries, and the registry of the context.
     async fn check_registries(&mut self, client: &Client) -> Result<()> {
         let registries = Registries::fetch(client).await?;
         let own = registries

@@ -30,7 +30,7 @@ pub(super) struct Facts {
     values: Vec<(String, String)>,
     /// Controller, agent and registry.
     pub(super) programs: Vec<Program>,
-    /// Least difference between the machine's clock and that of this computer, in seconds.
+    /// Least difference between the machine's clock and the clock of this computer, in seconds.
     pub(super) clock_error: u64,
 }
 

@@ -152,7 +152,7 @@ impl<'a> Gaps<'a> {
         (!commands.is_empty()).then(|| Finding::warning(self.name, &(text + &saving)))
     }
 
-    /// Adds the rules, and returns warnings for those that have no effect or will be lost.
+    /// Adds the rules, and returns warnings for the rules that have no effect or will be lost.
     pub(super) async fn close(&self, machine: &Machine) -> Result<Vec<Finding>> {
         if self.needs.is_empty() {
             return Ok(Vec::new());

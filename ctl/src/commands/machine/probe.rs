@@ -361,8 +361,8 @@ async fn remove_stack(client: &Client, stack: &str) -> Result<()> {
     client.write(request, |mut api, request| async move { api.remove_stack(request).await }).await.map(drop)
 }
 
-/// Returns the positions of the nodes that connect, each with that of its target. A single node connects to
-/// itself.
+/// Returns the positions of the nodes that connect, each with the position of its target. A single node
+/// connects to itself.
 fn list_pairs(nodes: usize) -> BTreeSet<(usize, usize)> {
     let ring = (0..nodes).flat_map(|from| (1..=NEIGHBOURS).map(move |step| (from, (from + step) % nodes)));
     ring.flat_map(|(from, to)| [(from, to), (to, from)])

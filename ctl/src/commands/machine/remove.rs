@@ -142,7 +142,7 @@ async fn has_other_replica(client: &Client, address: &String) -> Result<bool> {
 }
 
 /// Returns why the machine must stay, whatever the options are. `word` is the user's name for it, and `name`
-/// that of `ssh`.
+/// the destination of `ssh`.
 fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Option<String> {
     if let Some(finding) = checks::check_cluster_id(name, facts, Some(&members.cluster)) {
         return Some(finding.text);

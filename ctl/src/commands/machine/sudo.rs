@@ -42,8 +42,8 @@ impl Dialog {
         Dialog(PREVIOUS.lock().await)
     }
 
-    /// A machine learns the password that it gets, so it gets that of another machine only if the user says
-    /// so.
+    /// A machine learns the password that it gets, so it gets the password of another machine only if the
+    /// user says so.
     pub(super) async fn ask(&self, name: &str) -> Result<String> {
         let hint = self.0.as_ref().map_or_else(String::new, |(other, _)| format!(" (Enter: as for {other})"));
         let answer = prompt(&format!("Password of sudo for {name}{hint}: "), Echo::Hidden).await?;

@@ -52,7 +52,7 @@ pub fn reject_missing(missing: &[MissingImage], project: &Project) -> Result<()>
     Err(Failure::failed(format!("{}\nnothing was changed", lines.join("\n"))))
 }
 
-/// Pins the images of a stack's services, and returns those that have no digest. If an image cannot be
+/// Pins the images of a stack's services, and returns the images that have no digest. If an image cannot be
 /// resolved, its services keep their current digest, or stay unpinned. `resolve_image` selects the images to
 /// resolve: all, those whose name has changed, or none.
 ///

@@ -1,6 +1,6 @@
 //! Ensures that one process at a time collects garbage. Each garbage collection creates an object with the
 //! next number, which only one process can do, and writes to it until it ends. If the object was not written
-//! for some time, the process was killed, and another one may continue.
+//! for some time, the process was killed, and another process may continue.
 
 use std::time::{Duration, SystemTime};
 

@@ -48,8 +48,8 @@ pub(super) struct Garbage {
 }
 
 impl Contents {
-    /// Returns the manifests that belong to images: the given ones, those that they refer to, and their
-    /// attachments.
+    /// Returns the manifests that belong to images: the given ones, the manifests that they refer to, and
+    /// their attachments.
     pub(in crate::storage) fn find_images(&self, roots: impl Iterator<Item = Digest>) -> HashSet<Digest> {
         let mut referrers: HashMap<&Digest, Vec<&Digest>> = HashMap::new();
         for (digest, manifest) in &self.manifests {

@@ -82,7 +82,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Returns the path of a link, and that of the content that it refers to.
+    /// Returns the path of a link, and the path of the content that it refers to.
     async fn follow_link(&self, link: ObjectMeta) -> Result<(Path, Path), StorageError> {
         let path = link.location;
         let digest = layout::find_digest(&path).ok_or_else(|| StorageError::Damaged(path.to_string()))?;

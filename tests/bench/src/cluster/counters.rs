@@ -31,7 +31,7 @@ pub struct Counters {
     sessions: Mutex<BTreeMap<u64, usize>>,
 }
 
-/// Messages between the leader and the nodes. Sizes are those of protobuf, without gRPC and TLS.
+/// Messages between the leader and the nodes. Sizes are the encoded sizes of protobuf, without gRPC and TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Traffic {
     /// Messages with changes of assignments and networks.

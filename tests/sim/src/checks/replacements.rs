@@ -65,8 +65,8 @@ fn must_move(state: &State, task: &Task) -> bool {
         || (misplaced && (state.level() < Level::FOURTH || is_paused || matches!(task.slot, Slot::Node(_))))
 }
 
-/// Returns the template versions of the successors of `task`, including those that `commands` create. Returns
-/// none if a successor already has a node.
+/// Returns the template versions of the successors of `task`, including the successors that `commands`
+/// create. Returns none if a successor already has a node.
 fn successor_templates(
     state: &State,
     task: &Task,

@@ -31,7 +31,7 @@ pub(super) struct Trouble {
 }
 
 impl Trouble {
-    /// Returns whether a problem tells of this trouble. Those of commits stand for their whole stack.
+    /// Returns whether a problem tells of this trouble. The problems of commits stand for their whole stack.
     pub(super) fn is_listed_as(&self, problem: &Problem) -> bool {
         let object = problem.id.split_once(':').map_or("", |(_, object)| object);
         self.subjects.iter().any(|name| *name == problem.service || name == object) || object == self.stack

@@ -1,4 +1,4 @@
-//! Containers that move between simulated nodes. The rules are those of `agent/src/worker/moving`.
+//! Containers that move between simulated nodes. The rules are the rules of `agent/src/worker/moving`.
 
 use crate::{
     node::{Container, Standstill},

@@ -58,7 +58,7 @@ const ANSWERS: [(&str, i32, &str); 42] = [
     ("service ls", 1, "This node is not a swarm manager."),
 ];
 
-/// Compares a node's answers with those of Docker.
+/// Compares a node's answers with the answers of Docker.
 pub(super) fn check_answers(docker: &Docker, image: &str) {
     for (line, expected_code, expected_text) in ANSWERS {
         let args: Vec<&str> =

@@ -68,7 +68,7 @@ fn call_cloudflare(cluster: &Cluster, path: &str, args: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
-/// Waits for the addresses of a name at Cloudflare. Those of proxied records end with a star.
+/// Waits for the addresses of a name at Cloudflare. The addresses of proxied records end with a star.
 #[track_caller]
 fn wait_for_cloudflare(cluster: &Cluster, name: &str, expected: &str) {
     let read = || {

@@ -7,8 +7,8 @@ use wharf_tests::{Cluster, Process, find_route_tool, wait_for};
 
 pub const DIRECTORY: &str = "https://10.88.0.2:14000/dir";
 
-/// Creates the files `NAME.pem` and `NAME.key` with a certificate that is its own issuer. `kind` is that of
-/// the key.
+/// Creates the files `NAME.pem` and `NAME.key` with a certificate that is its own issuer. `kind` is the type
+/// of the key.
 pub fn create_certificate(cluster: &Cluster, name: &str, hosts: &str, kind: &str) {
     let mut openssl = Command::new("openssl");
     openssl

@@ -87,8 +87,8 @@ fn packets_arrive_and_forged_source_addresses_are_rejected() {
     lan.0[0].address = address(2);
     assert!(lan.send(0, 1, "hello").is_empty());
     lan.0[0].encrypt(&packet(2, 1, "hello"), &mut out);
-    // Only the packet with the text "secret" arrives, because its source address is that of node 0. The text
-    // follows the IPv6 header of 40 bytes.
+    // Only the packet with the text "secret" arrives, because its source address is the address of node 0.
+    // The text follows the IPv6 header of 40 bytes.
     assert!(lan.deliver(0, &out).iter().all(|arrived| arrived[40..] == *b"secret"));
 }
 

@@ -145,7 +145,7 @@ impl Node {
     }
 
     /// Waits until a task is in this state. Fails at once if the task is in a later state, or has ended in
-    /// another one.
+    /// another state.
     pub async fn wait_for_state(&self, task: u64, state: TaskState) -> TaskStatus {
         let mut seen = None;
         wait_until(&format!("task {task} to be {state}"), || {

@@ -92,7 +92,7 @@ pub(super) fn check_interaction(
 }
 
 /// Removes the volumes and tasks of other stacks from the description of a node, and environment values from
-/// that of a container.
+/// the description of a container.
 pub(super) fn restrict_frame(
     call: &Call,
     hides_values: bool,

@@ -1,6 +1,6 @@
 //! Relay of frames between a client and an agent. Only the leader relays, because it has the agents'
 //! sessions. Each direction reads only while the other end has room, so no frames accumulate on the
-//! controller. When one end disconnects, the other one is disconnected at once.
+//! controller. When one end disconnects, the other end is disconnected at once.
 
 use std::{
     sync::{

@@ -83,8 +83,8 @@ pub(super) async fn wait_for_start(core: &Core, text: &str) {
     task_start::wait_while(core, |state| must_wait(state) && find_obstacle(state, text).is_none()).await;
 }
 
-/// Returns why the service that matches `text`, or that of such a task, gets no node. A run waits for its
-/// node.
+/// Returns why the service that matches `text`, or the service of such a task, gets no node. A run waits for
+/// its node.
 fn find_obstacle(state: &State, text: &str) -> Option<String> {
     let id = match ServiceOrTask::find(state, text).ok()? {
         ServiceOrTask::Service(id) => id,

@@ -150,7 +150,7 @@ impl NodeScope {
             }
             Object::Volume(volume) => {
                 volume.used_by.retain(|service| self.has_tasks_of(state, service));
-                // Other volumes that are on no node yet may get another one.
+                // Other volumes that are on no node yet may get another node.
                 let is_certain =
                     |known: &model::Volume| known.is_shared() || is_own(state, self.0, &known.name);
                 let may_use =
@@ -181,7 +181,7 @@ impl NodeScope {
     }
 
     /// Fails if containers of the node's users may not join a network: they could claim names there, such as
-    /// that of another container's database. Without a network of this name, the command fails.
+    /// the name of another container's database. Without a network of this name, the command fails.
     pub(super) fn check_network(self, state: &State, name: &str) -> Result<(), Status> {
         let Some(network) = state.network(name) else { return Ok(()) };
         let is_of_project = creating_node(name).is_none() && network.spec.labels.contains_key(PROJECT_LABEL);

@@ -25,7 +25,7 @@ use wharf_cluster::{
 use wharf_codec::encode_snapshot;
 use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
 
-/// Replaces the contents of the data directory with those of a new controller of the restored cluster.
+/// Replaces the contents of the data directory with the files of a new controller of the restored cluster.
 /// Returns its credentials.
 pub(super) fn install(
     settings: &Settings,
@@ -55,7 +55,7 @@ pub(super) fn install(
     let recovery_controller =
         RecoveryController::New { name: settings.name.clone(), address: settings.advertise.clone() };
     let id = state.recover_with(&recovery_controller, now).ok_or_else(no_cluster)?;
-    // The next index: `recover_with` has changed the state, so it is no longer that of the backup's log
+    // The next index: `recover_with` has changed the state, so it is no longer the state of the backup's log
     // index. The new term: higher than any that a controller of the old cluster can have reached.
     let position =
         LogPosition { index: backup.header.index + 1, term: choose_recovery_term(backup.header.term, now.0) };

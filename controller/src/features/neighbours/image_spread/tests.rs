@@ -147,7 +147,7 @@ fn the_registry_sends_a_layer_to_at_most_three_of_fifty_nodes() {
                     sources.remove(&lost);
                     let orphans = sources.iter().filter(|(_, source)| **source == Some(lost));
                     askers.extend(orphans.map(|(orphan, _)| (*orphan, vec![lost])));
-                    // The new node asks after those that have noticed the loss.
+                    // The new node asks after the nodes that have noticed the loss.
                     askers.rotate_left(1);
                 }
                 first = first.or(Some(node));

@@ -1,4 +1,4 @@
-//! Follows the CNAME records with which a zone delegates its challenges to another one.
+//! Follows the CNAME records with which a zone delegates its challenges to another zone.
 
 use std::{
     net::{IpAddr, SocketAddr},

@@ -199,7 +199,8 @@ fn parse_url(text: &str) -> Result<Url> {
 }
 
 /// Names the pipeline of a status at GitLab, which would otherwise take the newest pipeline of the commit. A
-/// running status ends only in its own pipeline, and that of a merge request must not fail with a preview.
+/// running status ends only in its own pipeline, and the pipeline of a merge request must not fail with a
+/// preview.
 fn choose_pipeline(body: &mut Value, reference: &str, earlier: &Value) {
     let is_running = |known: &&Value| known["status"] == "running" && known["pipeline_id"].is_u64();
     match earlier.as_array().into_iter().flatten().find(is_running) {
@@ -213,7 +214,7 @@ fn choose_pipeline(body: &mut Value, reference: &str, earlier: &Value) {
 
 /// Returns the reason in the body of a refusal as one line without the token; empty if there is none.
 pub(super) fn read_reason(body: &Value, token: &str) -> String {
-    // The last two are those of Bitbucket Cloud and Data Center.
+    // The last two are the error fields of Bitbucket Cloud and Data Center.
     let places = [&body["message"], &body["error"]["message"], &body["errors"][0]["message"]];
     let reason = match places.into_iter().find(|place| !place.is_null()) {
         Some(Value::String(text)) => text.clone(),

@@ -110,7 +110,7 @@ fn list_states(source: &Source, now: Timestamp) -> States {
     states
 }
 
-/// Sends the statuses of a source whenever it has changed, and repeats those that fail.
+/// Sends the statuses of a source whenever it has changed, and repeats the requests that fail.
 async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiver<()>) {
     let backoff = ExponentialBuilder::new().with_max_delay(MAX_RETRY_DELAY).without_max_times();
     let mut sent = States::new();

@@ -42,7 +42,7 @@ pub(super) struct Assignment {
 struct SentTask {
     desired: DesiredState,
     connections: Connections,
-    /// Name of the service. Only that of a standalone container (of `docker run`) changes.
+    /// Name of the service. Only the name of a standalone container (of `docker run`) changes.
     service: Option<ServiceName>,
     /// Number of the task's move.
     moving: Option<u64>,
@@ -77,8 +77,8 @@ impl Assignment {
         }
     }
 
-    /// Returns the full assignment: those of `tasks` that are on the agent's node. Tasks in `draining` have
-    /// to run until no node sends them new connections.
+    /// Returns the full assignment: the entries of `tasks` that are on the agent's node. Tasks in `draining`
+    /// have to run until no node sends them new connections.
     pub(super) fn build_full(
         &mut self,
         state: &State,

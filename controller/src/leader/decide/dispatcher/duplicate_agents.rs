@@ -124,7 +124,7 @@ impl DuplicateAgents {
         }
     }
 
-    /// Admits an agent. If another one was refused, the node's status shows that until [`MESSAGE_LIFETIME`]
+    /// Admits an agent. If another agent was refused, the node's status shows that until [`MESSAGE_LIFETIME`]
     /// has passed.
     fn admit(&mut self, node: NodeId) -> Decision {
         self.waiting.remove(&node);

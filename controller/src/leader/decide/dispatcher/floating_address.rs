@@ -41,7 +41,7 @@ pub(super) fn assign_parts(state: &State) -> FloatingParts {
 }
 
 /// Returns the best healthy nodes: the holder, and then those with the most similar addresses. The leader
-/// knows no subnets, but the nodes in that of `address` share a longer prefix with it than all others.
+/// knows no subnets, but the nodes in the subnet of `address` share a longer prefix with it than all others.
 fn rank_nodes<'a>(state: &State, address: Ipv4Addr, nodes: impl Iterator<Item = &'a Node>) -> Vec<&'a Node> {
     let is_healthy = |node: &&Node| {
         let is_present = match node.status.state {

@@ -92,7 +92,8 @@ impl MassLossGuard {
     }
 
     /// Returns whether this is a mass loss: `unreachable` of `node_count` nodes are unreachable, besides
-    /// those that are already in a mass loss and those that were declared down within the last `period`.
+    /// the nodes that are already in a mass loss and the nodes that were declared down within the last
+    /// `period`.
     pub(super) fn is_mass_loss(
         &mut self,
         unreachable: usize,

@@ -64,8 +64,8 @@ pub(super) struct NetworkMembers {
     is_bridge: bool,
     pub(super) nodes: BTreeSet<NodeId>,
     services: BTreeSet<ServiceId>,
-    /// Addresses of standalone containers (those of `docker run`) outside the subnet of their node, each with
-    /// this node. The other nodes need a route to each of them.
+    /// Addresses of standalone containers (the containers of `docker run`) outside the subnet of their node,
+    /// each with this node. The other nodes need a route to each of them.
     pub(super) routed_addresses: BTreeMap<ServiceId, (NodeId, Ipv4Addr)>,
 }
 
@@ -129,7 +129,7 @@ impl NetworkIndex {
         self.endpoints.get(&task)
     }
 
-    /// Returns the nodes that are down, but expected back, and those that have returned since.
+    /// Returns the nodes that are down, but expected back, and the nodes that have returned since.
     pub(super) fn expected_nodes(&self) -> &BTreeSet<NodeId> {
         &self.expected_nodes
     }

@@ -171,7 +171,7 @@ impl NodeUpdates {
         self.is_pending = false;
     }
 
-    /// Returns the commands for the next updates, without those that would change nothing in the state.
+    /// Returns the commands for the next updates, without the updates that would change nothing in the state.
     ///
     /// A node that responds becomes `ready`. But a node that was down may have to wait for others that were
     /// lost with it (see `returning_nodes`). Then it becomes `unknown` first. `ready_again` are the nodes

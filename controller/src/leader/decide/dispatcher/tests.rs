@@ -77,7 +77,7 @@ impl TestCluster {
         outcome.unwrap()
     }
 
-    /// Replaces the dispatcher by that of a new leader.
+    /// Replaces the dispatcher by the dispatcher of a new leader.
     pub(super) fn replace_leader(&mut self, term: u64) {
         // 0: sessions are numbered from 1 again in each term.
         self.dispatcher = DispatcherState::new(term, 0, TIMINGS, &self.state, self.now);

@@ -26,8 +26,8 @@ impl<'a> Planner<'a> {
         self.csi.refusals.retain(|_, refusal| refusal.until > self.now);
     }
 
-    /// Admits the tasks that should run, the oldest first. Returns the nodes of those that still wait, with
-    /// their plugins.
+    /// Admits the tasks that should run, the oldest first. Returns the nodes of the tasks that still wait,
+    /// with their plugins.
     pub(super) fn admit_tasks(&mut self) -> Vec<(&'a Node, &'a CsiPlugin)> {
         let mut tasks: Vec<&Task> = self.users.iter().map(|task| &***task).collect();
         tasks.retain(|task| task.is_wanted() && task.desired == DesiredState::Running);
@@ -111,7 +111,7 @@ impl<'a> Planner<'a> {
         true
     }
 
-    /// Returns why a task cannot use the volume beside those that were admitted.
+    /// Returns why a task cannot use the volume beside the tasks that were admitted.
     fn find_conflict(&self, task: &Task, node: &Node) -> Option<String> {
         for (id, attachment) in &self.csi.attachments {
             let name = &attachment.node_name;

@@ -78,8 +78,8 @@ impl Planner<'_> {
     }
 
     /// Returns whether deleting an object would delete data that has to stay. At feature level 5, a restore
-    /// could leave several objects in one fixed directory: that of the present data, or of an existing volume
-    /// (`x-wharf-id`).
+    /// could leave several objects in one fixed directory: the directory of the present data, or of an
+    /// existing volume (`x-wharf-id`).
     fn is_directory_needed(&self, object: &CsiObject) -> bool {
         let is_present = object.key == self.csi.storage.key;
         !object.origin.is_snapshot()

@@ -58,8 +58,8 @@ impl<'a> NetworkAllocator<'a> {
         self.events.push(event);
     }
 
-    /// Creates and changes the networks that a stack declares, and removes those that it no longer declares.
-    /// A network that it now declares as external stays, and belongs to no stack any more.
+    /// Creates and changes the networks that a stack declares, and removes the networks that it no longer
+    /// declares. A network that it now declares as external stays, and belongs to no stack any more.
     pub(crate) fn apply_stack(&mut self, spec: &StackSpec) -> Result<(), Rejection> {
         let uses = spec.services.values().flat_map(|service| &service.template.container.networks);
         self.fixed_addresses =
@@ -387,16 +387,17 @@ impl<'a> NetworkAllocator<'a> {
             return reject(format!("its subnet is {subnet}"));
         }
         let is_overlay = network.spec.driver == NetworkDriver::Overlay;
-        // A bridge network has the same subnet on each node, so that of node number 0 stands for all. Callers
-        // handle the addresses of tasks in it (see `is_task_address`), so this is an address of the node
-        // itself.
+        // A bridge network has the same subnet on each node, so the subnet of node number 0 stands for all.
+        // Callers handle the addresses of tasks in it (see `is_task_address`), so this is an address of the
+        // node itself.
         if !is_overlay
             && network.spec.driver.node_subnet(subnet, 0).is_some_and(|part| part.contains(address))
         {
             return reject("each node uses it itself".to_owned());
         }
         // Clients such as Compose create the successor of a container while the container exists. So
-        // standalone containers can have the same address, and the start of one fails while another one runs.
+        // standalone containers can have the same address, and the start of one fails while another container
+        // runs.
         let may_share = |other: ServiceId| {
             self.state.level() >= Level::FIFTH
                 && spec.template.container.is_standalone()
@@ -508,7 +509,7 @@ fn check_cni_settings(name: &str, spec: &NetworkSpec) -> Result<(), Rejection> {
 /// reused at once. Cached DNS responses may still contain them.
 fn find_free_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
     let all = network.spec.driver.service_subnet(network.subnet);
-    // The first addresses and the last one could be mistaken for those of the network itself.
+    // The first addresses and the last one could be mistaken for the addresses of the network itself.
     let first = all.network_address().to_bits() + 2;
     let last = all.last_address().to_bits() - 1;
     let used = list_used_addresses(network, fixed_addresses);

@@ -48,7 +48,7 @@ pub(crate) fn run<'a>(name: &'a str, spec: &'a Arc<ServiceSpec>, node: Option<No
             return Ok(events);
         }
         let mut locations = Locations::new(state);
-        // If the preferred node cannot run the task, the scheduler chooses another one later.
+        // If the preferred node cannot run the task, the scheduler chooses another node later.
         let allocate =
             |id: NodeId| compute_allocation(candidate, state.node(id)?, &state.load(id), &locations).ok();
         if let Some((node, allocation)) = node.and_then(|id| Some((id, allocate(id)?))) {

@@ -36,7 +36,7 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         let mut spec = spec.clone();
         spec.template.container.files.iter_mut().try_for_each(|file| set_file_version(state, file))?;
         match known.map(|service| &*service.spec) {
-            // The version shows that the client has read the present number, and wants another one.
+            // The version shows that the client has read the present number, and wants another number.
             Some(current) if current.mode != spec.mode => services::scaling::accept_number(name, &mut spec)?,
             current => crate::handlers::keep_number(current, &mut spec),
         }
@@ -81,7 +81,7 @@ fn check_version(name: &ServiceName, known: Option<&Service>, expected: u64) -> 
     }
 }
 
-/// Sets the version of a secret or config to that of its current content.
+/// Sets the version of a secret or config to the version of its current content.
 fn set_file_version(state: &State, file: &mut FileUse) -> Result<(), Rejection> {
     let kind = file.kind;
     let name = &file.source;

@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl State {
-    /// Returns whether a slot has a task that prevents another one from running, by the rule that applies
+    /// Returns whether a slot has a task that prevents another task from running, by the rule that applies
     /// below feature level 4. `except` is the task that is to run, if it exists already.
     pub(crate) fn is_occupied(&self, service: ServiceId, slot: Slot, except: Option<TaskId>) -> bool {
         let Some(service) = self.service(service) else { return false };

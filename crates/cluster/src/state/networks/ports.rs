@@ -68,7 +68,7 @@ pub(crate) fn check_conflicts<'a>(
             return Err(conflict_error(*number, *protocol, name, &other.name));
         }
     }
-    // Ports that others publish on single nodes conflict only with those that `wanted` publishes on every
+    // Ports that others publish on single nodes conflict only with the ports that `wanted` publishes on every
     // node.
     taken.retain(|_, (_, mode)| *mode == PortMode::Ingress);
     if taken.is_empty() {

@@ -227,7 +227,7 @@ fn update_stack(state: &mut State, name: &Arc<str>, volumes: &BTreeMap<String, V
 }
 
 /// Returns the author of the template that a service gets with `spec`. After a rollback, it can differ from
-/// that of the spec, and stays so when the service is scaled or restarted.
+/// the author of the spec, and stays so when the service is scaled or restarted.
 fn find_template_author(
     service: &Service,
     spec: &ServiceSpec,
@@ -308,8 +308,8 @@ fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Executio
     }
 }
 
-/// Prepares a service for the schedule of a new spec. New times count from now on, so that those of the past
-/// are not taken for missed ones.
+/// Prepares a service for the schedule of a new spec. New times count from now on, so that the due times of
+/// the past are not taken for missed ones.
 fn change_schedule(service: &mut Service, spec: &ServiceSpec, now: Timestamp) {
     let get_times = |spec: &ServiceSpec| {
         spec.active_schedule().map(|schedule| (schedule.cron.clone(), schedule.time_zone.clone()))

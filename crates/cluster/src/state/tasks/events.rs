@@ -122,8 +122,8 @@ impl Domain for Tasks {
                     .then(|| Content::new("task", task(report.task), container.phase.name(), message))?
             }
             Event::TaskReported { report } if report.state >= TaskState::Running => {
-                // Below feature level 5, no task has a reason for its stop, and the message is that of the
-                // report.
+                // Below feature level 5, no task has a reason for its stop, and the message is the message of
+                // the report.
                 let known = state.task(report.task).filter(|_| report.state.is_final());
                 let message = known.map_or_else(
                     || report.message.to_string(),

@@ -11,11 +11,11 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Replaces a task's status by that of a report about a standalone container. Unlike other tasks, these
+/// Replaces a task's status by the status of a report about a standalone container. Unlike other tasks, these
 /// containers can be started again, so no value of the previous start is kept.
 pub(super) fn update_status(status: &mut TaskStatus, report: &TaskReport, container: &Arc<ContainerState>) {
     status.container = Some(container.clone());
-    // After the first start, the time of each report is that of the last start.
+    // After the first start, the time of each report is the time of the last start.
     status.started = (container.phase != ContainerPhase::Created).then_some(report.at);
     status.exit = report.exit;
     status.pid = report.pid;

@@ -9,7 +9,7 @@ use crate::{
 use std::sync::Arc;
 
 impl State {
-    /// Returns the volumes that are paths of a stack's project, also those that it no longer mounts.
+    /// Returns the volumes that are paths of a stack's project, also the volumes that it no longer mounts.
     pub fn list_directory_volumes<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a Arc<Volume>> {
         let prefix: Arc<str> = format!("{stack}_").into();
         let named =

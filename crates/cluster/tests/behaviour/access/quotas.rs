@@ -51,7 +51,7 @@ fn a_quota_rejects_growth_and_names_what_uses_it() {
     let ports = modify(limited(1, 1), |spec| spec.template.container.ports = [80, 443].map(host_port).into());
     assert!(check(&world, apply(create_stack("team-c", ports))).contains("published ports to 1"));
     assert_eq!(check(&world, apply(create_stack("other", limited(9, 0)))), "");
-    // A service that replaces another one gets its share.
+    // A service that replaces another service gets its share.
     let replaced = StackSpec {
         services: [("api".to_owned(), limited(3, 300))].into(),
         name: "team-a".to_owned(),

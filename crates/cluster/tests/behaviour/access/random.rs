@@ -1,5 +1,5 @@
-//! Random commands of a user without permits, mixed with those of an admin and the leader's reactions, never
-//! give the user a task, route, port or volume that the user could not have requested.
+//! Random commands of a user without permits, mixed with the commands of an admin and the leader's reactions,
+//! never give the user a task, route, port or volume that the user could not have requested.
 
 use super::{
     apply,
@@ -37,7 +37,7 @@ enum Step {
     Wait(u64),
 }
 
-/// Generates a spec. Most are those that the user may write, so that the later steps have something to work
+/// Generates a spec. Most are specs that the user may write, so that the later steps have something to work
 /// on.
 fn generate_spec(writer: &'static str) -> impl Strategy<Value = ServiceSpec> {
     let sometimes = || prop::bool::weighted(0.3);

@@ -43,7 +43,7 @@ pub struct Rig {
     /// Ids of the driver's volumes and snapshots.
     pub objects: BTreeSet<String>,
     pub attached: BTreeSet<(String, NodeId)>,
-    /// Mounts with their admitted tasks. Those of machines that are off are missing.
+    /// Mounts with their admitted tasks. The mounts of machines that are off are missing.
     pub mounted: BTreeMap<(String, NodeId), BTreeSet<TaskId>>,
     retries: BTreeMap<String, Retries>,
 }

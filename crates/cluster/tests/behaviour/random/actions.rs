@@ -181,7 +181,7 @@ fn generate_rarely_true() -> impl Strategy<Value = bool> {
     prop::bool::weighted(0.15)
 }
 
-/// Returns random settings. Those that often keep tasks from running are rare.
+/// Returns random settings. Settings that often keep tasks from running are rare.
 fn generate_variant() -> impl Strategy<Value = ServiceVariant> {
     let image = prop::sample::select(vec!["web:1", "web:2", "web:3", "failing:1"]);
     let condition = prop::sample::select(vec![

@@ -217,7 +217,7 @@ fn check_allocations(state: &State) {
     }
 }
 
-/// Checks that subnets of networks, and those of nodes and services within a network, do not overlap.
+/// Checks that subnets of networks, and the subnets of nodes and services within a network, do not overlap.
 fn check_subnets(state: &State) {
     let networks: Vec<_> = state.networks().collect();
     for (index, network) in networks.iter().enumerate() {

@@ -49,8 +49,8 @@ impl SingleWriter {
     /// Returns whether two tasks that write data, given with their nodes, must not run at the same time.
     fn has_conflict(&self, state: &State, first: (&Task, NodeId), second: (&Task, NodeId)) -> bool {
         let name = |task: &Task| state.service(task.service).map(|service| service.name.clone());
-        // A removed service is compared by name only, because its tasks and those of the new one may write to
-        // the same data.
+        // A removed service is compared by name only, because its tasks and the tasks of the new one may
+        // write to the same data.
         let is_same_slot = if first.0.service == second.0.service {
             first.0.slot == second.0.slot
         } else {

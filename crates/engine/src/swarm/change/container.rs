@@ -1,5 +1,5 @@
 //! Changes the container spec of a service's tasks as clients of Docker's API request it. Settings that a
-//! client did not change stay as they are, including those that the API cannot express.
+//! client did not change stay as they are, including the settings that the API cannot express.
 
 use std::{collections::BTreeMap, path::Path};
 

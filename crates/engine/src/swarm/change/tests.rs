@@ -1,4 +1,4 @@
-//! Tests that convert specs of clients to those of Wharf and back.
+//! Tests that convert specs of clients to the specs of Wharf and back.
 
 use serde_json::{Value, json};
 use wharf_proto::v1::mount::Kind;

@@ -3,8 +3,8 @@
 //! renames decide:
 //!
 //! 1. Each process copies the files to a hidden directory of its own in the target.
-//! 2. If the target is still empty, the process renames its copy to [`COMPLETE`]. This fails if another one
-//!    was faster.
+//! 2. If the target is still empty, the process renames its copy to [`COMPLETE`]. This fails if another
+//!    process was faster.
 //! 3. Each process that finds [`COMPLETE`] moves its entries up, without replacing any. So the next process
 //!    finishes the work of one that has crashed.
 //! 4. Once the target has content, incomplete copies are deleted.
@@ -40,8 +40,8 @@ const MAX_LISTED: usize = 1000;
 const MAX_DELETE_ATTEMPTS: usize = 20;
 
 /// Copies the content and the attributes of the directory `source` to `target`, if `target` is empty and
-/// writable. Existing files are never changed. `ids` maps the owners of the source to those of the copies.
-/// Blocks.
+/// writable. Existing files are never changed. `ids` maps the owners of the source to the owners of the
+/// copies. Blocks.
 ///
 /// # Errors
 /// If a file cannot be copied. The next call tries again.

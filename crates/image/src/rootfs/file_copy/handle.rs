@@ -88,7 +88,7 @@ impl FileHandle {
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
     }
 
-    /// Returns the extended attributes that the copy of a volume has, also those of a symbolic link.
+    /// Returns the extended attributes that the copy of a volume has, also the attributes of a symbolic link.
     ///
     /// # Errors
     /// If they cannot be read.

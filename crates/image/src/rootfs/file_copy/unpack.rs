@@ -90,7 +90,7 @@ struct Unpacker<'a> {
     times: BTreeMap<Vec<u8>, Timespec>,
     /// Default access control lists of directories. They are set at the end (see [`DEFAULT_ACL`]).
     default_acls: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Total length of the names in `times`, and of the names and lists in `default_acls` except those of
+    /// Total length of the names in `times`, and of the names and lists in `default_acls` except the lists of
     /// exact copies, in bytes.
     names_length: usize,
     buffer: Vec<u8>,

@@ -248,7 +248,7 @@ mod tests {
         // The snapshotter creates the root directory with its final owner.
         lchown(&overlay.upper, Some(1000), Some(1000)).unwrap();
         KernelMounter.mount_overlay(&overlay).unwrap();
-        // The second call is that of a restarted machine.
+        // The second call is the call of a restarted machine.
         for _ in 0..2 {
             namespace.change_owners(&overlay.target, Some(&overlay.upper)).unwrap();
             let owner = |name: &str| fs::metadata(overlay.target.join(name)).unwrap().uid();

@@ -30,7 +30,7 @@ pub struct Node {
     pub host: HostFacts,
     pub dir: tempfile::TempDir,
     pub runtime: &'static str,
-    /// Cgroup that contains those of the containers: a slash and a unique name.
+    /// Cgroup that contains the cgroups of the containers: a slash and a unique name.
     cgroup_parent: String,
 }
 
@@ -138,7 +138,7 @@ impl Node {
         .await;
     }
 
-    /// Kills all containers, because those of a failed test could disturb other tests.
+    /// Kills all containers, because the containers of a failed test could disturb other tests.
     fn kill_all_containers(&self) {
         let kill = |pid| nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
         for pid in find_processes_with(self.dir.path().to_str().unwrap()) {

@@ -22,7 +22,8 @@ const REPLACEMENT_NAME: &str = "wharf";
 /// Time after which the next address is tried too. A firewall that drops packets gives no error.
 const NEXT_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
-/// Creates or replaces a Docker context. `name` is its name, and `address` that of the endpoint, `HOST:PORT`.
+/// Creates or replaces a Docker context. `name` is its name, and `address` the address of the endpoint,
+/// `HOST:PORT`.
 ///
 /// # Errors
 /// If no controller serves the endpoint, or the files cannot be written.

@@ -42,8 +42,8 @@ fn find_outer_address(controller: &Controller, nodes: &[Node]) -> Option<String>
     Some(format_address(&parse_remote_host(host)?, port)).filter(|address| *address != controller.address)
 }
 
-/// Stores all addresses of the controllers in the context, beginning with those that work. Also adds them to
-/// the controllers' certificates, which users who are not admins could not do for `docker`.
+/// Stores all addresses of the controllers in the context, beginning with the addresses that work. Also adds
+/// them to the controllers' certificates, which users who are not admins could not do for `docker`.
 pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     let members = Members::fetch(client).await?;
     let find_outer = |controller| find_outer_address(controller, &members.nodes);
@@ -60,7 +60,8 @@ pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     }
     update_context(client, |contexts, name| {
         let reported = members.list_addresses();
-        // Otherwise, the next command could take the other addresses for those of removed controllers.
+        // Otherwise, the next command could take the other addresses for the addresses of removed
+        // controllers.
         contexts.save_reported_addresses(name, &reported)?;
         let mut context = contexts.load(name)?;
         let known = std::mem::take(&mut context.addresses);

@@ -10,7 +10,8 @@ pub(super) const CONTAINER_LINKS: [&str; 2] = ["wh+", "vx+"];
 pub(super) struct Zones<'a>(pub(super) &'a Facts);
 
 impl<'a> Zones<'a> {
-    /// Returns the zone that decides on a packet. A zone for its source has precedence over that of its link.
+    /// Returns the zone that decides on a packet. A zone for its source has precedence over the zone of its
+    /// link.
     pub(super) fn find_zone(&self, packet: &Packet) -> &'a str {
         let by_source = self.list("sources:").find(|(_, range)| covers_address(range, packet.source));
         let by_link = || self.list("interfaces:").find(|(_, link)| *link == packet.link);

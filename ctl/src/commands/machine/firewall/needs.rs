@@ -64,7 +64,7 @@ pub struct Need {
 pub struct Host {
     pub name: String,
     pub address: Ipv4Addr,
-    /// Other addresses from which its packets may arrive, such as that of a NAT gateway.
+    /// Other addresses from which its packets may arrive, such as the address of a NAT gateway.
     pub outer: Vec<Ipv4Addr>,
     /// False if `outer` is a guess, because no controller has seen its packets yet.
     pub has_joined: bool,
@@ -178,7 +178,7 @@ pub fn is_private(address: Ipv4Addr) -> bool {
 mod tests {
     use super::*;
 
-    /// `text` has the address, and perhaps that of a gateway. With `?`, the host has not joined.
+    /// `text` has the address, and perhaps the address of a gateway. With `?`, the host has not joined.
     fn create_host(text: &str, roles: &[&'static str]) -> Host {
         let mut addresses = text.split([' ', '?']).filter_map(|word| word.parse().ok());
         let host = Host::new("m", addresses.next().unwrap(), roles);

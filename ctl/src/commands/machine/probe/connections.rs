@@ -122,7 +122,8 @@ impl Station<'_> {
         Ok((reply.code != 0).then(|| self.report(&text)))
     }
 
-    /// Returns an address at which the node reaches itself. The advertised one may be that of a NAT gateway.
+    /// Returns an address at which the node reaches itself. The advertised one may be the address of a NAT
+    /// gateway.
     async fn find_own_address(&self) -> Result<&str> {
         let links = run_script(self.client, self.observer, "busybox ip -4 address", &[]).await?.to_text();
         let address = self.get_address();

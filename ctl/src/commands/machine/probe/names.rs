@@ -1,4 +1,5 @@
-//! Tests that containers and builds resolve names: those of services, and those that the node resolves.
+//! Tests that containers and builds resolve names: the names of services, and the names that the node
+//! resolves.
 
 use super::{
     Station, retry,

@@ -1,7 +1,7 @@
 //! Two agents with the identity of one node, for example after its disk was copied. Each agent sends an id of
 //! its process, here `a`, `b` and so on.
 //!
-//! If another process than that of the current session connects, the decision takes up to 5 s. The new
+//! If another process than the process of the current session connects, the decision takes up to 5 s. The new
 //! process is refused if the current one still sends messages, and otherwise gets the session. The node's
 //! status mentions a refused agent for 180 s.
 

@@ -56,7 +56,7 @@ fn no_node_is_declared_down_while_agents_connect_to_a_new_leader() {
         assert_eq!(cluster.count(NodeState::Ready), 12, "{connected} are back");
     }
     // This ends 10 s after the change of the leader (`connecting_until`), even if an agent keeps opening
-    // sessions, as that of `nodes[1]` does here.
+    // sessions, as the agent of `nodes[1]` does here.
     cluster.replace_leader(3);
     for _ in 0..11 {
         if let Some(session) = cluster.dispatcher.sessions.get(&nodes[1]).map(|session| session.key) {

@@ -1,6 +1,6 @@
 //! Mass losses: more than a third of the nodes become unreachable at once, each after 5 s without a message.
 //! They are `unknown`, and are declared down when nothing has changed for 60 s (`TIMINGS`). Nodes that were
-//! declared down within the last 5 s count as lost together with those that become unreachable now.
+//! declared down within the last 5 s count as lost together with the nodes that become unreachable now.
 //!
 //! `cluster.advance(time, nodes)` lets time pass in which only these nodes send messages.
 

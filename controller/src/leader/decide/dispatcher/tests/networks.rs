@@ -407,7 +407,7 @@ fn a_changed_node_is_sent_as_a_difference_unless_its_peers_need_more() {
         .open_session_with(nodes[0], Hello { takes_peer_changes: true, ..cluster.hello(nodes[0], "") })
         .unwrap();
     nodes[..3].iter().for_each(|node| _ = cluster.place(*node));
-    // Returns the numbers of peers in whole networks, of changed peers, and of those that are gone.
+    // Returns the numbers of peers in whole networks, of changed peers, and of peers that are gone.
     let count_peers = |cluster: &mut TestCluster| {
         let messages = cluster.take_messages(nodes[0]);
         let update = find_network_update(&messages).cloned().unwrap_or_default();

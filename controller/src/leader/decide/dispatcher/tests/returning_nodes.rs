@@ -42,7 +42,7 @@ fn reconnected_nodes_wait_for_the_others_only_for_a_short_time() {
     assert_eq!((cluster.count(NodeState::Unknown), cluster.count(NodeState::Down)), (3, 3));
     cluster.advance(seconds(2), &responding);
     assert_eq!((cluster.count(NodeState::Ready), cluster.count(NodeState::Down)), (5, 3));
-    // A node that reconnects much later waits only for those that are still missing.
+    // A node that reconnects much later waits only for the nodes that are still missing.
     responding.push(lost[3]);
     cluster.advance(seconds(11), &responding);
     assert!(cluster.has_state(lost[3], NodeState::Ready));

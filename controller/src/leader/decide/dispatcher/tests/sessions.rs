@@ -82,7 +82,8 @@ fn reports_are_acknowledged_only_when_they_are_committed() {
     let second = cluster.dispatcher.take_proposals(&cluster.state, cluster.now);
     let [Proposal { kind: ProposalKind::Reports, commands }] = &second[..] else { panic!("{second:?}") };
     assert!(matches!(&commands[..], [Command::ReportTasks { reports }] if reports.len() == 2));
-    // An agent repeats its reports in a new session, so those of the old session are not acknowledged there.
+    // An agent repeats its reports in a new session, so the reports of the old session are not acknowledged
+    // there.
     cluster.open_session(nodes[1]).unwrap();
     cluster.take_messages(nodes[1]);
     cluster.dispatcher.mark_applied(ProposalKind::Reports);

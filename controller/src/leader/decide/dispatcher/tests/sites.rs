@@ -4,7 +4,7 @@ use super::networks::{find_network_update, start_cluster};
 use super::*;
 use wharf_cluster::level::Level;
 
-/// Sets the address of a node, and that of its router.
+/// Sets the address of a node, and the address of its router.
 fn set_addresses(cluster: &mut TestCluster, node: NodeId, address: &str, router: &str) {
     let address = address.to_owned();
     let translated_address = router.to_owned();

@@ -1,4 +1,4 @@
-//! Volumes that agents report, and those that they have to delete. The reports need feature level 4.
+//! Volumes that agents report, and volumes that they have to delete. The reports need feature level 4.
 //! `replace_leader` takes the Raft term of the new leader.
 
 use super::*;
@@ -16,8 +16,8 @@ fn open_session_with_volumes(cluster: &mut TestCluster, node: NodeId, names: &[&
     cluster.open_session_with(node, hello).unwrap();
 }
 
-/// Returns the names of the volumes that a node has to delete, and those of which it only has to delete what
-/// a move has copied.
+/// Returns the names of the volumes that a node has to delete, and the volumes of which it only has to delete
+/// what a move has copied.
 fn list_volumes_to_delete(cluster: &mut TestCluster, node: NodeId) -> (Vec<String>, Vec<(String, u64)>) {
     let mut all = (Vec::new(), Vec::new());
     for message in cluster.take_messages(node) {
