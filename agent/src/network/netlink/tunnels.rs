@@ -29,6 +29,7 @@ pub(in crate::network) enum VxlanTransport {
 #[derive(Debug, Clone, Copy)]
 pub(in crate::network) struct Vxlan<'a> {
     pub(in crate::network) name: &'a str,
+    /// VXLAN network identifier.
     pub(in crate::network) vni: u32,
     pub(in crate::network) transport: VxlanTransport,
     /// UDP port of the tunnel.
@@ -40,7 +41,7 @@ pub(in crate::network) struct Vxlan<'a> {
     pub(in crate::network) address: Ipv4Addr,
 }
 
-/// Result of a request for a device of the kernel's WireGuard.
+/// Result of a request for a kernel WireGuard device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::network) enum KernelWireguard {
     Created,
@@ -56,18 +57,19 @@ impl Netlink {
         // A device left by a previous agent has routes that this agent doesn't know.
         self.delete_link(name).await?;
         let message = match transport {
-            // The inner packets have checksums of their own, and few network cards can compute both (RFC
-            // 7348, section 5).
+            // The inner packets have checksums of their own, and few network cards can offload both the inner
+            // and the outer checksum (RFC 7348, section 5).
             VxlanTransport::Direct(local) => LinkVxlan::new(name, vni).local(local).udp_csum(false),
             // The VXLAN device is bound to the WireGuard device, and the kernel deletes both together. The
-            // remote address `::` only selects IPv6: the forwarding entries contain the nodes' addresses.
+            // remote address `::` only selects IPv6: the forwarding database (FDB) entries contain the nodes'
+            // addresses.
             VxlanTransport::Wireguard => LinkVxlan::new(name, vni)
                 .remote6(Ipv6Addr::UNSPECIFIED)
                 .dev(self.link_index(wireguard::WIREGUARD_DEVICE).await?),
         };
         let message = message
             .port(port)
-            // The agent adds all entries for other nodes itself.
+            // The agent adds all FDB entries for other nodes itself.
             .learning(false)
             .address(derive_mac_address(address).to_vec())
             .link_group(group)
@@ -78,8 +80,8 @@ impl Netlink {
         self.link_index(name).await
     }
 
-    /// Removes the route through the VXLAN device `device_index` to another node's subnet, and the node's
-    /// `endpoint`.
+    /// Removes the route through the VXLAN device `device_index` to another node's subnet, and the FDB entry
+    /// that maps the peer's MAC address to its tunnel `endpoint`.
     pub(in crate::network) async fn remove_peer_route(
         &self,
         device_index: u32,
@@ -94,6 +96,8 @@ impl Netlink {
                 self.remove_route(Cidr::host(gateway)).await?;
             }
         }
+        // Netlink represents an FDB entry as a neighbour of the bridge family. `Own` is `NTF_SELF`: the entry
+        // belongs to the VXLAN device itself, not to a bridge.
         let mut entry = NeighbourMessage::default();
         entry.header.family = AddressFamily::Bridge;
         entry.header.ifindex = device_index;
@@ -125,7 +129,7 @@ impl Netlink {
         Ok(())
     }
 
-    /// Creates a device of the kernel's WireGuard unless it exists.
+    /// Creates a kernel WireGuard device unless it exists.
     pub(in crate::network) async fn create_wireguard(
         &self,
         name: &str,
@@ -139,8 +143,8 @@ impl Netlink {
         };
         match found {
             Ok(Some(link)) if is_wireguard(&link) => return Ok(KernelWireguard::Existing),
-            // A device of another kind belongs to the process that encrypts on nodes whose kernel has no
-            // WireGuard. This function is only called if that process doesn't respond. Deleting its device
+            // A device of another kind belongs to the userspace WireGuard process on nodes whose kernel has
+            // no WireGuard. This function is only called if that process doesn't respond. Deleting its device
             // makes the process exit.
             Ok(_) => drop(self.delete_link(name).await?),
             Err(error) if has_errno(&error, libc::ENODEV) => {}
@@ -175,9 +179,9 @@ pub(in crate::network) fn list_wireguard_entries(
 ) -> Vec<Entry> {
     let route =
         Route { source: Some(device.source.into()), ..Route::on_link(wireguard::node_addresses(), link) };
-    // Nothing is sent to these addresses. But a reverse path filter, as firewalld has by default, drops
+    // Nothing is sent to the key addresses. But a reverse path filter, as firewalld has by default, drops
     // packets from an address to which no route leads back.
-    let way_back = Route::on_link(wireguard::key_addresses(), link);
+    let reverse_route = Route::on_link(wireguard::key_addresses(), link);
     let addresses = [device.address, device.source].map(|address| Entry::host_address(link, address.into()));
-    addresses.into_iter().chain([route, way_back].map(Entry::Route)).collect()
+    addresses.into_iter().chain([route, reverse_route].map(Entry::Route)).collect()
 }

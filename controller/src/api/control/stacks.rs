@@ -23,12 +23,16 @@ pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
     text.parse().map_err(Status::invalid_argument)
 }
 
+/// Creates or updates a stack, from a full spec or from changes to the stored spec.
+///
+/// If chunks of the project's files are missing, nothing is applied and the response lists the chunks. The
+/// client uploads them and repeats the request.
 pub(super) async fn apply_stack(
     call: &Call,
     mut request: ApplyStackRequest,
 ) -> Result<WriteResponse, Status> {
     let state = call.published.state();
-    let is_whole = request.spec.is_some();
+    let has_full_spec = request.spec.is_some();
     let project = StagedProject::take(call, &state, request.spec.as_mut())?;
     project.check_uploads()?;
     let mut spec = stack_spec::build_requested_spec(
@@ -38,7 +42,7 @@ pub(super) async fn apply_stack(
         request.changes,
         request.expected_version,
     )?;
-    // A stack with this name that an older version has accepted can still be changed.
+    // A stack that was created before the name was reserved can still be changed.
     if spec.name == RUN_STACK && state.stack(RUN_STACK).is_none() {
         return Err(Status::invalid_argument(format!(
             "name: {RUN_STACK:?} is reserved for the tasks of `wharf run`: choose another name (-p NAME)"
@@ -48,7 +52,8 @@ pub(super) async fn apply_stack(
     containers.try_for_each(|container| stack_spec::check_local_volumes(&state, container))?;
     // The state stores full image names and encrypted secrets.
     state.qualify_images(&mut spec);
-    if is_whole {
+    if has_full_spec {
+        // The client's file must not undo automatic image updates.
         wharf_cluster::image_updates::keep_followed_images(&state, &mut spec);
     }
     call.vault.encode_stack_contents(&state, &mut spec)?;
@@ -56,12 +61,13 @@ pub(super) async fn apply_stack(
     let command = Command::ApplyStack { spec, expected_version: request.expected_version };
     let missing_chunks = project.list_missing();
     if !missing_chunks.is_empty() {
-        // The client uploads nothing for a stack that it may not apply.
+        // Check the command as if the upload were complete, so that a rejected stack causes no upload.
         let checked = project.simulate_upload(call, &state).and_then(|state| call.check(&state, &command));
         checked.map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
         return Ok(WriteResponse { missing_chunks, ..WriteResponse::default() });
     }
     project.store_listings(call).await?;
+    // The pattern always matches: it borrows the spec that was moved into the command.
     if let Command::ApplyStack { spec, .. } = &command {
         crate::features::projects::check_stack_files(call, &call.published.state(), spec)?;
     }

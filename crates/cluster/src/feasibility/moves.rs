@@ -18,12 +18,12 @@ const LOCAL_DATA: &str = "it has data on its node";
 /// Move that is possible now.
 pub(crate) struct CheckedMove<'a> {
     pub(crate) service: &'a Service,
-    /// The successor.
+    /// The task that will replace the moved task on the new node.
     pub(crate) candidate: Candidate<'a>,
     pub(crate) allocation: Option<Arc<Allocation>>,
 }
 
-/// Checks a move, apart from the pace that the update settings allow.
+/// Checks a move, except for the limit on parallel moves (see [`count_allowed_moves`]).
 pub(crate) fn check_move<'a>(
     locations: &Locations<'a>,
     step: RebalanceMove,
@@ -32,6 +32,7 @@ pub(crate) fn check_move<'a>(
     let changed = || Obstacle("it has changed since the plan".to_owned());
     let task = state.task(step.task).ok_or_else(changed)?;
     let service = state.service(task.service).ok_or_else(changed)?;
+    // The plan is stale if the slot has gained a task since, or has a second wanted task.
     let has_rival = state
         .slot_tasks(task.service, task.slot)
         .any(|other| other.id > step.newest || (other.id != task.id && other.is_wanted()));
@@ -54,7 +55,7 @@ pub(crate) fn check_move<'a>(
     Ok(CheckedMove { service, candidate, allocation })
 }
 
-/// Returns whether a service keeps a number of tasks running on any nodes.
+/// Returns whether a service is in replicated mode, and is neither a run nor being removed.
 pub(crate) fn is_replicated(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run() && !service.removing
 }
@@ -74,7 +75,8 @@ pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
         service.is_paused() || service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
     let shares_namespaces =
         !container.shared_namespaces.is_empty() || locations.has_namespace_users(service.id);
-    // Below this level, a service also stays if another one names it in an affinity.
+    // Level 7 allows moving a service that is only the target of another service's affinity. Below level 7,
+    // an affinity pins both services.
     let has_affinities = if state.level() >= Level::SEVENTH {
         !template.placement.affinities.is_empty()
     } else {
@@ -94,12 +96,13 @@ pub(crate) fn find_service_obstacle(locations: &Locations<'_>, service: &Service
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
 }
 
-/// Returns the nodes on which tasks were preempted for others that have yet to take their room.
+/// Returns the nodes on which tasks were preempted for higher-priority tasks that are still unplaced.
 pub(crate) fn list_claimed_nodes(state: &State) -> impl Iterator<Item = NodeId> {
+    // Without priorities nothing is preempted, so `take_while` skips the scan.
     state.unplaced_tasks().take_while(|_| state.has_priorities()).filter_map(|task| task.claimed_node)
 }
 
-/// Returns the nodes with tasks of the services that want this distance from `service`.
+/// Returns the nodes with tasks of the services that have an affinity with this `distance` to `service`.
 pub(crate) fn list_neighbour_nodes<'a>(
     state: &'a State,
     service: &'a Service,
@@ -116,7 +119,7 @@ pub(crate) fn list_neighbour_nodes<'a>(
         .filter_map(|task| task.node)
 }
 
-/// Returns why a running task may not move, although others of its service may.
+/// Returns why a running task may not move, although other tasks of its service may.
 pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static str> {
     let is_everywhere = |name: &str| {
         state.volume(name).is_some_and(|volume| {
@@ -126,13 +129,13 @@ pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static 
     let is_current = state.service(task.service).is_some_and(|service| {
         service.has_equivalent_templates(task.template_version, service.template_version)
     });
-    let is_followed = state.service(task.service).zip(task.node).is_some_and(|(service, node)| {
+    let is_affinity_target = state.service(task.service).zip(task.node).is_some_and(|(service, node)| {
         list_neighbour_nodes(state, service, Distance::Near).any(|other| other == node)
     });
     let obstacles = [
         (!state.volumes_of(task).iter().all(|name| is_everywhere(name)), LOCAL_DATA),
         (!is_current, "it has an older version"),
-        (is_followed, "another service has an affinity to be near it"),
+        (is_affinity_target, "another service has an affinity to be near it"),
         (task.status.paused, "it is paused"),
         (task.moving.is_some(), "it is being moved"),
         (!task.connections.is_empty(), "it has joined or left networks since its start"),
@@ -140,8 +143,8 @@ pub(crate) fn find_task_obstacle(state: &State, task: &Task) -> Option<&'static 
     obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
 }
 
-/// Returns whether a task is the successor in a move that has not ended: it has not run for the time between
-/// two batches of an update, or the previous task still runs.
+/// Returns whether a task is the successor in a move that has not ended: the task has not run for the time
+/// between two batches of an update, or the previous task still runs.
 pub(crate) fn is_moving(state: &State, task: &Task, now: Timestamp) -> bool {
     if !task.rebalances || !task.is_wanted() {
         return false;

@@ -1,6 +1,6 @@
 //! Tasks of a service whose update has yet to be promoted. Some slots have a canary beside their old task, so
-//! that a return starts no container. A canary that writes data takes the place of the old task instead,
-//! because a slot has one writer.
+//! that a rollback starts no container. A canary that writes data takes the place of the old task instead,
+//! because only one task of a slot may write its data at a time.
 //!
 //! The old tasks are restarted and moved as if there was no update. [`crate::canary`] judges the canaries.
 
@@ -21,7 +21,7 @@ use std::sync::Arc;
 struct DividedSlot<'a, 'b> {
     all: &'b SlotTasks<'a>,
     old: SlotTasks<'a>,
-    /// Also those of earlier updates.
+    /// Includes the canaries of earlier updates.
     canaries: SlotTasks<'a>,
     /// Canary that may continue.
     usable: Option<&'a Arc<Task>>,
@@ -32,27 +32,29 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
     let service = context.service;
     let (Some(rollout), Some(settings)) = (&service.rollout, &service.spec.canary) else { return };
     let mut slots: Vec<DividedSlot<'_, '_>> = slots.iter().map(|slot| divide_slot(context, slot)).collect();
-    if let Some(message) = find_failure(context, &slots, rollout.started).filter(|_| !context.is_paused()) {
+    if !context.is_paused()
+        && let Some(message) = find_failure(context, &slots, rollout.started)
+    {
         rollout::handle_failure(context, rollout, &message, changes);
         return;
     }
     // Dependencies are updated first.
-    let must_wait = slots.iter().all(|slot| slot.usable.is_none())
+    let awaits_dependency = slots.iter().all(|slot| slot.usable.is_none())
         && dependency::find_unmet(context.state, service).is_some();
     let writes_data = service.writes_data(service.template_version);
-    let count = if context.is_paused() || must_wait {
+    let count = if context.is_paused() || awaits_dependency {
         0
     } else {
         settings.count_tasks(u32::try_from(slots.len()).unwrap_or(u32::MAX), writes_data) as usize
     };
-    // In a slot without a running old task, a canary interrupts nothing. There, it may also have changed the
-    // data already.
+    // The first `count` slots run a canary. Slots with a usable canary sort first. Slots without a running
+    // old task follow: a canary interrupts nothing there, and may have changed their data already.
     slots.sort_by_cached_key(|slot| {
         (slot.usable.is_none(), slot.old.wanted().any(|task| task.status.state == TaskState::Running))
     });
     for (position, slot) in slots.iter().enumerate() {
         let is_chosen = position < count;
-        let kept = slot.usable.filter(|_| is_chosen);
+        let kept = if is_chosen { slot.usable } else { None };
         for task in slot.canaries.tasks.iter().filter(|task| kept.is_none_or(|kept| kept.id != task.id)) {
             changes.set_desired(task, DesiredState::Shutdown);
         }
@@ -60,7 +62,7 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
             keep_old_task(context, &slot.old, changes);
         }
         match kept {
-            // This is a step of an ordinary update.
+            // The canary replaces the old task, as in an ordinary rolling update.
             Some(_) if writes_data => {
                 restart::reconcile_slot(context, slot.all, changes);
                 rollout::stop_replaced_tasks(context, slot.all, changes);
@@ -97,7 +99,7 @@ fn find_failure(context: &Context<'_>, slots: &[DividedSlot<'_, '_>], started: T
     Some(format!("the canary has ended; {} {}{reason}", context.state.task_name(task), task.status.state))
 }
 
-/// Ensures that a slot has one task of an old version. `old` are its tasks without the canaries.
+/// Ensures that a slot has one task of an old version. `old` has the slot's tasks without the canaries.
 fn keep_old_task(context: &Context<'_>, old: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     if old.tasks.is_empty() {
         let version = context.service.find_proven_version();

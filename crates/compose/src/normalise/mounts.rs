@@ -42,7 +42,7 @@ pub(crate) fn expand_short_forms(
         if map.get("type").and_then(|entry| entry.value.as_text()) != Some("bind") {
             continue;
         }
-        let says_writable = map.get("read_only").and_then(|entry| entry.value.as_text()) == Some("false");
+        let is_explicit_rw = map.get("read_only").and_then(|entry| entry.value.as_text()) == Some("false");
         let Some(source) = map.get_mut("source") else { continue };
         let path = format!("{path}[{index}].source");
         match source.value.as_text() {
@@ -55,8 +55,10 @@ pub(crate) fn expand_short_forms(
             text => {
                 let is_relative = text.is_some_and(|text| !text.starts_with(['/', '~']));
                 make_absolute(&mut source.value, &path, settings, report);
-                if let Some(absolute) = source.value.as_text().filter(|_| is_relative) {
-                    *report.relative_mounts.entry(absolute.to_owned()).or_default() |= says_writable;
+                // Later steps see only absolute paths, so record which sources were written as relative
+                // paths, and whether any mount of the source is explicitly writable.
+                if is_relative && let Some(absolute) = source.value.as_text() {
+                    *report.relative_mounts.entry(absolute.to_owned()).or_default() |= is_explicit_rw;
                 }
             }
         }
@@ -84,7 +86,8 @@ fn is_windows_path(text: &str) -> bool {
 /// Expands a short form. Also returns the ignored options. An error consists of a message and a hint.
 fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String, &'static str)> {
     let parts: Vec<&str> = text.split(':').collect();
-    // In `c:/data:/data` and `c:\data:/data`, the first colon is part of the path.
+    // In `c:/data:/data` and `c:\data:/data`, the first colon follows a drive letter. In `d:/data:ro`, `d` is
+    // a volume name.
     let is_windows = match parts.as_slice() {
         [drive, path, target, ..] if drive.len() == 1 => {
             path.starts_with('\\') || (path.starts_with('/') && target.starts_with('/'))
@@ -133,6 +136,7 @@ fn parse_short_form(text: &str, pos: Pos) -> Result<(Node, Vec<String>), (String
 /// Options of a short form.
 #[derive(Default)]
 struct Options<'a> {
+    /// `None` if neither `ro` nor `rw` is given.
     read_only: Option<bool>,
     nocopy: bool,
     propagation: Option<&'a str>,

@@ -1,5 +1,5 @@
-//! Verifies that a machine is the member that it claims to be. Ids and certificates are no secret, so it has
-//! to sign a random text.
+//! Verifies that a machine is the member that it claims to be. Ids and certificates are no secret, so the
+//! machine has to sign a random challenge with its private key (proof of possession).
 //!
 //! The signature has the format of `ssh-keygen -Y sign`, which `PROTOCOL.sshsig` of OpenSSH describes.
 
@@ -15,10 +15,10 @@ use wharf_identity::Credentials;
 const MAGIC: &[u8] = b"SSHSIG";
 /// As in `sign_text` of `actions.sh`.
 const NAMESPACE: &[u8] = b"wharf-machine";
-/// Size of each of the two numbers of a signature.
-const NUMBER_BYTES: usize = 32;
+/// Size of each of the integers `r` and `s` of an ECDSA P-256 signature.
+const SCALAR_BYTES: usize = 32;
 
-/// Fails unless the cluster has issued the certificate of a program, and the machine has its key.
+/// Fails unless the cluster has issued the certificate for `role`, and the machine has the private key.
 pub(super) async fn verify(shell: &Shell, facts: &Facts, role: &str, trusted: &Credentials) -> Result<()> {
     let fail = |text: &str| Failure::failed(format!("{}: {text} its {role}", shell.name));
     let certificate = STANDARD.decode(facts.get(&format!("{role}.certificate"))).unwrap_or_default();
@@ -34,6 +34,8 @@ pub(super) async fn verify(shell: &Shell, facts: &Facts, role: &str, trusted: &C
 }
 
 fn is_signed(text: &str, signature: &str, key: &[u8]) -> bool {
+    // SSHSIG signs the magic and four SSH strings: namespace, reserved field, hash algorithm and message
+    // hash.
     let mut signed = MAGIC.to_vec();
     for field in [NAMESPACE, b"", b"sha512", digest(&SHA512, text.as_bytes()).as_ref()] {
         signed.extend((field.len() as u32).to_be_bytes().iter().chain(field));
@@ -42,7 +44,7 @@ fn is_signed(text: &str, signature: &str, key: &[u8]) -> bool {
     parse_signature(signature).is_some_and(|numbers| key.verify(&signed, &numbers).is_ok())
 }
 
-/// Returns the two numbers of a signature, each with its full size.
+/// Returns `r` and `s` of an armored SSH signature in the fixed-width form that `ring` expects.
 fn parse_signature(text: &str) -> Option<Vec<u8>> {
     let encoded: String = text.lines().filter(|line| !line.starts_with("-----")).collect();
     let blob = STANDARD.decode(encoded).ok()?;
@@ -50,14 +52,16 @@ fn parse_signature(text: &str) -> Option<Vec<u8>> {
     // signature.
     let signature = split_fields(blob.strip_prefix(MAGIC)?.get(4..)?).nth(4)?;
     let mut numbers = Vec::new();
+    // The signature has two fields: the algorithm's name, and a blob with `r` and `s` as mpints.
     for number in split_fields(split_fields(signature).nth(1)?) {
+        // An mpint has a variable length, and a leading zero byte if its top bit would be set.
         let number = number.strip_prefix(&[0]).unwrap_or(number);
-        numbers.extend(std::iter::repeat_n(&0, NUMBER_BYTES.checked_sub(number.len())?).chain(number));
+        numbers.extend(std::iter::repeat_n(&0, SCALAR_BYTES.checked_sub(number.len())?).chain(number));
     }
     Some(numbers)
 }
 
-/// Splits bytes into fields, each of which follows its length.
+/// Splits bytes into SSH strings, each prefixed by its length as a big-endian `u32` (RFC 4251, section 5).
 fn split_fields(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = bytes.split_first_chunk()?;

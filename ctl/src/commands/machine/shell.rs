@@ -1,7 +1,7 @@
-//! Runs the functions of `actions.sh` as root on a machine: through the program `ssh`, or on this one.
+//! Runs the functions of `actions.sh` as root on a remote machine through `ssh`, or locally.
 //!
-//! The script and the arguments of the function go to standard input. So they pass no login shell, and no
-//! process has a token in its arguments.
+//! The script and the arguments of the function go to standard input. So no login shell interprets them,
+//! and no token appears in the process list.
 
 use super::sudo;
 use crate::{
@@ -19,14 +19,15 @@ use tokio::{
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
+/// Shell functions sent with each call. `only_functions` keeps `install.sh` from starting an installation.
 const SCRIPT: &str = concat!(
     "only_functions=1\n",
     include_str!("../../../../deploy/install.sh"),
     include_str!("actions.sh"),
     include_str!("network.sh")
 );
-/// The user's settings for interactive logins would not fit, and a machine must not be able to use the user's
-/// keys or display.
+/// Enables connection multiplexing, and overrides the user's settings for interactive logins. A remote
+/// machine must not be able to use the user's keys or display.
 const SSH_OPTIONS: [&str; 8] = [
     "ControlMaster=auto",
     "ControlPersist=5",
@@ -37,6 +38,7 @@ const SSH_OPTIONS: [&str; 8] = [
     "ForwardAgent=no",
     "ForwardX11=no",
 ];
+/// Exit code of `ssh` for its own errors, as opposed to errors of the remote command.
 const SSH_FAILED: i32 = 255;
 /// Line before the output of a function. Login scripts may print other text first.
 const OUTPUT_MARK: &str = "--wharf-output--\n";
@@ -47,10 +49,12 @@ const MAX_SHOWN_LINES: usize = 30;
 pub(super) struct Shell {
     /// Destination for `ssh`, or a description of this machine.
     pub(super) name: String,
-    /// Directory with the socket through which all calls share one login; `None` for this machine.
+    /// Directory with the SSH control socket (`ControlPath`) that all calls share; `None` for the local
+    /// machine.
     sockets: Option<TempDir>,
-    /// Idle connection to that socket. ssh keeps the login while it has a client, so the login lasts as long
-    /// as this value, also if the user takes long to read a plan. It cannot outlive a process that is killed.
+    /// Idle connection to the control socket. The SSH master stays logged in while it has a client, even if
+    /// the user takes long to read a plan. If this process is killed, the connection closes and the master
+    /// exits after `ControlPersist`.
     login: Cell<Option<UnixStream>>,
     /// Password that sudo has accepted.
     password: OnceCell<String>,
@@ -99,7 +103,7 @@ impl Shell {
         Ok(Shell { name: destination.to_owned(), sockets: Some(sockets), ..Shell::local() })
     }
 
-    /// Calls a function, and returns its output. The first word is its name.
+    /// Calls a function, and returns its output. The first word is the function's name.
     /// Asks for the password of sudo if that is necessary.
     pub(super) async fn call(&self, words: &[&str]) -> Result<String> {
         let script = create_script(words)?;
@@ -127,9 +131,9 @@ impl Shell {
         let (mut child, mut input) = self.spawn(command)?;
         if let (Ok(()), Some(output)) = (input.write_all(script.as_bytes()).await, child.stdout.take()) {
             let mut lines = BufReader::new(output).lines();
-            let mut is_marked = false;
+            let mut has_seen_mark = false;
             while let Some(line) = lines.next_line().await? {
-                if is_marked {
+                if has_seen_mark {
                     return Ok(RunningAction {
                         first_line: line,
                         input,
@@ -137,7 +141,7 @@ impl Shell {
                         _child: child,
                     });
                 }
-                is_marked = line.ends_with(OUTPUT_MARK.trim_end());
+                has_seen_mark = line.ends_with(OUTPUT_MARK.trim_end());
             }
         }
         Err(self.describe_failure(&child.wait_with_output().await?))
@@ -151,7 +155,7 @@ impl Shell {
         settings.lines().find_map(|line| line.strip_prefix("hostname ")).map(str::to_owned)
     }
 
-    /// Returns a failure that shows the end of a program's log on this machine.
+    /// Returns a failure that shows the end of a program's log on the target machine.
     pub(super) async fn fail_with_log(&self, role: &str, problem: &str) -> Failure {
         let log = self.call(&["print_log", role, "15"]).await.unwrap_or_else(|failure| failure.message);
         Failure::failed(format!(
@@ -210,7 +214,7 @@ impl Shell {
             self.login.set(UnixStream::connect(sockets.path().join("socket")).ok());
         }
         match sent {
-            // If the other side has ended early, its messages have the cause.
+            // A failed command also breaks the pipe, but its stderr explains more than the write error.
             Err(error) if output.status.success() => {
                 Err(Failure::failed(format!("cannot send data to {}: {error}", self.name)))
             }
@@ -247,9 +251,11 @@ impl Shell {
     fn describe_failure(&self, output: &Output) -> Failure {
         let text = String::from_utf8_lossy(&output.stdout);
         let messages = String::from_utf8_lossy(&output.stderr);
-        // The login may have run another command. That of cloud-init for root prints which user to take.
+        // Without the mark, sshd may have run a forced command, so show stdout too. For example, cloud-init's
+        // forced command for root prints which user to log in as.
         let has_started = text.contains(OUTPUT_MARK);
-        let mut lines: Vec<&str> = text.lines().filter(|_| !has_started).chain(messages.lines()).collect();
+        let mut lines: Vec<&str> = if has_started { Vec::new() } else { text.lines().collect() };
+        lines.extend(messages.lines());
         let summary = match output.status.code() {
             Some(SSH_FAILED) => {
                 format!("ssh cannot log in, or has lost its connection; try: ssh {}", self.name)
@@ -260,7 +266,8 @@ impl Shell {
             Some(sudo::MISSING) if !has_started => {
                 "this needs root, and sudo is not installed; log in as root".to_owned()
             }
-            // The scripts end with a line that has the cause and the next step.
+            // The scripts end with a line that has the cause and the next step. That line is shown first
+            // here, so "above" becomes "below".
             _ => match lines.pop_if(|line| line.starts_with("error: ")) {
                 Some(line) => sanitize(line.trim_start_matches("error: ")).replace(" above", " below"),
                 None if has_started => format!("a command has failed ({})", output.status),
