@@ -261,7 +261,7 @@ impl Probe<'_> {
             if ports.contains(&port) {
                 return station.test_route(&stations[(position + 1) % stations.len()], port).await;
             }
-            // That does no harm to a cluster without routes, and `wharf status` reports it for others.
+            // A closed proxy port only harms clusters with routes, where `wharf status` reports it.
             let text = format!(
                 "it cannot serve routes, because its proxy does not listen at port {port}: {problem}"
             );

@@ -150,7 +150,7 @@ impl NodeScope {
             }
             Object::Volume(volume) => {
                 volume.used_by.retain(|service| self.has_tasks_of(state, service));
-                // Other volumes that are on no node yet may get another node.
+                // Other volumes that are on no node yet may be placed on another node.
                 let is_certain =
                     |known: &model::Volume| known.is_shared() || is_own(state, self.0, &known.name);
                 let may_use =
