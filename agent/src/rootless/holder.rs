@@ -32,7 +32,7 @@ use crate::host::users::SubIdRange;
 use crate::network::forward::{ERROR_DELAY, HostSocket, PortForward, SourceLimit};
 use crate::network::ports::{BoundPort, PortBinder as _, SocketBinder};
 
-/// Cgroup of the agent's own processes, next to those of the containers.
+/// Cgroup of the agent's own processes, next to the cgroups of the containers.
 pub(super) const AGENT_CGROUP: &str = "wharf-agent";
 /// Line that the holder prints when it has created its user namespace. Its parent process must then map the
 /// user and group ids, because the holder itself cannot.

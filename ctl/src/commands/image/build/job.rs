@@ -89,7 +89,7 @@ pub struct Job {
     pub args: BTreeMap<String, String>,
     /// Stage to build; `None` for the last one.
     pub target: Option<String>,
-    /// Platforms; empty for that of the node.
+    /// Platforms; empty for the platform of the node.
     pub platforms: Vec<Platform>,
     /// Labels to add to the image.
     pub labels: BTreeMap<String, String>,
@@ -145,7 +145,7 @@ impl Job {
         Ok(())
     }
 
-    /// Returns the names that the node pushes: those of the image, and that of the cache.
+    /// Returns the names that the node pushes: the names of the image and of the cache.
     pub(super) fn list_pushes(&self) -> Vec<String> {
         let names = self.names.iter().filter(|_| matches!(self.output, Output::Push));
         names.chain(&self.cache_to).cloned().collect()
@@ -263,8 +263,8 @@ pub(super) fn dockerfile_error(name: &str, error: &DockerfileError) -> Failure {
     Failure::failed(format!("{name}:{}: {}", error.line, error.message))
 }
 
-/// Lists the files of a local context. An ignore file next to `dockerfile` has precedence over that of the
-/// context.
+/// Lists the files of a local context. An ignore file next to `dockerfile` has precedence over the ignore
+/// file of the context.
 fn scan_directory(name: Option<String>, root: &Path, dockerfile: &Path) -> Result<ContextFiles> {
     let failed = |error: anyhow::Error| Failure::failed(error.to_string());
     let root = root.canonicalize().map_err(|error| {
