@@ -243,7 +243,7 @@ impl FollowedPull {
                     }
                 }
                 Some(News::StoredImage(key)) => {
-                    self.sessions.extension::<NodeImages>().spread.lock().add_image(self.node, key)
+                    self.sessions.extension::<NodeImages>().spread.lock().add_image(self.node, key);
                 }
                 // A newer agent may send a kind of message that this version does not know.
                 None => {}

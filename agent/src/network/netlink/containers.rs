@@ -146,9 +146,9 @@ impl Netlink {
         let container = Self::open_in(namespace)?;
         for address in addresses {
             if is_added {
-                container.add_entry(Entry::host_address(1, *address)).await?
+                container.add_entry(Entry::host_address(1, *address)).await?;
             } else {
-                container.remove_address(1, *address).await?
+                container.remove_address(1, *address).await?;
             }
         }
         Ok(())

@@ -294,7 +294,7 @@ fn find_volumes(
     names.sort();
     names.dedup();
     if !(1..=MAX_VOLUMES).contains(&names.len()) {
-        return Err(Status::invalid_argument(format!("names: a job needs 1 to {} volumes", MAX_VOLUMES)));
+        return Err(Status::invalid_argument(format!("names: a job needs 1 to {MAX_VOLUMES} volumes")));
     }
     let source = Some(&request.source).filter(|source| !source.is_empty());
     if let Some(source) = source {

@@ -49,9 +49,9 @@ pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
 pub(super) async fn remove(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
     for volume in volumes {
         if volume.is_csi {
-            csi::remove_snapshot(job, volume, name).await?
+            csi::remove_snapshot(job, volume, name).await?;
         } else {
-            drop(job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?)
+            drop(job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?);
         }
     }
     Ok(())

@@ -211,7 +211,7 @@ impl LocalCursor {
             return Ok(true);
         }
         if self.part + 1 < self.file.parts()? {
-            self.part = self.part + 1;
+            self.part += 1;
             self.offset = 0;
             self.bytes = self.file.read(self.part)?;
             return Ok(true);
