@@ -185,6 +185,7 @@ impl Duties {
             // No task has written to a `live` of an interrupted attempt.
             delete(&placement.store.live())?;
             placement.store.create_live(Some(copy))?;
+            own.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
             let snapshot = name_kept_snapshot(own.written_epoch);
             own.volumes.iter().try_for_each(|name| placement.adopt(name, &snapshot))
         })
@@ -226,6 +227,7 @@ impl Duties {
         self.place(move |placement| {
             let mut unused =
                 own.known.iter().filter(|name| !own.volumes.contains(name) && !placement.contains(name));
+            own.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
             unused.try_for_each(|name| delete(&placement.store.live().join(name)))?;
             placement.delete_scratch()
         })
@@ -320,7 +322,14 @@ impl Duties {
         let begin = |placement: Placement<'_>, name: &str| placement.begin_attach(name);
         let finish = |placement: Placement<'_>, name: &str, copy: TreeCopy| placement.attach(name, copy);
         let result = self.relocate(&names, begin, finish).await;
-        self.unit.status.lock().left_out = names.into_iter().filter(|_| result.is_err()).collect();
+        // If only the store can limit a volume, its tasks wait and show this error.
+        let failed = if result.is_err() { names } else { Vec::new() };
+        let left_out: BTreeSet<String> = self
+            .place(move |placement| {
+                Ok(failed.into_iter().filter(|name| placement.limit_outside(name)).collect())
+            })
+            .await?;
+        self.unit.status.lock().left_out = left_out;
         result
     }
 

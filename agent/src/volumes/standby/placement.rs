@@ -194,6 +194,12 @@ impl Placement<'_> {
         self.change_contained(name, || unbind(&self.data(name)))
     }
 
+    /// Sets the size limit of a volume on the node's own disk. Returns false if that disk cannot enforce it.
+    pub(super) fn limit_outside(self, name: &str) -> bool {
+        let limit = self.size_limits.get(name).filter(|_| !self.contains(name));
+        limit.is_none_or(|bytes| quota::apply_limit(&self.data(name), *bytes).is_ok())
+    }
+
     /// Begins to copy a volume into the store. One that does not exist is created.
     pub(super) fn begin_attach(self, name: &str) -> io::Result<TreeCopy> {
         let is_placed = true;
@@ -308,7 +314,7 @@ impl Replacement {
     pub(super) fn prepare(store: &Store, volumes: &Path, name: &str, source: &Path) -> io::Result<Self> {
         // A rename cannot cross subvolumes, so the copy is in `live`.
         let replacement = Replacement {
-            staged: store.live().join(format!(".restore-{name}")),
+            staged: store.locate_staged(name),
             present: store.live().join(name),
             data: volume_data_dir(volumes, name),
             _suspended_limit: store.suspend_limit()?,
@@ -327,7 +333,7 @@ impl Replacement {
 impl Drop for Replacement {
     fn drop(&mut self) {
         if let Err(error) = delete(&self.staged) {
-            tracing::warn!(path = %self.staged.display(), %error, "cannot delete a directory; the next restore retries");
+            tracing::warn!(path = %self.staged.display(), %error, "cannot delete a directory; retrying later");
         }
     }
 }

@@ -33,8 +33,7 @@ pub(super) struct SizeLimit {
 impl SizeLimit {
     /// Sets or removes the limit, unless it is suspended.
     pub(super) fn set(&mut self, live: &Path, bytes: Option<u64>) -> io::Result<()> {
-        let wanted =
-            bytes.filter(|_| !self.suspensions.is_shared()).map_or(Setting::Disabled, Setting::Bytes);
+        let wanted = bytes.filter(|_| !self.is_suspended()).map_or(Setting::Disabled, Setting::Bytes);
         if wanted == self.setting {
             return Ok(());
         }
@@ -59,6 +58,10 @@ impl SizeLimit {
     pub(super) fn suspend(&mut self, live: &Path) -> io::Result<Claim> {
         self.set(live, None)?;
         Ok(self.suspensions.clone())
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.suspensions.is_shared()
     }
 
     /// Repairs from time to time what the snapshots of the rounds do to the quota groups.

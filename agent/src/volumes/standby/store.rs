@@ -226,6 +226,17 @@ impl Store {
         self.limit.lock().suspend(&self.live())
     }
 
+    /// Returns the place for the new data of a volume during a restore, which must suspend the limit.
+    pub(super) fn locate_staged(&self, name: &str) -> PathBuf {
+        self.live().join(format!(".restore-{name}"))
+    }
+
+    /// Deletes the data of an interrupted restore, which would count towards the limit.
+    pub(super) fn delete_staged(&self, name: &str) -> io::Result<()> {
+        let limit = self.limit.lock();
+        if limit.is_suspended() { Ok(()) } else { delete(&self.locate_staged(name)) }
+    }
+
     /// Lets btrfs free the space of deleted snapshots now, instead of within half a minute.
     pub(super) fn reclaim_space(&self) -> io::Result<()> {
         run("btrfs", &["filesystem", "sync"], &[&self.root()]).map(drop)

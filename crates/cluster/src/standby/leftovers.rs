@@ -69,13 +69,18 @@ fn judge_copy(state: &State, node: NodeId, epoch: u64, volume: &Volume) -> Optio
         volume.standby.as_ref().is_some_and(|unit| unit.order.standby.is_some() && !unit.has_copy);
     let lacks_data = volume.nodes.contains_key(&node)
         && state.node(node).is_some_and(|own| !own.volumes.holds(&volume.name));
-    Some(if state.is_volume_lost(volume) || lacks_data || epoch < volume.standby_history.abandoned_before {
-        Leftover::Save
-    } else if homes.is_empty() {
-        judge_by_missing_reports(state).unwrap_or(Leftover::Save)
-    } else if awaits_copy || homes.iter().any(|home| home.status.state != NodeState::Ready) {
-        Leftover::Keep
-    } else {
-        Leftover::Discard
-    })
+    Some(
+        if state.is_volume_lost(volume)
+            || lacks_data
+            || volume.standby_history.abandoned_epochs.contains(&epoch)
+        {
+            Leftover::Save
+        } else if homes.is_empty() {
+            judge_by_missing_reports(state).unwrap_or(Leftover::Save)
+        } else if awaits_copy || homes.iter().any(|home| home.status.state != NodeState::Ready) {
+            Leftover::Keep
+        } else {
+            Leftover::Discard
+        },
+    )
 }

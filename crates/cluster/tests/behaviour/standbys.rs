@@ -187,6 +187,18 @@ fn the_last_copy_outlives_a_recovery_without_its_writer() {
 }
 
 #[test]
+fn a_copy_that_is_younger_than_a_recovered_state_is_saved() {
+    let (mut world, writer, standby) = start();
+    let epoch = read_record(&world).order.epoch;
+    recover(&mut world);
+    report_volumes(&mut world, writer, &[DATA, LOGS]);
+    report_no_volumes(&mut world, &[writer]);
+    let verdicts =
+        [epoch, epoch + 1].map(|epoch| judge_leftover(&world.state, standby, epoch, &[DATA.to_owned()]));
+    assert_eq!(verdicts, [Some(Leftover::Discard), Some(Leftover::Save)]);
+}
+
+#[test]
 fn a_writer_that_has_missed_a_failover_gets_no_lease_after_a_recovery() {
     for chooses_former in [false, true] {
         let (mut world, former, writer) = start();

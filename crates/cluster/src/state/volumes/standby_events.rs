@@ -22,7 +22,7 @@ pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
         let ended = volume.standby.take_if(|record| record.order.writer == node);
         let history = &mut volume.standby_history;
         if ended.is_some() || history.expects_data {
-            history.abandoned_before = next_epoch;
+            history.abandoned_epochs = 0..next_epoch;
             history.former_nodes.extend(ended.and_then(|record| record.order.standby));
         }
     });
@@ -31,6 +31,7 @@ pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
 /// Ends all units of a recovered state, whose roles may be out of date. The reports of the nodes show where
 /// the volumes are, and the leader then forms new units.
 pub(crate) fn forget_units(state: &mut State) {
+    let next_epoch = state.next_id;
     let in_units = state
         .volumes()
         .filter_map(|volume| Some((volume.name.clone(), volume.standby.as_ref()?.order.clone())));
@@ -38,6 +39,9 @@ pub(crate) fn forget_units(state: &mut State) {
         domain::change(&mut state.volumes, &name, |volume| {
             volume.standby = None;
             volume.standby_history.expects_data = true;
+            let epochs = &mut volume.standby_history.abandoned_epochs;
+            let first = if epochs.end == 0 { order.epoch.saturating_add(1) } else { epochs.start };
+            *epochs = first..next_epoch;
             volume.standby_history.former_nodes.extend(order.standby);
         });
         // These nodes may have swapped their roles since, so their reports are needed even if they were down.
