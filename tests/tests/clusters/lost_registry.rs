@@ -155,7 +155,7 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
 
     // The power fails right after a push, and takes the leader with it.
     let leader = cluster.leader();
-    cluster.run_line(&format!("image rm {name}/deleted:1"));
+    cluster.run_line(&format!("image rm --yes {name}/deleted:1"));
     cluster.run_line(&format!("image tag {} {name}/base:1", import_busybox(&cluster, "last")));
     cluster.cut_registry_power();
     cluster.controller_host(leader).disconnect();
@@ -174,7 +174,7 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     let built = cluster.run_with_input(&["build", "-t", "built:1", "-"], dockerfile.as_bytes());
     assert!(built.status.success(), "{built:?}");
     assert_eq!(cluster.run_line(&format!("run --rm {name}/built:1 cat /built")), "old\n");
-    cluster.run_line(&format!("image rm {name}/deleted:2"));
+    cluster.run_line(&format!("image rm --yes {name}/deleted:2"));
     cluster.run_line(&format!("image tag {new} {name}/base:1"));
     let digest = find_digest(&cluster, &new);
     assert!(read_tag(&cluster, &second).contains(&digest), "the account works on the new primary");
