@@ -72,12 +72,19 @@ async fn serve(args: ServeArgs) -> Result<()> {
     // keep.
     collector::store_immutable_tags(&server.storage(), &args.immutable_tags).await?;
     collector::store_cluster(&server.storage(), &args.store.location(), cluster.as_ref()).await?;
-    start_replication(&mut server, &args, cluster.as_ref()).await?;
+    let replication = start_replication(&mut server, &args, cluster.as_ref()).await?;
     if let Some(interval) = collector::choose_interval(&args, cluster.as_ref()) {
         let retention = args.retention.clone();
         let grace = args.gc_grace.into();
         // It runs until the process exits.
-        tokio::spawn(collector::run_at_intervals(server.storage(), cluster, retention, grace, interval));
+        tokio::spawn(collector::run_at_intervals(
+            server.storage(),
+            cluster,
+            replication,
+            retention,
+            grace,
+            interval,
+        ));
     }
     let storage = args.store.location();
     tracing::info!(listen = %server.local_addr(), scheme, %storage, "registry is ready");
@@ -87,22 +94,26 @@ async fn serve(args: ServeArgs) -> Result<()> {
 }
 
 /// Lets the cluster give the registry a role, if it can be a primary or a standby.
-async fn start_replication(server: &mut Server, args: &ServeArgs, cluster: Option<&Cluster>) -> Result<()> {
+async fn start_replication(
+    server: &mut Server,
+    args: &ServeArgs,
+    cluster: Option<&Cluster>,
+) -> Result<Option<Arc<Replication>>> {
     let is_possible = matches!(args.store.location(), Location::Directory(_)) && !args.plain_http;
     let Some(cluster) = cluster.filter(|_| is_possible) else {
         ensure!(
             args.standby_for.is_none(),
             "--standby-for needs a member of a cluster (--join), TLS, and a store in a directory"
         );
-        return Ok(());
+        return Ok(None);
     };
     let address = membership::find_address(args)?;
     let replication = Replication::open(server.storage(), cluster.clone(), address, args.standby_for.clone());
     let replication = Arc::new(replication.await?);
     server.set_replication(Arc::clone(&replication));
     // It runs until the process exits.
-    tokio::spawn(replication.run());
-    Ok(())
+    tokio::spawn(Arc::clone(&replication).run());
+    Ok(Some(replication))
 }
 
 fn build_settings(args: &ServeArgs, tls: Option<Arc<ServerConfig>>, cluster: Option<Cluster>) -> Settings {

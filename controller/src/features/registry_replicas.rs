@@ -10,6 +10,7 @@ use crate::{
     leader::dispatcher::{Dispatcher, Sessions},
 };
 use wharf_cluster::{
+    access::is_own_registry,
     command::Command,
     level::Level,
     model::RegistryRoles,
@@ -35,7 +36,10 @@ pub(crate) async fn handle_report(
     report: &ReplicaReport,
 ) -> Result<Option<RegistryRoles>, Status> {
     let state = core.read_latest().await?.state;
-    let Some(registry) = state.registry(&host).filter(|_| state.level() >= Level::SEVENTH) else {
+    // A replica must not be able to redirect the pulls from a foreign registry.
+    let registry =
+        state.registry(&host).filter(|known| known.roles.is_some() || is_own_registry(&state, &host));
+    let Some(registry) = registry.filter(|_| state.level() >= Level::SEVENTH) else {
         return Ok(None);
     };
     let sessions = find_sessions(core)?;

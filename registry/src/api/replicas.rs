@@ -42,6 +42,8 @@ impl Api {
         let response = self.respond(client, route, parts, body).await?;
         if must_commit {
             replication.commit(epoch).await.map_err(|error| refuse(&error))?;
+        } else if is_upload && response.status() == StatusCode::CREATED {
+            replication.wait_for_standbys(epoch).await;
         }
         Ok(response)
     }

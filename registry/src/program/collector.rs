@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::args::{GcArgs, RetentionArgs, ServeArgs, StoreArgs};
 use super::membership;
-use crate::replication::is_standby;
+use crate::replication::{Replication, is_standby};
 use crate::{
     Cluster, ClusterImages, GarbageOptions, GarbageStats, Limits, Location, Pattern, RepoName, Storage,
     StorageError, fetch_images_in_use, find_recently_used, forget_unused,
@@ -117,6 +117,7 @@ pub(crate) fn choose_interval(args: &ServeArgs, cluster: Option<&Cluster>) -> Op
 pub(crate) async fn run_at_intervals(
     storage: Arc<Storage>,
     cluster: Option<Cluster>,
+    replication: Option<Arc<Replication>>,
     retention: RetentionArgs,
     grace: Duration,
     interval: Duration,
@@ -125,7 +126,7 @@ pub(crate) async fn run_at_intervals(
     tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
     loop {
         // A standby copies the deletions of its primary.
-        while cluster.as_ref().is_some_and(|cluster| is_standby(&storage, cluster)) {
+        while replication.as_ref().is_some_and(|replication| !replication.may_serve()) {
             tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
         }
         match collect(&storage, cluster.as_ref(), &retention, grace, dry_run).await {

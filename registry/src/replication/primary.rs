@@ -10,14 +10,17 @@ use tokio::time::{Instant, timeout};
 use wharf_cluster::registry_roles::Primary;
 
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, Request, encode_part};
+use super::record::count_writes_before;
 use super::{Replication, Role};
 
 /// Longest wait for a lease. It covers the election of a leader, and the delay of a new primary.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait until the standbys have a write, or the leader has recorded that they are behind.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(28);
-/// Longest wait for a change. The next request of the standby renews the lease.
-const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longest wait until the standbys have a write, and then until the leader has recorded that they are behind.
+/// Clients wait 30 seconds for a response.
+const COPY_TIMEOUT: Duration = Duration::from_secs(20);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Longest wait for a change.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of checks for conditions that come true without a notification.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without transfers after which a push or pull is taken to be over.
@@ -64,16 +67,28 @@ impl Replication {
         let position = self.storage.position();
         if self.use_primary(epoch, |primary| primary.roles().is_replicated)? {
             let mut record = self.record.lock().await;
-            let writes = record.writes.saturating_add(1);
+            let writes = record.writes.max(count_writes_before(epoch)).saturating_add(1);
             record.set_writes(writes, &self.storage).await;
             self.changed.notify_waiters();
         }
         let check =
             || self.use_primary(epoch, |primary| primary.acknowledge(position).then_some(())).transpose();
+        if let Some(committed) = self.wait_for(COPY_TIMEOUT, check).await {
+            return committed;
+        }
+        self.use_primary(epoch, |primary| primary.mark_overdue(position))?;
         let committed = self.wait_for(COMMIT_TIMEOUT, check).await;
         committed.unwrap_or_else(|| {
             bail!("neither the standbys nor the controllers confirm the change: see wharf status")
         })
+    }
+
+    /// Slows an upload down to the pace of the standbys, so that its manifest does not wait for all blobs.
+    pub(crate) async fn wait_for_standbys(&self, epoch: u64) {
+        let position = self.storage.position();
+        self.changed.notify_waiters();
+        let is_over = || self.use_primary(epoch, |primary| primary.acknowledge(position)).unwrap_or(true);
+        self.wait_for(COPY_TIMEOUT, || is_over().then_some(())).await;
     }
 
     /// Returns the response to the request of a standby.
@@ -83,21 +98,24 @@ impl Replication {
         let is_known = self.use_primary(epoch, |primary| primary.roles().standbys.contains(&standby))?;
         ensure!(is_known, "the leader has not announced this standby yet");
         match query {
+            Query::Heartbeat { received } => {
+                if let Some((_, sent)) =
+                    received.filter(|(run, sent)| *run == self.run && *sent <= self.now())
+                {
+                    self.use_primary(epoch, |primary| primary.record_heartbeat(&standby, sent))?;
+                }
+                Ok(serde_json::to_vec(&(&self.run, self.now()))?)
+            }
             Query::Changes { copied } => {
-                let copied = copied.filter(|cursor| cursor.run == self.run && cursor.time <= self.now());
-                if let Some(Cursor { position, time, .. }) = copied {
-                    self.use_primary(epoch, |primary| primary.record_copy(&standby, position, time))?;
+                let copied = copied.filter(|cursor| cursor.run == self.run);
+                if let Some(Cursor { position, .. }) = copied {
+                    self.use_primary(epoch, |primary| primary.record_copy(&standby, position))?;
                     self.changed.notify_waiters();
                     self.wait_for(POLL_TIMEOUT, || (self.storage.position() != position).then_some(())).await;
                 }
                 // The paths are read last, so that they include everything that the cursor stands for.
                 let writes = self.record.lock().await.writes;
-                let cursor = Cursor {
-                    run: self.run.clone(),
-                    time: self.now(),
-                    position: self.storage.position(),
-                    writes,
-                };
+                let cursor = Cursor { run: self.run.clone(), position: self.storage.position(), writes };
                 let paths = copied.and_then(|copied| self.storage.list_changes(copied.position));
                 Ok(serde_json::to_vec(&Changes { cursor, paths })?)
             }

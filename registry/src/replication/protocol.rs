@@ -26,6 +26,8 @@ pub(super) struct Request {
 pub(super) enum Query {
     /// Confirms that the standby has stored everything up to a cursor, and asks for the next [`Changes`].
     Changes { copied: Option<Cursor> },
+    /// Renews the lease with the run and the time in the previous response, and asks for the present ones.
+    Heartbeat { received: Option<(String, Duration)> },
     /// Asks for a page of paths with their versions.
     Versions { after: String },
     /// Asks for a part of an object, in the form of [`encode_part`].
@@ -37,7 +39,6 @@ pub(super) enum Query {
 pub(super) struct Cursor {
     pub(super) run: String,
     pub(super) position: u64,
-    pub(super) time: Duration,
     pub(super) writes: u64,
 }
 

@@ -17,7 +17,7 @@ pub(super) struct Record {
     pub(super) host: String,
     /// Last roles that have included this store.
     pub(super) roles: Option<RegistryRoles>,
-    /// Number of writes in the store. It shows that a disk was set back.
+    /// Number of the last write in the store. It shows that a disk was set back.
     pub(super) writes: u64,
 }
 
@@ -57,6 +57,12 @@ impl Record {
             tracing::warn!("{error:#}");
         }
     }
+}
+
+/// Returns the number after which the writes of an epoch begin. They outrank the unacknowledged writes of a
+/// former primary.
+pub(super) fn count_writes_before(epoch: u64) -> u64 {
+    epoch.saturating_mul(1 << 32)
 }
 
 /// Returns whether a store is the copy of another store, so that only its primary may change it.

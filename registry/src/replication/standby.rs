@@ -13,10 +13,13 @@ use wharf_image::registry::RegistryClient;
 
 use super::Replication;
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, REPLICATION_PATH, Request, decode_part};
+use super::record::count_writes_before;
 use crate::cluster::client_identity;
 use crate::storage::{Original, Part};
 
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// Interval of comparisons of all objects. They find the changes of commands such as `wharf-registry gc`.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
@@ -30,7 +33,13 @@ impl Replication {
                 tracing::info!(registry = self.host, primary = address, epoch, "this replica is a standby");
                 let identity = Some(client_identity(&self.cluster.credentials.get()));
                 let client = RegistryClient::new(RegistryOptions { identity, ..RegistryOptions::default() });
-                Standby { own: self, client, address, epoch, copied: None, compared: None }.run().await;
+                let standby = Standby { own: self, client, address, epoch, copied: None, compared: None };
+                // Heartbeats go on during a long copy.
+                tokio::select! {
+                    () = standby.clone().run() => {}
+                    () = standby.send_heartbeats() => {}
+                }
+                std::future::pending::<()>().await;
             };
             tokio::select! {
                 // A replica that knows of a new epoch must not renew the lease of the former primary.
@@ -42,7 +51,14 @@ impl Replication {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the primary has an older copy of its disk; to let this standby take over, restart wharf-registry there"
+)]
+struct PrimaryIsOlder;
+
 /// Progress in one epoch.
+#[derive(Clone)]
 struct Standby<'a> {
     own: &'a Replication,
     client: RegistryClient,
@@ -55,17 +71,30 @@ struct Standby<'a> {
 }
 
 impl Standby<'_> {
+    /// Copies changes. Returns if that would delete newer images.
     async fn run(mut self) {
-        let mut last_error = None;
+        let mut delay = MIN_RETRY_DELAY;
         loop {
-            let error = self.copy_changes().await.err().map(|error| format!("{error:#}"));
-            if let Some(text) = &error {
-                if error != last_error {
-                    tracing::warn!(primary = self.address, "cannot copy the primary: {text}");
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
+            let Err(error) = self.copy_changes().await else {
+                delay = MIN_RETRY_DELAY;
+                continue;
+            };
+            tracing::warn!(primary = self.address, "cannot copy the primary: {error:#}");
+            if error.is::<PrimaryIsOlder>() {
+                return;
             }
-            last_error = error;
+            tokio::time::sleep(delay).await;
+            delay = MAX_RETRY_DELAY.min(delay * 2);
+        }
+    }
+
+    async fn send_heartbeats(&self) {
+        let mut received = None;
+        loop {
+            // The copying logs why the primary does not respond.
+            let response = self.ask(Query::Heartbeat { received }).await;
+            received = response.ok().and_then(|body| serde_json::from_slice(&body).ok());
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
@@ -76,6 +105,8 @@ impl Standby<'_> {
         self.client.replace_identity(&client_identity(&cluster.credentials.get()))?;
         let response = self.ask(Query::Changes { copied: self.copied.clone() }).await?;
         let Changes { cursor, paths } = serde_json::from_slice(&response)?;
+        let writes = record.lock().await.writes;
+        ensure!(writes <= cursor.writes.max(count_writes_before(self.epoch)), PrimaryIsOlder);
         // Requests from this replica's time as the primary can still have changed its store.
         let position = storage.position();
         let is_unchanged =

@@ -164,10 +164,11 @@ impl Storage {
             };
             (staged, hasher) = run_blocking(WRITE, append).await?;
             if is_last {
-                ensure!(
-                    hasher.finish() == digest,
-                    "the primary's file {path} is corrupt: delete it there, and push its image again"
-                );
+                if hasher.finish() != digest {
+                    // No client can use this blob, and it must not keep all other images from being copied.
+                    tracing::error!(%path, %digest, "a blob of the primary is corrupt: delete it, and push it again");
+                    return Ok(());
+                }
                 return Ok(run_blocking(WRITE, move || publish(staged, &file, modified)).await?);
             }
         }

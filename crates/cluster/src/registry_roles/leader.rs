@@ -11,6 +11,8 @@ use crate::model::{RegistryReplica, RegistryRoles};
 const SILENCE: Duration = Duration::from_secs(8);
 /// Longest gap between reports that count as continuous.
 const MAX_GAP: Duration = Duration::from_secs(5);
+/// Time for which a replica must have reported before a running primary hands over to it.
+const STABLE_AFTER: Duration = Duration::from_secs(20);
 /// Largest number of standbys. Each write waits for all of them.
 const MAX_STANDBYS: usize = 8;
 
@@ -21,7 +23,7 @@ pub struct ReplicaReport {
     pub replica: RegistryReplica,
     /// Last roles that have included the sender.
     pub roles: Option<RegistryRoles>,
-    /// Number of writes in its store.
+    /// Number of the last write in its store. Later epochs have higher numbers.
     pub writes: u64,
     /// True if its store has neither images nor accounts.
     pub is_empty: bool,
@@ -68,7 +70,12 @@ impl ReplicaReports {
         self.0.retain(|_, received| now < received.at + SILENCE);
         let continued = self.0.get(&report.replica.address).filter(|received| now < received.at + MAX_GAP);
         let since = continued.map_or(now, |received| received.since);
-        self.0.insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
+        // A primary that cannot store its new role never serves, so it has to count as lost.
+        let epoch = report.roles.as_ref().map_or(0, |known| known.epoch);
+        if !roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch) {
+            self.0
+                .insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
+        }
         // Silence counts only while the sender was heard, because the leader may be new, or was stalled.
         let is_lost = |replica: &RegistryReplica| now >= since + SILENCE && self.find(replica).is_none();
 
@@ -87,7 +94,11 @@ impl ReplicaReports {
             None if report.replica.address == host => change(start_lineage(&report.replica, 0, 0)),
             None => Decision::Keep,
             Some(roles) if roles.primary != report.replica => {
-                decide_for_standby(roles, report, is_lost(&roles.primary))
+                if is_lost(&roles.primary) && self.is_best_successor(roles, report) {
+                    promote(roles, &report.replica)
+                } else {
+                    add_standby(roles, report)
+                }
             }
             Some(roles) if report.is_starting => self.decide_at_start(roles, report, is_lost),
             Some(roles) => self.decide_for_primary(host, roles, report, is_lost),
@@ -139,9 +150,12 @@ impl ReplicaReports {
         report: &ReplicaReport,
         is_lost: impl Fn(&RegistryReplica) -> bool,
     ) -> Decision {
-        let is_ahead =
-            |other: &&ReplicaReport| other.writes > report.writes || (report.is_empty && !other.is_empty);
-        if let Some(ahead) = roles.in_sync.iter().filter_map(|standby| self.find(standby)).find(is_ahead) {
+        let is_ahead = |other: &&ReplicaReport| {
+            other.writes > report.writes
+                || (report.is_empty && !other.is_empty && roles.in_sync.contains(&other.replica))
+        };
+        let copies = self.0.values().map(|received| &received.report).filter(|other| is_copy(other, roles));
+        if let Some(ahead) = copies.filter(is_ahead).max_by_key(|other| other.writes) {
             return promote(roles, &ahead.replica);
         }
         if roles.standbys.iter().any(|standby| self.find(standby).is_none() && !is_lost(standby)) {
@@ -168,21 +182,31 @@ impl ReplicaReports {
         }
         // Clients such as `docker` know only the address in the image names.
         let named = roles.in_sync.iter().find(|standby| standby.address == host);
+        let is_stable = self.0.get(host).is_some_and(|received| received.at >= received.since + STABLE_AFTER);
         match named.and_then(|standby| self.find(standby)) {
-            Some(standby) if report.is_idle && standby.writes >= report.writes => {
-                promote(roles, &standby.replica)
+            Some(standby) if is_stable && report.is_idle && standby.writes >= report.writes => {
+                next.standbys.insert(report.replica.clone());
+                next.in_sync.insert(report.replica.clone());
+                promote(&next, &standby.replica)
             }
             _ => Decision::Keep,
         }
     }
+
+    /// A standby may have returned with an old copy of its disk, too.
+    fn is_best_successor(&self, roles: &RegistryRoles, report: &ReplicaReport) -> bool {
+        let mut candidates = roles.in_sync.iter().filter_map(|standby| self.find(standby));
+        roles.in_sync.contains(&report.replica)
+            && candidates.all(|other| (other.writes, !other.is_empty) <= (report.writes, !report.is_empty))
+    }
 }
 
-fn decide_for_standby(roles: &RegistryRoles, report: &ReplicaReport, is_primary_lost: bool) -> Decision {
-    if is_primary_lost && roles.in_sync.contains(&report.replica) {
-        return promote(roles, &report.replica);
-    }
-    let is_copy = report.roles.as_ref().is_some_and(|known| known.lineage == roles.lineage);
-    let may_join = (report.is_empty || is_copy) && roles.standbys.len() < MAX_STANDBYS;
+fn is_copy(report: &ReplicaReport, roles: &RegistryRoles) -> bool {
+    report.roles.as_ref().is_some_and(|known| known.lineage == roles.lineage)
+}
+
+fn add_standby(roles: &RegistryRoles, report: &ReplicaReport) -> Decision {
+    let may_join = (report.is_empty || is_copy(report, roles)) && roles.standbys.len() < MAX_STANDBYS;
     let mut next = RegistryRoles { is_replicated: true, ..roles.clone() };
     if may_join && next.standbys.insert(report.replica.clone()) { change(next) } else { Decision::Keep }
 }

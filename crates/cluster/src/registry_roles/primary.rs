@@ -8,10 +8,8 @@ use std::{
 use super::{LEASE, TAKEOVER_DELAY};
 use crate::model::{RegistryReplica, RegistryRoles};
 
-/// Lag from which writes stop waiting for a standby.
-const MAX_LAG: Duration = Duration::from_secs(10);
-/// The same if no other standby keeps up. Clients wait 30 seconds for a response.
-const MAX_LAG_OF_LAST: Duration = Duration::from_secs(20);
+/// Time without a heartbeat after which writes stop waiting for a standby.
+const SILENCE: Duration = Duration::from_secs(10);
 
 /// Knowledge of one process about one epoch in which it is the primary. Positions count changes of its store.
 #[derive(Debug)]
@@ -20,8 +18,12 @@ pub struct Primary {
     serves_from: Duration,
     /// Start of the last request that the leader has answered.
     confirmed: Option<Duration>,
-    /// Position that each standby has copied, and the time at which this was the newest position.
-    copied: BTreeMap<RegistryReplica, (u64, Duration)>,
+    /// Position that each standby has copied.
+    copied: BTreeMap<RegistryReplica, u64>,
+    /// Time of the last response whose receipt each standby has confirmed.
+    heard: BTreeMap<RegistryReplica, Duration>,
+    /// Highest position for which a write has waited too long.
+    overdue: Option<u64>,
     /// Standbys that the leader may record as in sync at any time, until the version of the roles changes.
     proposed: BTreeSet<RegistryReplica>,
     /// Highest position of an acknowledged write.
@@ -38,6 +40,8 @@ impl Primary {
             serves_from,
             confirmed: None,
             copied: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            overdue: None,
             proposed: BTreeSet::new(),
             acknowledged: 0,
         }
@@ -54,21 +58,32 @@ impl Primary {
         if roles.version != self.roles.version {
             self.proposed.clear();
         }
+        self.heard.retain(|standby, _| roles.standbys.contains(standby));
         self.copied.retain(|standby, _| roles.standbys.contains(standby));
         self.roles = roles;
         self.confirmed = Some(asked);
     }
 
-    /// Records that a standby has everything up to `position`, which the primary has sent at `sent`.
-    pub fn record_copy(&mut self, standby: &RegistryReplica, position: u64, sent: Duration) {
-        self.copied.insert(standby.clone(), (position, sent));
+    /// Records that a standby has everything up to `position`.
+    pub fn record_copy(&mut self, standby: &RegistryReplica, position: u64) {
+        self.copied.insert(standby.clone(), position);
+    }
+
+    /// Records that a standby still followed this primary when it got a response from the time `sent`.
+    pub fn record_heartbeat(&mut self, standby: &RegistryReplica, sent: Duration) {
+        self.heard.insert(standby.clone(), sent);
+    }
+
+    /// Gives up the standbys that lack the write at `position`, although they may be running.
+    pub fn mark_overdue(&mut self, position: u64) {
+        self.overdue = self.overdue.max(Some(position));
     }
 
     /// Returns whether it is certain that no other replica serves.
     #[must_use]
     pub fn may_serve(&self, now: Duration) -> bool {
         let is_valid = |granted: Duration| now < granted + LEASE;
-        let has_granted = |standby| self.copied.get(standby).is_some_and(|(_, sent)| is_valid(*sent));
+        let has_granted = |standby| self.heard.get(standby).is_some_and(|sent| is_valid(*sent));
         now >= self.serves_from
             && (self.confirmed.is_some_and(is_valid) || self.list_successors().all(has_granted))
     }
@@ -84,17 +99,15 @@ impl Primary {
 
     /// Returns the standbys that the next report proposes as being in sync.
     pub fn propose_in_sync(&mut self, now: Duration) -> BTreeSet<RegistryReplica> {
-        let is_within = |standby: &RegistryReplica, lag: Duration| {
-            now < self.copied.get(standby).map_or(self.serves_from, |(_, sent)| *sent) + lag
+        let keeps_up = |standby: &&RegistryReplica| {
+            now < *self.heard.get(*standby).unwrap_or(&self.serves_from) + SILENCE
+                && self.overdue.is_none_or(|position| self.has_copied(standby, position))
         };
         let RegistryRoles { standbys, in_sync, .. } = &self.roles;
-        let is_ready = |standby: &&RegistryReplica| {
-            is_within(standby, LEASE) && self.has_copied(standby, self.acknowledged)
-        };
-        let added: Vec<_> = standbys.difference(in_sync).filter(is_ready).cloned().collect();
-        let is_any_current = in_sync.iter().any(|standby| is_within(standby, MAX_LAG));
-        let lag = if is_any_current { MAX_LAG } else { MAX_LAG_OF_LAST };
-        let kept: BTreeSet<_> = in_sync.iter().filter(|standby| is_within(standby, lag)).cloned().collect();
+        let is_complete = |standby: &&RegistryReplica| self.has_copied(standby, self.acknowledged);
+        let added: Vec<_> =
+            standbys.difference(in_sync).filter(keeps_up).filter(is_complete).cloned().collect();
+        let kept: BTreeSet<_> = in_sync.iter().filter(keeps_up).cloned().collect();
         self.proposed.extend(added);
         &kept | &self.proposed
     }
@@ -104,6 +117,6 @@ impl Primary {
     }
 
     fn has_copied(&self, standby: &RegistryReplica, position: u64) -> bool {
-        self.copied.get(standby).is_some_and(|(copied, _)| *copied >= position)
+        self.copied.get(standby).is_some_and(|copied| *copied >= position)
     }
 }

@@ -118,11 +118,11 @@ fn a_forced_takeover_needs_a_lost_primary_and_overwrites_no_other_store() {
 fn a_write_waits_for_each_standby_that_could_take_over() {
     let mut primary = Primary::new(create_roles(), at(0));
     assert!(!primary.acknowledge(1));
-    primary.record_copy(&replica("b"), 2, at(1));
+    primary.record_copy(&replica("b"), 2);
     assert!(primary.acknowledge(1));
-    primary.record_copy(&replica("c"), 0, at(1));
+    primary.record_copy(&replica("c"), 0);
     assert!(!primary.propose_in_sync(at(1)).contains(&replica("c")), "it lacks an acknowledged write");
-    primary.record_copy(&replica("c"), 1, at(1));
+    primary.record_copy(&replica("c"), 1);
     let in_sync = primary.propose_in_sync(at(1));
     assert!(!primary.acknowledge(2), "the leader may have recorded the proposal");
     primary.confirm(RegistryRoles { version: 6, in_sync, ..create_roles() }, at(1));
@@ -136,11 +136,11 @@ fn a_write_waits_for_each_standby_that_could_take_over() {
 fn a_lease_of_the_leader_or_of_the_standbys_ends_before_a_successor_serves() {
     let grants: [fn(&mut Primary); 2] = [
         |primary| primary.confirm(create_roles(), at(10)),
-        |primary| primary.record_copy(&replica("b"), 0, at(10)),
+        |primary| primary.record_heartbeat(&replica("b"), at(10)),
     ];
     for grant in grants {
         let mut former = Primary::new(create_roles(), at(0));
-        former.record_copy(&replica("c"), 0, at(10));
+        former.record_heartbeat(&replica("c"), at(10));
         assert!(!former.may_serve(at(11)));
         grant(&mut former);
         let successor = Primary::new(RegistryRoles { epoch: 1, ..RegistryRoles::default() }, at(10));
@@ -150,4 +150,22 @@ fn a_lease_of_the_leader_or_of_the_standbys_ends_before_a_successor_serves() {
             [(true, false), (false, false), (false, true)]
         );
     }
+}
+
+#[test]
+fn a_busy_standby_stays_in_sync_until_a_write_is_overdue() {
+    let mut primary = Primary::new(create_roles(), at(0));
+    primary.record_heartbeat(&replica("b"), at(100));
+    assert_eq!(primary.propose_in_sync(at(101)), create_roles().in_sync);
+    primary.mark_overdue(1);
+    assert!(primary.propose_in_sync(at(101)).is_empty());
+}
+
+#[test]
+fn the_newest_standby_takes_over_unless_it_cannot_store_its_role() {
+    let mut leader = Leader::new();
+    leader.roles.in_sync.insert(replica("c"));
+    let older = ReplicaReport { writes: 6, ..report("b") };
+    assert_eq!(leader.run(0..10, &[&older, &report("c")]), replica("c"));
+    assert_eq!(leader.run(10..20, &[&older, &report("c")]), replica("b"));
 }

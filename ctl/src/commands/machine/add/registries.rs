@@ -38,10 +38,16 @@ pub(super) fn describe_plan(
 
 /// Starts the missing standbys on the machines with these destinations of `ssh`.
 pub(super) async fn add_standbys(client: &Client, destinations: &[String]) -> Result<()> {
-    if Members::fetch(client).await?.controllers.len() < REPLICAS {
+    let Some(registry) = fetch_registry(client).await? else { return Ok(()) };
+    let members = Members::fetch(client).await?;
+    if members.controllers.len() < REPLICAS {
+        if members.nodes.len() >= REPLICAS && registry.standbys.is_empty() {
+            print_line(
+                "images are on one machine only; the registry gets its standbys with three controllers",
+            )?;
+        }
         return Ok(());
     }
-    let Some(registry) = fetch_registry(client).await? else { return Ok(()) };
     let missing = REPLICAS.saturating_sub(1 + registry.standbys.len() + registry.standbys_behind.len());
     let mut started = Vec::new();
     for Machine { shell, facts } in Machine::inspect_all(destinations, &[]).await? {
