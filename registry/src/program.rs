@@ -110,6 +110,7 @@ async fn start_replication(
     let address = membership::find_address(args)?;
     let replication = Replication::open(server.storage(), cluster.clone(), address, args.standby_for.clone());
     let replication = Arc::new(replication.await?);
+    replication.report_at_start().await;
     server.set_replication(Arc::clone(&replication));
     // It runs until the process exits.
     tokio::spawn(Arc::clone(&replication).run());

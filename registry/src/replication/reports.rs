@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use wharf_cluster::model::RegistryRoles;
 use wharf_cluster::registry_roles::Primary;
 use wharf_identity::Connected;
@@ -13,8 +13,15 @@ use super::{Record, Replication, Role, is_empty};
 use crate::cluster::report_replica;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replication {
+    /// Asks for the role before the first client is served: this disk may be older than the first standby.
+    pub(crate) async fn report_at_start(&self) {
+        // The following reports log the error.
+        let _ = timeout(START_TIMEOUT, self.report(&mut None)).await;
+    }
+
     pub(super) async fn report_at_intervals(&self) {
         let mut connection = None;
         let mut last_error = None;
@@ -40,8 +47,11 @@ impl Replication {
         if roles.primary != self.replica {
             *self.role.lock() = Role::Other(roles.primary.address.clone());
         }
-        if is_listed {
-            self.store_roles(&roles).await?;
+        if is_listed && let Err(error) = self.store_roles(&roles).await {
+            if roles.epoch > 0 {
+                *self.role.lock() = Role::Other(roles.primary.address.clone());
+            }
+            return Err(error);
         }
         let followed =
             roles.standbys.contains(&self.replica).then(|| (roles.primary.address.clone(), roles.epoch));

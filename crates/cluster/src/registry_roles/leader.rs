@@ -72,7 +72,9 @@ impl ReplicaReports {
         let since = continued.map_or(now, |received| received.since);
         // A primary that cannot store its new role never serves, so it has to count as lost.
         let epoch = report.roles.as_ref().map_or(0, |known| known.epoch);
-        if !roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch) {
+        if report.is_starting
+            || !roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch)
+        {
             self.0
                 .insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
         }

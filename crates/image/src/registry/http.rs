@@ -223,6 +223,9 @@ impl Http {
             }
             return Some(error);
         }
+        if let Some(tunnels) = &self.options.tunnels {
+            tunnels.forget_move(name.registry());
+        }
         tracing::debug!(registry = name.registry(), failed, ?failure, "retrying");
         let delays =
             ExponentialBuilder::new().with_min_delay(MIN_RETRY_DELAY).with_max_delay(MAX_RETRY_DELAY);
@@ -282,11 +285,16 @@ impl Http {
     ) -> Result<Response, Failure> {
         let clients = self.clients().await?;
         let client = if spec.body.is_some() { &clients.upload } else { &clients.default };
-        let mut request = client.request(spec.method.clone(), &spec.url);
+        // Another replica may have become the registry's primary since the first attempt.
+        let url = match image.zip(spec.url.splitn(4, '/').nth(3)) {
+            Some((name, path)) => format!("{}/{path}", self.base_url(name.registry()).await),
+            None => spec.url.clone(),
+        };
+        let mut request = client.request(spec.method.clone(), &url);
         for (key, value) in &spec.headers {
             request = request.header(key, value);
         }
-        if let Some((key, value)) = image.and_then(|name| self.find_rights_header(name, &spec.url)) {
+        if let Some((key, value)) = image.and_then(|name| self.find_rights_header(name, &url)) {
             request = request.header(key, value);
         }
         if let Some(authorization) = authorization {

@@ -67,6 +67,15 @@ impl Tunnels {
         address
     }
 
+    /// Lets the next request look for the primary of a registry again, which may have moved back.
+    pub(super) fn forget_move(&self, registry: &str) {
+        if let Some(url) = create_url(registry)
+            && let Some(Route::Detour(Detour::Moved(_))) = self.get_route(&url)
+        {
+            self.routes.lock().remove(&url.origin().ascii_serialization());
+        }
+    }
+
     async fn choose_once(&self, client: &Client, registry: &str) -> Option<Route> {
         let url = create_url(registry)?;
         let route = self.routes.lock().entry(url.origin().ascii_serialization()).or_default().clone();
