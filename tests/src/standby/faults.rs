@@ -105,8 +105,9 @@ impl Trial {
             self.begin_fault(fault, &standby);
         }
         if !matches!(moment, Moment::Random | Moment::Round) {
-            wait_for("the standby is down", TIMEOUT, || {
-                self.cluster.nodes().into_iter().find(|node| node.name == standby && node.state == "down")
+            // If two nodes fall silent at once, the leader declares neither down.
+            wait_for("the leader misses the standby", TIMEOUT, || {
+                self.cluster.nodes().into_iter().find(|node| node.name == standby && node.state != "ready")
             });
             self.end_fault(fault, &standby);
         }
