@@ -21,6 +21,7 @@ const CLONE: u16 = 16;
 const END: u16 = 21;
 
 // Numbers of attributes.
+const INODE: u16 = 3;
 const MODE: u16 = 5;
 const DEVICE: u16 = 8;
 const PATH: u16 = 15;
@@ -44,8 +45,10 @@ fn encode(command: u16, attributes: &[(u16, &[u8])]) -> Vec<u8> {
 /// Returns ends of streams, each with the standby's error. `copy` is the name of the last copy.
 fn list_cases(copy: &str, outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     let end = || encode(END, &[]);
-    let create = |path: &str| encode(MKFILE, &[(PATH, path.as_bytes())]);
-    let link = |command, target: &str| encode(command, &[(PATH, b"x"), (PATH_LINK, target.as_bytes())]);
+    let create = |path: &str| encode(MKFILE, &[(PATH, path.as_bytes()), (INODE, &[0; 8])]);
+    let link = |command, target: &str| {
+        encode(command, &[(PATH, b"x"), (INODE, &[0; 8]), (PATH_LINK, target.as_bytes())])
+    };
     let rename = |top: &str| {
         let from = format!("{top}/{copy}");
         let to = format!("{top}/gone");
@@ -53,7 +56,10 @@ fn list_cases(copy: &str, outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     };
     let upwards = "../".repeat(20) + outside;
     // No driver has this number. Where devices can be opened, the error is "No such device".
-    let device = encode(MKNOD, &[(PATH, b"x"), (MODE, &0o60600_u64.to_le_bytes()), (DEVICE, &[0; 8])]);
+    let device = encode(
+        MKNOD,
+        &[(PATH, b"x"), (INODE, &[0; 8]), (MODE, &0o60600_u64.to_le_bytes()), (DEVICE, &[0; 8])],
+    );
     vec![
         ([rename(".."), end()].concat(), "command 9 leaves the snapshot"),
         ([link(SYMLINK, ".."), rename("x"), end()].concat(), "gone failed: Too many levels"),
