@@ -168,7 +168,10 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     wait_for_roles(&cluster, &second, &[]);
     let new = import_busybox(&cluster, "new");
     eprintln!("a push has succeeded {:?} after the power cut", cut.elapsed());
-    cluster.wait_for_running("shop/web", 1, 180);
+    let read_source = || cluster.read_json(&["get", "sources", "shop"])[0].take();
+    wait_until("the commit is deployed", 180, read_source, |source| {
+        source["stacks"][0]["deployments"][0]["state"] == "deployed"
+    });
     assert_eq!(cluster.run_line("exec shop/web -- cat /etc/version /page"), "last\npushed\n");
     let dockerfile = format!("FROM {old}\nRUN cp /etc/version /built\n");
     let built = cluster.run_with_input(&["build", "-t", "built:1", "-"], dockerfile.as_bytes());
