@@ -8,7 +8,7 @@ use wharf_proto::{
 };
 
 use crate::{
-    Kind, Severity,
+    Kind, Severity, Work,
     problem::{advise, create_problem},
 };
 
@@ -92,6 +92,12 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
     };
     let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, vec![remedy]);
     Problem { stack: key.service.stack.to_string(), service, ..problem }
+}
+
+/// Marks the wait of a service as planned, because one of its volumes is being moved, backed up or restored.
+pub fn explain_busy_volume(problem: &mut Problem) {
+    Work::VolumeCopy.name().clone_into(&mut problem.planned);
+    problem.remedies = vec![advise("It starts when the data is copied. To follow that:", "wharf volume ls")];
 }
 
 /// Replaces the advice for a service that finds no node, because its volumes are on different nodes. `homes`

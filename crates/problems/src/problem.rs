@@ -21,6 +21,8 @@ pub enum Work {
     Rollout,
     /// The controllers get another version.
     Upgrade,
+    /// A volume is moved, backed up or restored while its tasks are stopped.
+    VolumeCopy,
 }
 
 impl Work {
@@ -32,6 +34,7 @@ impl Work {
             Work::Shutdown => "shutdown",
             Work::Rollout => "rollout",
             Work::Upgrade => "upgrade",
+            Work::VolumeCopy => "volume-copy",
         }
     }
 }

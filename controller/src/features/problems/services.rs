@@ -12,9 +12,9 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_problems::{
-    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_parted_volumes,
-    explain_stranded_volume, explain_takeover, find_ended_server, find_image_problem, find_logged_task,
-    find_next_deadline, find_service_problem, is_settled, suspect_update,
+    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_busy_volume,
+    explain_parted_volumes, explain_stranded_volume, explain_takeover, find_ended_server, find_image_problem,
+    find_logged_task, find_next_deadline, find_service_problem, is_settled, suspect_update,
 };
 use wharf_proto::v1::Problem;
 
@@ -95,6 +95,8 @@ pub(super) fn examine_service(
                     explain_takeover(problem, state, volume.name);
                 }
                 has_age = true;
+            } else if unplaced().any(|task| has_busy_volume(state, task)) {
+                explain_busy_volume(problem);
             } else if let Some(task) = unplaced().next() {
                 explain_parted_volumes(problem, &list_volume_homes(state, task));
             }
@@ -117,6 +119,12 @@ pub(super) fn examine_service(
         deadline: deadlines.into_iter().flatten().min(),
         tasks: count,
     }
+}
+
+fn has_busy_volume(state: &State, task: &Task) -> bool {
+    let names = state.volumes_of(task);
+    let mut volumes = names.iter().filter_map(|name| state.volume(name));
+    volumes.any(|volume| volume.hold.is_some() || volume.moving.is_some())
 }
 
 /// Returns a volume of a task that is only on a node which runs no tasks.

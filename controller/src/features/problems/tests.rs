@@ -13,7 +13,11 @@ use crate::{
 use wharf_cluster::{
     command::{Command, Envelope},
     ids::{NodeId, Timestamp},
-    model::{Availability, NodeDescription, NodeState, ServiceName, ServiceSpec, StackSpec},
+    level::Level,
+    model::{
+        Availability, Mount, MountKind, NodeDescription, NodeState, ServiceName, ServiceSpec, StackSpec,
+        VolumeSpec,
+    },
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
     state::State,
@@ -114,6 +118,28 @@ fn a_lost_node_causes_the_problems_of_its_services_and_a_new_leader_finds_the_sa
     (leader.examiner, leader.list) = Default::default();
     leader.examine();
     assert_eq!(leader.list_problems(), expected);
+}
+
+#[test]
+fn the_wait_for_a_restore_is_planned_work() {
+    let (mut leader, _) = Leader::start();
+    leader.execute(Command::RaiseLevel { to: Level::NEWEST });
+    let volume = "blog_data".to_owned();
+    let kind = MountKind::Volume { name: Some(volume.clone()), nocopy: false, subpath: None };
+    let mut db = ServiceSpec::default();
+    db.template.container.image = "db:1".to_owned();
+    db.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    let spec = StackSpec {
+        name: "blog".to_owned(),
+        services: [("db".to_owned(), db)].into(),
+        volumes: [(volume.clone(), VolumeSpec::default())].into(),
+        ..StackSpec::default()
+    };
+    leader.execute(Command::ApplyStack { spec, expected_version: None });
+    leader.execute(Command::HoldVolumes { names: vec![volume], number: 1 });
+    leader.pass(1);
+    leader.pass(30_000);
+    assert_eq!(leader.list_problems(), ["no-node:blog/db volume-copy"]);
 }
 
 #[test]
