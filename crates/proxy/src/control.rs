@@ -92,7 +92,7 @@ impl Control {
                 *proxy.routes.write() = Arc::new(routes);
                 drop(current);
                 proxy.counts_by_route.lock().drop_unused_names();
-                self.reloads = self.reloads + 1;
+                self.reloads += 1;
                 self.reloaded = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
                 reply.problem = problems.join("; ");
             }

@@ -143,7 +143,7 @@ async fn try_tasks(
                     server.address_text
                 );
                 refusal = Some(Refusal::new(status, cause));
-                failures = failures + 1;
+                failures += 1;
                 *request
             }
             (Err(Failure::Unsent(request)), _) => {
