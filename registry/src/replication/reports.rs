@@ -104,7 +104,7 @@ impl Replication {
         match next.save(&self.storage).await {
             // A registry with a full disk goes on in the role that it has stored.
             Err(error) if record.roles.as_ref().and_then(find_epoch) == find_epoch(roles) => {
-                tracing::warn!("{error:#}")
+                tracing::warn!("{error:#}");
             }
             saved => saved?,
         }
