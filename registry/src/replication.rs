@@ -67,9 +67,10 @@ impl Replication {
         let host = standby_for
             .or_else(|| is_replicated.then(|| record.host.clone()))
             .unwrap_or_else(|| address.clone());
-        // A single registry works without controllers. But an empty store may replace a lost disk, and would
+        // A single registry works without controllers. But a new store may replace a lost disk, and would
         // tell clients that their images do not exist.
-        let is_single = host == address && !is_replicated && !is_empty(&storage).await?;
+        let is_new = record.host.is_empty() && is_empty(&storage).await?;
+        let is_single = host == address && !is_replicated && !is_new;
         let role = if is_single {
             Role::Primary(Box::new(Primary::new(RegistryRoles::default(), Duration::ZERO)))
         } else {

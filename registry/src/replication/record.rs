@@ -13,7 +13,7 @@ pub(super) struct Record {
     pub(super) cluster: String,
     /// Id of the store.
     pub(super) store: String,
-    /// Name of the registry to which the roles belong.
+    /// Name of the registry to which the roles belong. Empty until a leader has accepted this store.
     pub(super) host: String,
     /// Last roles that have included this store.
     pub(super) roles: Option<RegistryRoles>,

@@ -121,6 +121,11 @@ impl Replication {
             is_primary,
             "the cluster knows no primary of this name: compare --standby-for with wharf registry ls"
         );
+        let mut record = self.record.lock().await;
+        if record.host.is_empty() {
+            record.host.clone_from(&self.host);
+            record.save(&self.storage).await?;
+        }
         self.lead(
             RegistryRoles { epoch: known.map_or(0, |roles| roles.epoch), ..RegistryRoles::default() },
             asked,

@@ -88,7 +88,8 @@ fn a_primary_with_an_old_disk_gives_way() {
         let mut leader = Leader::new();
         let started = ReplicaReport { is_starting: true, writes, ..report("a") };
         assert_eq!(leader.received.decide("a", Some(&leader.roles), &started, at(0)), Decision::Wait);
-        assert_eq!(leader.run(1..2, &[&report("b"), &report("c"), &started]), replica(primary));
+        let behind = ReplicaReport { writes: 5, ..report("c") };
+        assert_eq!(leader.run(1..2, &[&report("b"), &behind, &started]), replica(primary));
         let delayed = ReplicaReport { in_sync: [replica("c")].into(), ..report("a") };
         leader.run(2..3, &[&delayed]);
         assert!(!leader.roles.in_sync.contains(&replica("c")));
