@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use wharf_cluster::{
+    ids::NodeId,
     model::{Failover, NodeState, StandbyPhase, Volume},
-    standby::LEASE,
+    standby::{LEASE, Unit},
     state::State,
 };
 use wharf_proto::v1::Problem;
@@ -38,12 +39,14 @@ fn format_loss(millis: u64) -> String {
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
     let name = &volume.name;
     let Failover { from, to, snapshot, .. } = failover;
-    let (place, remedy) = if state.node_named(from).is_some() {
+    let (place, remedy) = if let Some(former) = state.node_named(from) {
+        let subject = match former.status.state {
+            NodeState::Ready => format!("{from} has returned, and"),
+            NodeState::Unknown | NodeState::Down => format!("When {from} returns, it"),
+        };
         let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {from}");
         (
-            format!(
-                "When {from} returns, it keeps its data as the snapshot {snapshot}, in volumes/{name}/snapshots"
-            ),
+            format!("{subject} keeps its data as the snapshot {snapshot}, in volumes/{name}/snapshots"),
             advise(&format!("If {from} has returned, and its data is not needed:"), remove),
         )
     } else {
@@ -65,6 +68,18 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
     let subject = format!("{name}/{snapshot}");
     let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, vec![remedy]);
     Problem { since: failover.at.0, ..problem }
+}
+
+/// Tells in the problem of a lost node that standbys replace it, so that nobody removes it in a hurry.
+pub fn announce_failovers(problem: &mut Problem, state: &State, node: NodeId) {
+    let is_down = state.node(node).is_some_and(|node| node.status.state == NodeState::Down);
+    let can_fail_over =
+        |unit: &Unit<'_>| unit.record.order.writer == node && unit.check_switch(state).is_ok();
+    if is_down && state.list_standby_units().iter().any(can_fail_over) {
+        let text =
+            "Its volumes with a standby fail over by themselves, within their max_loss. To follow that:";
+        problem.remedies.insert(0, advise(text, "wharf volume ls"));
+    }
 }
 
 /// Replaces the advice for a service that finds no node, if the standby of its volume is taking over.

@@ -116,6 +116,9 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     assert!(lost <= reported + LEASE.as_secs() + 1, "{lost} s are lost, and {reported} s were reported");
     let status = trial.wait_for_problem("failed-over");
     assert!(status.contains(&snapshot), "{status}");
+    // Like a restore, this waits until the tasks have stopped, which the lost task never reports.
+    trial.cluster.run_line("volume snapshot shop_data --name stopped --programs stop");
+    trial.wait_for_writes(|node| node == standby);
 
     trial.cluster.agent(find_index(&writer)).unwrap().signal(Signal::SIGCONT);
     trial.cluster.agent_host(find_index(&writer)).reconnect();
@@ -126,7 +129,7 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
         }
     }
     assert_eq!(trial.wait_for_copy().0, standby);
-    assert_eq!(trial.check_witness().len(), 3);
+    assert_eq!(trial.check_witness().len(), 4);
     trial.cluster.run_ok(&["volume", "rm", VOLUME, "--snapshot", &snapshot, "--node", &writer, "--yes"]);
     assert!(!kept.exists());
 
@@ -183,7 +186,7 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     trial.cluster.cut_power(find_index(&second));
     let status = trial.wait_for_problem("failover-waiting");
     let command = format!("volume use {VOLUME} --node {first}");
-    assert!(status.contains(&command), "{status}");
+    assert!(status.contains(&command) && status.contains("fail over by themselves"), "{status}");
     assert!(trial.cluster.run_line(&command).contains("as soon as the lease"));
     trial.wait_for_writes(|node| node == first);
     let lost = trial.check_witness().pop().unwrap().unwrap();

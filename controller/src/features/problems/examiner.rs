@@ -22,10 +22,10 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_problems::{
-    Disk, Kind, ProblemList, ProblemTracker, Timing, describe_proxy_failure, find_backup_problem,
-    find_certificate_problems, find_clock_problem, find_controller_problems, find_disk_problem,
-    find_node_problem, find_overdue_time, find_record_problem, find_source_problems, find_target_problem,
-    find_timing_problems,
+    Disk, Kind, ProblemList, ProblemTracker, Timing, announce_failovers, describe_proxy_failure,
+    find_backup_problem, find_certificate_problems, find_clock_problem, find_controller_problems,
+    find_disk_problem, find_node_problem, find_overdue_time, find_record_problem, find_source_problems,
+    find_target_problem, find_timing_problems,
 };
 use wharf_proto::v1::{self, Problem};
 
@@ -193,7 +193,11 @@ impl Examiner {
                 Examination { problems, deadline, tasks: listed.len() }
             }
             Part::Node(id) => {
-                Vec::from_iter(find_node_problem(&convert_node(state, state.node(*id)?))).into()
+                let mut problem = find_node_problem(&convert_node(state, state.node(*id)?));
+                if let Some(problem) = &mut problem {
+                    announce_failovers(problem, state, *id);
+                }
+                Vec::from_iter(problem).into()
             }
             Part::Service(id) => {
                 let service = state.service(*id)?;

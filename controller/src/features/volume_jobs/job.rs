@@ -353,7 +353,11 @@ pub(super) async fn wait_until_unused(
         if let Some(id) = nodes.iter().find(is_lost) {
             return Some(Err(anyhow!("node {} does not respond", state.node_name(*id))));
         }
-        let tasks: Vec<String> = state.tasks_using_volume(volume).map(|task| state.task_name(task)).collect();
+        // After a failover, the task on the lost node never reports its end. It cannot reach this data.
+        let is_local = state.volume(volume).is_some_and(|volume| !volume.is_shared() && volume.csi.is_none());
+        let is_left_behind = |node: NodeId| is_local && is_lost(&&node);
+        let users = state.tasks_using_volume(volume).filter(|task| !task.node.is_some_and(is_left_behind));
+        let tasks: Vec<String> = users.map(|task| state.task_name(task)).collect();
         if !tasks.is_empty() && tasks.len() != std::mem::replace(&mut noted_count, tasks.len()) {
             send_note(format!("stopping {}", tasks[..tasks.len().min(MAX_NAMED_TASKS)].join(", ")));
         }

@@ -68,7 +68,10 @@ pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obsta
     // A permit with a star that was meant for the main stack would let the same file write to the same data.
     for (name, volume) in volumes.iter_mut() {
         volume.backup = None;
-        volume.standby = None;
+        // Without the standby's file system, a size limit would need quotas on the node's disk.
+        if volume.size_limit().is_none() {
+            volume.standby = None;
+        }
         let device = volume.options.get("device").filter(|device| *device != "tmpfs");
         if let Some(device) = device.filter(|device| !is_own(device)) {
             return Err(refuse(format!("volume {name} is stored in {device}")));

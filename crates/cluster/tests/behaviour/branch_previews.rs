@@ -238,9 +238,12 @@ fn a_preview_leaves_the_capacity_to_other_stacks() {
 }
 
 #[test]
-fn only_the_main_stack_has_standbys() {
-    for (stack, has_standby) in [("shop", true), (PREVIEW, false)] {
-        let volume = VolumeSpec { standby: Some(StandbyPolicy::default()), ..VolumeSpec::default() };
+fn a_preview_has_a_standby_only_for_a_size_limit() {
+    for (stack, size, has_standby) in
+        [("shop", None, true), (PREVIEW, None, false), (PREVIEW, Some("2G"), true)]
+    {
+        let options = size.into_iter().map(|size| ("size".to_owned(), size.to_owned())).collect();
+        let volume = VolumeSpec { standby: Some(StandbyPolicy::default()), options, ..VolumeSpec::default() };
         let volumes = [(VOLUME.to_owned(), volume)].into();
         let mut spec = StackSpec { volumes, ..create_spec(stack, replicated("web:1", 1)) };
         adapt_for_preview("shop", &mut spec).map_err(|obstacle| obstacle.0).unwrap();
