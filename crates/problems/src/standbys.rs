@@ -58,9 +58,9 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
         )
     };
     let reason = format!(
-        "The writes of the last {} before the last sign of life of {from} may be lost. If its machine kept running without a \
+        "The writes of the last {} s before {from} failed may be lost. If its machine kept running without a \
          network, its tasks wrote for up to {} s more. {place} of its agent.",
-        format_loss(failover.loss),
+        failover.count_lost_seconds(),
         LEASE.as_secs()
     );
     let title = format!("Volume {name} has failed over from {from} to {to}");

@@ -103,6 +103,15 @@ pub struct Failover {
     pub snapshot: String,
 }
 
+impl Failover {
+    /// Returns the seconds of writes that may be lost. A node asks for its lease at least once a second, so
+    /// it can have written for that long after its last sign of life.
+    #[must_use]
+    pub fn count_lost_seconds(&self) -> u64 {
+        self.loss.div_ceil(1000) + 1
+    }
+}
+
 /// Past writers of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -10,8 +10,7 @@ use wharf_tests::{
 const FAULTS: [Fault; 2] = [Fault::PowerCut, Fault::Partition];
 const MOMENTS: [Moment; 5] =
     [Moment::RoundOfBoth, Moment::Takeover, Moment::Promotion, Moment::Round, Moment::Random];
-/// The reported loss ends at the writer's last sign of life, which precedes the fault. A kill takes time,
-/// too.
+/// A busy machine delays the signs of life of an agent, and the kill at the end of a lease.
 const TOLERANCE: Duration = Duration::from_secs(2);
 
 fn count_orders(sqlite: &Path) -> u64 {

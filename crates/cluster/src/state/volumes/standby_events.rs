@@ -88,8 +88,8 @@ impl Domain for Standbys {
                 Some(Content::new("volume", name, "handed over", &format!("from {}", state.node_name(*from))))
             }
             Event::StandbyPromoted { name, failover: Some(failover), .. } => {
-                let Failover { from, to, loss, snapshot, .. } = &**failover;
-                let seconds = loss.div_ceil(1000);
+                let Failover { from, to, snapshot, .. } = &**failover;
+                let seconds = failover.count_lost_seconds();
                 let message = format!(
                     "from {from} to {to}; {seconds} s of writes may be lost; snapshot {snapshot} on {from}"
                 );
