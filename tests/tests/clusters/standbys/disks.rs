@@ -65,7 +65,7 @@ fn check_read_only_stores(trial: &Trial, writer: &str, standby: &str) {
         let store = locate_store(trial, node);
         let none = None::<&str>;
         let remount = || mount(none, &store, none, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, none);
-        wait_until("no round is writing", TIMEOUT, remount, Result::is_ok).unwrap();
+        wait_until("no round is writing", TIMEOUT, remount, Result::is_ok).expect("the store is read-only");
     }
     wait_until("the task restarts", TIMEOUT, || trial.find_task(), |next| next.id != task.id);
     run_script(trial, "touch /data/later");
