@@ -25,8 +25,10 @@ const POSTGRES: &str = r#"FROM database:1
 COPY <<"EOF" /start
 data=/var/lib/postgresql/data/db
 if [ ! -e $data ]; then
-  initdb --username=postgres --pwfile="$POSTGRES_PASSWORD_FILE" --auth=md5 --no-locale --no-sync $data
-  echo "host all all all md5" >>$data/pg_hba.conf
+  rm -rf $data.new
+  initdb --username=postgres --pwfile="$POSTGRES_PASSWORD_FILE" --auth=md5 --no-locale --no-sync $data.new
+  echo "host all all all md5" >>$data.new/pg_hba.conf
+  mv $data.new $data
 fi
 exec postgres -D $data -h '*' -k /tmp
 EOF
