@@ -173,7 +173,8 @@ fn settings_that_older_controllers_would_ignore_are_refused() {
     };
     let csi =
         Some(CsiSpec { snapshot_options: [("a".to_owned(), "b".to_owned())].into(), ..CsiSpec::default() });
-    let volumes = [("data".to_owned(), VolumeSpec { csi, ..VolumeSpec::default() })].into();
+    let volume = VolumeSpec { csi, driver: "disks".to_owned(), ..VolumeSpec::default() };
+    let volumes = [("data".to_owned(), volume)].into();
     let with_volume = StackSpec { volumes, ..StackSpec::default() };
     let cluster = Cluster::start(1);
     for (spec, needed) in [(job(""), 5), (job(", suspended: true"), 6), (with_volume, 6)] {
