@@ -9,7 +9,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const SOURCES: [&str; 3] = ["controller/src/api/metrics", "crates/metrics/src", "registry/src/metrics.rs"];
+const SOURCES: [&str; 4] = [
+    "controller/src/api/metrics",
+    "controller/src/base/instruments.rs",
+    "crates/metrics/src",
+    "registry/src/metrics.rs",
+];
 
 /// A text in the sources that begins with one of these is the name of a metric, unless it names a label.
 const PREFIXES: [&str; 6] = ["wharf_", "traefik_", "container_", "node_", "machine_", "cadvisor_"];
