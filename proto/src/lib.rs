@@ -11,6 +11,7 @@
 //! * [`docker_names`]: ids, names and labels as clients of Docker see them
 //! * [`history`]: rules for measurements and logs of the past
 //! * [`neighbours`]: tickets for images that nodes get from each other
+//! * [`network_packing`]: the compact form of long lists in network updates
 //! * [`project`]: listings of the files of a Compose project
 
 mod cause;
@@ -24,6 +25,7 @@ pub mod kinds;
 mod legacy;
 mod limits;
 pub mod neighbours;
+pub mod network_packing;
 pub mod plans;
 pub mod project;
 mod states;

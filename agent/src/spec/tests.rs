@@ -17,6 +17,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         blocks_metadata: false,
         is_awaited: false,
         awaits_release: false,
+        release_timeout: std::time::Duration::ZERO,
         drain: std::time::Duration::ZERO,
         restart: None,
         moving: None,

@@ -17,9 +17,18 @@ use crate::tasks::lifecycle::ContainerRecord;
 
 /// Number of digits of a container's id that are its default host name, as in Docker.
 const SHORT_ID_LENGTH: usize = 12;
+/// Shortest time for other nodes to stop opening connections to a task.
+const MIN_RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// A task as a controller assigned it. Only `desired`, `awaits_release`, `drain`, `moving`,
-/// `allowed_sources`, the names and the networks in `container` may change later.
+/// Returns how long a stopping task waits until no node sends it new connections. In a large network, the
+/// leader asks for more than the usual 3 seconds.
+#[must_use]
+pub fn choose_release_timeout(task: &v1::AssignedTask) -> std::time::Duration {
+    std::time::Duration::from_millis(task.release_timeout).max(MIN_RELEASE_TIMEOUT)
+}
+
+/// A task as a controller assigned it. Only `desired`, `awaits_release`, `release_timeout`, `drain`,
+/// `moving`, `allowed_sources`, the names and the networks in `container` may change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
     /// Id of the task.
@@ -69,6 +78,8 @@ pub struct TaskAssignment {
     /// Other nodes may still send connections to the task: it is stopped only after they have stopped doing
     /// so.
     pub awaits_release: bool,
+    /// Longest wait for that release.
+    pub release_timeout: std::time::Duration,
     /// Time for which it may finish the requests of proxies after its release.
     pub drain: std::time::Duration,
     /// Policy by which this node restarts the task's program while no controller answers. `None` if it must
@@ -135,6 +146,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
 
     fn try_from(message: v1::AssignedTask) -> Result<Self> {
         let id = message.id.parse::<TaskId>()?;
+        let release_timeout = choose_release_timeout(&message);
         let desired = convert::parse_desired_state(&message.desired)?;
         let namespace_owners = message.hosts.into_iter().map(|(service, owner)| {
             let owner = owner.parse::<TaskId>()?;
@@ -179,6 +191,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             blocks_metadata: message.blocks_metadata,
             is_awaited: message.is_awaited,
             awaits_release: message.awaits_release,
+            release_timeout,
             drain: std::time::Duration::from_millis(message.drain),
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),

@@ -71,6 +71,7 @@ impl Worker {
             desired: DesiredState::Shutdown.keyword().to_owned(),
             // No leader is going to release the task.
             awaits_release: false,
+            release_timeout: std::time::Duration::ZERO,
             ..record
         };
         let tasks = records.map(stop).collect();

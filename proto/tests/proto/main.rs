@@ -7,5 +7,6 @@ mod detach_keys;
 mod display;
 mod interact;
 mod neighbours;
+mod network_packing;
 mod registry;
 mod text_lengths;

@@ -23,6 +23,7 @@ pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
         gone_services,
         relay_partners,
         peer_changes,
+        packed: _,
     } = next;
     let others =
         networks.len() + gone_networks.len() + services.len() + gone_services.len() + peer_changes.len();

@@ -77,6 +77,7 @@ impl Session {
             process: PROCESS_ID.clone(),
             volumes: Some(build_volumes_held(&volumes.borrow_and_update())),
             takes_peer_changes: true,
+            takes_packed_lists: true,
         };
         let mut exchange = Exchange::open(&mut client, hello, &self.reports).await?;
         *was_connected = true;

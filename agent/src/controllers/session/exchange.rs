@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
+use wharf_proto::network_packing::unpack;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::controller_message::Message;
 use wharf_proto::v1::{
@@ -179,7 +180,16 @@ impl<'a> Exchange<'a> {
                 Some(Ok(Some(ControllerMessage { message: Some(Message::NetworkNews(next)) })))
                     if coalesce::can_add(first, &next) =>
                 {
-                    coalesce::add(first, next);
+                    // A copy is unpacked, so that `accept` finds the same damage and ends the session.
+                    let mut unpacked = next.clone();
+                    match unpack(&mut unpacked) {
+                        Ok(()) => coalesce::add(first, unpacked),
+                        Err(_) => {
+                            self.received = Some(Ok(Some(ControllerMessage {
+                                message: Some(Message::NetworkNews(next)),
+                            })))
+                        }
+                    }
                 }
                 None => return,
                 other => self.received = other,
@@ -187,8 +197,11 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    fn accept(&mut self, message: Message) -> Result<Message, SessionError> {
-        match &message {
+    fn accept(&mut self, mut message: Message) -> Result<Message, SessionError> {
+        match &mut message {
+            Message::NetworkNews(update) => {
+                unpack(update).map_err(|_| SessionError::Protocol("a damaged network update"))?
+            }
             Message::Full(full) => _ = self.position.accept_full(full.generation)?,
             Message::Difference(difference) => _ = self.position.accept_difference(difference.generation)?,
             Message::Pace(pace) => self.heartbeats = Heartbeats::new(pace.heartbeat, pace.ttl),

@@ -9,8 +9,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::worker::runner::Runner;
 
-/// Time for other nodes to stop opening connections to the container.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the container's connections to end by themselves. The container's program closes the remaining
 /// connections when it is asked to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +30,7 @@ impl Runner {
         let worker = &self.worker;
         let id = self.id;
         let released = worker.wait_until(|| worker.released.lock().contains(&id).then_some(()));
-        if timeout(RELEASE_TIMEOUT, released).await.is_err() {
+        if timeout(task.release_timeout, released).await.is_err() {
             tracing::warn!(task = %id, "stopping a container although other nodes may still open connections to it");
         }
         let Some(started) = &self.started else { return };

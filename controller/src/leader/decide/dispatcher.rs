@@ -35,6 +35,7 @@
 //!
 //! Indexes of the state, which follow its `events`:
 //! * `node_tasks`: tasks of each node; `networks`: nodes, services and tasks of each network
+//! * `endpoints`: which tasks can be reached, and at which addresses and names
 //! * `peers`: addresses, keys and relays of nodes
 //! * `draining`: tasks that stop when no node sends them new connections any more
 
@@ -42,6 +43,7 @@ mod assignment;
 mod deadlines;
 mod draining;
 mod duplicate_agents;
+mod endpoints;
 mod events;
 mod expected_nodes;
 mod failure_detector;

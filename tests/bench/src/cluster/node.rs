@@ -20,7 +20,10 @@ use wharf_agent::{
         backoff::Backoff,
         exchange::{Exchange, SessionEvent, create_client, send},
     },
-    tasks::{reports::Reports, task::Status},
+    tasks::{
+        reports::Reports,
+        task::{Status, choose_release_timeout},
+    },
 };
 use wharf_cluster::{
     ids::TaskId,
@@ -34,8 +37,6 @@ use wharf_proto::v1::{
 
 use super::counters::Counters;
 
-/// Longest time for which a task that has to stop waits for its release, as on an agent.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shortest time and smallest number of heartbeats between two messages with measurements, as on an agent.
 const USAGE_INTERVAL: Duration = Duration::from_secs(5);
 const HEARTBEATS_PER_USAGE: u32 = 4;
@@ -121,6 +122,7 @@ impl Node {
             process: self.description.hostname.clone(),
             volumes: Some(VolumesHeld::default()),
             takes_peer_changes: true,
+            takes_packed_lists: true,
         };
         let mut client = create_client(channel);
         let reports = self.reports.clone();
@@ -213,7 +215,7 @@ impl Node {
         match self.tasks.get_mut(&id) {
             Some(task) if task.state == TaskState::Preparing => task.goal = goal,
             Some(_) if assigned.awaits_release => {
-                self.stopping.push_back((Instant::now() + RELEASE_TIMEOUT, id));
+                self.stopping.push_back((Instant::now() + choose_release_timeout(assigned), id));
             }
             Some(_) => self.advance(id, goal),
             None => {

@@ -229,6 +229,7 @@ impl Assignment {
             // The session sends `TasksReleased` when all nodes have confirmed, so no difference has to repeat
             // this task.
             awaits_release: draining.contains(id),
+            release_timeout: to_millis(draining.compute_timeout(id)),
             drain: if draining.contains(id) {
                 to_millis(wharf_cluster::routing::find_drain_time(state, task))
             } else {

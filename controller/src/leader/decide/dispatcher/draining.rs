@@ -5,17 +5,19 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
-use super::{
-    network_changes::Audience,
-    networks::{NetworkIndex, is_draining},
-};
+use super::{endpoints::is_draining, network_changes::Audience, networks::NetworkIndex};
 use wharf_cluster::{
     ids::{NodeId, TaskId},
     model::NodeState,
     state::State,
 };
+
+/// Time that a task waits for each node that has to confirm. The leader informs one node after the other, so
+/// the agents' own limit of 3 seconds is too short for thousands of nodes.
+const TIMEOUT_PER_SENDER: Duration = Duration::from_millis(3);
 
 /// Tasks that wait until no node sends them new connections.
 #[derive(Debug, Default)]
@@ -89,6 +91,13 @@ impl DrainingTasks {
     /// Returns whether a task has to keep running until it is released.
     pub(super) fn contains(&self, task: TaskId) -> bool {
         self.tasks.contains_key(&task)
+    }
+
+    /// Returns the time for which the agent of a task should wait for its release. It is zero if the task
+    /// does not wait.
+    pub(super) fn compute_timeout(&self, task: TaskId) -> Duration {
+        let senders = self.tasks.get(&task).map_or(0, |waiting| waiting.senders.len());
+        TIMEOUT_PER_SENDER.saturating_mul(u32::try_from(senders).unwrap_or(u32::MAX))
     }
 
     /// Returns the tasks that wait for a node.

@@ -8,6 +8,7 @@ use thiserror::Error;
 use super::{
     DispatcherState, EndReason, Session, SessionKey,
     duplicate_agents::{CurrentSession, Decision},
+    network_updates::AcceptedFormats,
 };
 use wharf_cluster::{
     ids::NodeId,
@@ -154,7 +155,11 @@ impl DispatcherState {
         self.end_session(node, EndReason::Replaced);
         self.last_session += 1;
         let key = SessionKey { node, number: self.last_session };
-        self.sessions.insert(node, Session::new(key, self.term, hello.process, hello.takes_peer_changes));
+        let formats = AcceptedFormats {
+            peer_changes: hello.takes_peer_changes,
+            packed_lists: hello.takes_packed_lists,
+        };
+        self.sessions.insert(node, Session::new(key, self.term, hello.process, formats));
         self.nodes_with_messages.insert(node);
         self.expect_lost_nodes(state, known, now);
         self.node_updates.set_description(node, description);

@@ -1,11 +1,20 @@
-//! Network updates that one session sends to its agent, and how far the agent has applied them. An update is
-//! sent under the name `NetworkNews`.
+//! Builds the network updates that one session sends to its agent, and tracks how far the agent has applied
+//! them. An update is sent under the name `NetworkNews`.
+//!
+//! The caller names the items that have changed: networks, peers (other nodes), services and tasks. An update
+//! has the current state of each item, or lists it as gone. It contains only what this node may know: the
+//! networks of which it has a subnet. The agent confirms each update by its sequence number, which releases
+//! the stopping tasks that the update has withdrawn (see `draining.rs`).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+};
 
 use super::{
     draining::DrainingTasks,
-    networks::{NetworkIndex, NetworkItem, is_resolvable},
+    endpoints::is_resolvable,
+    networks::{NetworkIndex, NetworkItem},
     peers::describe_peer,
 };
 use wharf_cluster::{
@@ -15,10 +24,20 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_proto::convert::encode_allowed_sources;
+use wharf_proto::network_packing::{TaskChanges, TaskRow, pack};
 use wharf_proto::v1::{
     IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeNetwork, PeerChanges, Port, RelayPartners,
-    ServiceEndpoint, ServiceNetwork, TaskEndpoint,
+    ServiceEndpoint, ServiceNetwork,
 };
+
+/// Compact forms of updates that an agent understands. Older agents understand neither.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AcceptedFormats {
+    /// Without this, the agent gets the whole network when one of its nodes changes.
+    pub(super) peer_changes: bool,
+    /// Without this, the agent gets a message of its own for each task and peer in an update.
+    pub(super) packed_lists: bool,
+}
 
 /// Network updates sent in one session.
 #[derive(Debug)]
@@ -26,8 +45,7 @@ pub(super) struct NetworkUpdates {
     node: NodeId,
     /// Number of the last update.
     sequence: u64,
-    /// False for older agents, which get the whole network when one of its nodes changes.
-    takes_peer_changes: bool,
+    formats: AcceptedFormats,
     /// Networks that the agent knows, by their VNIs (numeric identifiers). The value is true for an encrypted
     /// one.
     known_networks: BTreeMap<u32, bool>,
@@ -62,11 +80,11 @@ impl<'a> NetworkContext<'a> {
 
 impl NetworkUpdates {
     /// Creates the updates of a session in which nothing was sent yet.
-    pub(super) fn new(node: NodeId, takes_peer_changes: bool) -> Self {
+    pub(super) fn new(node: NodeId, formats: AcceptedFormats) -> Self {
         NetworkUpdates {
             node,
             sequence: 0,
-            takes_peer_changes,
+            formats,
             known_networks: BTreeMap::new(),
             unconfirmed: VecDeque::new(),
         }
@@ -76,12 +94,13 @@ impl NetworkUpdates {
     pub(super) fn build_full(&mut self, source: NetworkContext<'_>) -> NetworkNews {
         self.known_networks.clear();
         let all = source.networks.items_of(self.node);
-        let mut update = self.build_update(source, all);
+        let (mut update, mut tasks) = self.build_update(source, all);
         // A full update replaces everything, so removals need not be listed.
         update.gone_networks = Vec::new();
         update.gone_services = Vec::new();
-        update.gone_tasks = Vec::new();
+        tasks.gone = Vec::new();
         update.full = true;
+        self.add_tasks(&mut update, &tasks);
         self.await_confirmation(source.draining.waiting_for(self.node).collect());
         update
     }
@@ -100,9 +119,19 @@ impl NetworkUpdates {
             _ => None,
         });
         let draining = draining.collect();
-        let update = self.build_update(source, changed);
+        let (mut update, tasks) = self.build_update(source, changed);
+        self.add_tasks(&mut update, &tasks);
         self.await_confirmation(draining);
         Some(update)
+    }
+
+    /// Completes an update with its tasks, in the most compact form that the agent understands.
+    fn add_tasks(&self, update: &mut NetworkNews, tasks: &TaskChanges<'_>) {
+        if self.formats.packed_lists {
+            pack(update, tasks);
+        } else {
+            tasks.add_plain(update);
+        }
     }
 
     /// Records that `tasks` may stop as soon as the agent has applied the last update.
@@ -124,9 +153,13 @@ impl NetworkUpdates {
         tasks
     }
 
-    /// Builds an update from items. Networks come first, because they determine which services and tasks are
-    /// relevant.
-    fn build_update(&mut self, source: NetworkContext<'_>, mut items: BTreeSet<NetworkItem>) -> NetworkNews {
+    /// Builds an update from items, and returns its tasks apart from it. Networks come first, because they
+    /// determine which services and tasks are relevant.
+    fn build_update<'a>(
+        &mut self,
+        source: NetworkContext<'a>,
+        mut items: BTreeSet<NetworkItem>,
+    ) -> (NetworkNews, TaskChanges<'a>) {
         while let Some(NetworkItem::Contents(vni)) = items.first().copied() {
             items.pop_first();
             items.extend(source.networks.items_in(vni));
@@ -134,6 +167,7 @@ impl NetworkUpdates {
         self.sequence += 1;
         let peer_changes = self.take_peer_changes(source, &mut items);
         let mut update = NetworkNews { sequence: self.sequence, peer_changes, ..NetworkNews::default() };
+        let mut tasks = TaskChanges::default();
         for item in items {
             match item {
                 // They were handled above.
@@ -153,9 +187,8 @@ impl NetworkUpdates {
                     None => update.gone_services.push(id.to_string()),
                 },
                 NetworkItem::Task(id) => match self.build_task(source, id) {
-                    Some((task, is_starting)) if is_starting => update.starting_tasks.push(task),
-                    Some((task, _)) => update.tasks.push(task),
-                    None => update.gone_tasks.push(id.to_string()),
+                    Some(task) => tasks.reachable.push(task),
+                    None => tasks.gone.push(id),
                 },
                 NetworkItem::RelayPartners => {
                     let partners = source.networks.peers.relays.list_partners(self.node);
@@ -165,7 +198,7 @@ impl NetworkUpdates {
                 }
             }
         }
-        update
+        (update, tasks)
     }
 
     /// Returns the changes of the peers among `items`. Where these are not enough, it adds their network to
@@ -202,7 +235,7 @@ impl NetworkUpdates {
         let network =
             source.find_network(vni).filter(|network| network.spec.driver == NetworkDriver::Overlay)?;
         // The ways to all peers depend on this node, and their keys on the encryption.
-        let is_enough = self.takes_peer_changes
+        let is_enough = self.formats.peer_changes
             && !nodes.contains(&self.node)
             && self.known_networks.get(&vni) == Some(&source.is_encrypted(network));
         if !is_enough {
@@ -284,11 +317,10 @@ impl NetworkUpdates {
         let networks = source.networks.networks_of(id).filter(|vni| self.known_networks.contains_key(vni));
         let networks = networks.filter_map(|vni| {
             let network = state.network(&source.networks.members(vni)?.name)?;
-            let address = network
-                .services
-                .get(&id)
-                .filter(|_| state.is_in_network(service, &network.name))?
-                .to_string();
+            let address = network.services.get(&id)?.to_string();
+            if !state.is_in_network(service, &network.name) {
+                return None;
+            }
             let aliases = container.networks.get(&*network.name).map(|network| network.aliases.clone());
             Some(ServiceNetwork { vni, address, aliases: aliases.unwrap_or_default() })
         });
@@ -325,17 +357,13 @@ impl NetworkUpdates {
         })
     }
 
-    /// Returns the addresses at which the node can reach a task, and whether the task is still starting.
-    /// Returns `None` if there are no addresses any more.
-    fn build_task(&self, source: NetworkContext<'_>, id: TaskId) -> Option<(TaskEndpoint, bool)> {
-        let endpoint = source.networks.endpoint(id)?;
-        let mut message = endpoint.message.clone();
-        let is_reachable = |vni: &u32| {
-            self.known_networks.contains_key(vni)
-                && (endpoint.node == self.node || !source.networks.is_bridge(*vni))
-        };
-        message.addresses.retain(|vni, _| is_reachable(vni));
-        message.aliases.retain(|alias| is_reachable(&alias.vni));
-        (!message.addresses.is_empty()).then_some((message, endpoint.is_starting))
+    /// Returns a task with the addresses at which the node can reach it, or `None` if there are none any
+    /// more.
+    fn build_task<'a>(&self, source: NetworkContext<'a>, id: TaskId) -> Option<Cow<'a, TaskRow>> {
+        let task = source.networks.endpoint(id)?;
+        task.restrict(|vni| {
+            self.known_networks.contains_key(&vni)
+                && (task.node == self.node || !source.networks.is_bridge(vni))
+        })
     }
 }

@@ -1,6 +1,11 @@
-//! Index of the nodes, services and reachable tasks in each network. It tells which nodes have to be notified
-//! when a network, service or task changes. The state has no such index. The index follows the events one by
-//! one, because the state may be ahead of them.
+//! Index of the nodes, services and reachable tasks in each network. The replicated state has no such index.
+//!
+//! The dispatcher passes each applied event to it. The index updates itself, and calls `notify` with each
+//! item that has changed and the *audience* that must learn of it: one node, or all nodes of a network.
+//! `network_changes.rs` queues these items, and `network_updates.rs` builds the messages.
+//!
+//! The state that comes with an event may already include later events. So the index follows the events one
+//! by one, and compares each task with its own last description, not with an earlier state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,20 +13,22 @@ use std::{
     sync::Arc,
 };
 
-use super::{DispatcherState, kept_addresses::KeptAddresses, network_changes::Audience, peers::PeerIndex};
+use super::{
+    DispatcherState,
+    endpoints::{describe_endpoint, is_draining},
+    kept_addresses::KeptAddresses,
+    network_changes::Audience,
+    peers::PeerIndex,
+};
 use wharf_cluster::{
     event::Event,
-    expand::{TaskContext, expand},
     ids::{NodeId, ServiceId, TaskId},
     level::Level,
-    model::{NetworkDriver, Node, NodeState, PortMode, Service, Slot, Task, TaskState, choose_hostname},
+    model::{Network, NetworkDriver, NodeState, PortMode, Task},
     state::State,
 };
-use wharf_engine::container_id;
-use wharf_proto::v1::{CanaryShare, TaskAlias, TaskEndpoint};
 
-/// Number of digits of a container's id that Docker's clients show.
-const SHORT_ID_LENGTH: usize = 12;
+use wharf_proto::network_packing::TaskRow;
 
 /// Item of the networks that nodes are informed about, in the order in which they are informed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +53,8 @@ pub(super) struct NetworkIndex {
     vnis: BTreeMap<Arc<str>, u32>,
     /// VNIs of the networks of each service.
     services: BTreeMap<ServiceId, BTreeSet<u32>>,
-    endpoints: BTreeMap<TaskId, Endpoint>,
+    /// Tasks that can be reached, in the form in which all nodes are informed about them.
+    endpoints: BTreeMap<TaskId, TaskRow>,
     /// Tasks that can be reached in each network, by VNI.
     tasks: BTreeSet<(u32, TaskId)>,
     /// Addresses that tasks have brought from other nodes.
@@ -69,18 +77,6 @@ pub(super) struct NetworkMembers {
     pub(super) routed_addresses: BTreeMap<ServiceId, (NodeId, Ipv4Addr)>,
 }
 
-/// Task that can be reached.
-#[derive(Debug, PartialEq)]
-pub(super) struct Endpoint {
-    pub(super) node: NodeId,
-    /// The task has not passed its health check yet. It can be reached by its own names only, so that the
-    /// members of a cluster, such as etcd, find each other before they are healthy. A canary counts as
-    /// starting, too.
-    pub(super) is_starting: bool,
-    /// Message with which all nodes are informed about the task, encoded once.
-    pub(super) message: TaskEndpoint,
-}
-
 impl NetworkIndex {
     /// Builds the index from the state.
     pub(super) fn from_state(state: &State, expected_nodes: BTreeSet<NodeId>) -> Self {
@@ -92,12 +88,7 @@ impl NetworkIndex {
                 is_bridge: network.spec.driver == NetworkDriver::Bridge,
                 nodes: network.nodes.keys().copied().collect(),
                 services: network.services.keys().copied().collect(),
-                routed_addresses: network
-                    .services
-                    .keys()
-                    .filter(|_| network.spec.driver == NetworkDriver::Overlay)
-                    .filter_map(|service| Some((*service, state.find_routed_address(*service, network)?)))
-                    .collect(),
+                routed_addresses: list_routed_addresses(state, network),
             };
             for service in &members.services {
                 networks.services.entry(*service).or_default().insert(network.vni);
@@ -125,7 +116,7 @@ impl NetworkIndex {
     }
 
     /// Returns a task, if it can be reached.
-    pub(super) fn endpoint(&self, task: TaskId) -> Option<&Endpoint> {
+    pub(super) fn endpoint(&self, task: TaskId) -> Option<&TaskRow> {
         self.endpoints.get(&task)
     }
 
@@ -450,121 +441,41 @@ impl NetworkIndex {
         for vni in self.kept_addresses.update(state, id) {
             notify(Audience::Network(vni), NetworkItem::Network(vni));
         }
-        let now = find_endpoint(state, id, &self.expected_nodes);
-        let before = self.endpoints.remove(&id);
-        if before == now {
-            self.endpoints.extend(now.map(|now| (id, now)));
+        let current = describe_endpoint(state, id, &self.expected_nodes);
+        let previous = self.endpoints.remove(&id);
+        if previous == current {
+            self.endpoints.extend(current.map(|row| (id, row)));
             return None;
         }
         let mut vnis = BTreeSet::new();
-        for vni in before.iter().flat_map(|before| before.message.addresses.keys()) {
-            self.tasks.remove(&(*vni, id));
-            vnis.insert(*vni);
+        for vni in previous.iter().flat_map(TaskRow::list_vnis) {
+            self.tasks.remove(&(vni, id));
+            vnis.insert(vni);
         }
-        for vni in now.iter().flat_map(|now| now.message.addresses.keys()) {
-            self.tasks.insert((*vni, id));
-            vnis.insert(*vni);
+        for vni in current.iter().flat_map(TaskRow::list_vnis) {
+            self.tasks.insert((vni, id));
+            vnis.insert(vni);
         }
-        let task_node = before.as_ref().or(now.as_ref()).map(|endpoint| endpoint.node);
+        let task_node = previous.as_ref().or(current.as_ref()).map(|row| row.node);
         for audience in vnis.iter().filter_map(|vni| self.find_audience(*vni, task_node)) {
             notify(audience, NetworkItem::Task(id));
         }
-        let must_stop = now.is_none() && state.task(id).is_some_and(|task| is_draining(state, task));
-        self.endpoints.extend(now.map(|now| (id, now)));
-        before.filter(|_| must_stop).map(|before| (id, before.node))
+        if let Some(row) = current {
+            self.endpoints.insert(id, row);
+            return None;
+        }
+        let must_stop = state.task(id).is_some_and(|task| is_draining(state, task));
+        must_stop.then_some((id, previous?.node))
     }
 }
 
-/// Returns whether a service's name resolves to it. A service that is being removed keeps its name until its
-/// tasks have to stop, because services that depend on it stop first. If there is a new service with the same
-/// name, the name resolves to the new one.
-pub(super) fn is_resolvable(state: &State, service: &Service) -> bool {
-    !service.removing || state.service_named(&service.name).is_none()
-}
-
-/// Returns whether a task was lost with its node, and no successor runs yet. It can be reached as soon as the
-/// node is back.
-fn is_irreplaceable(state: &State, task: &Task) -> bool {
-    let is_running = |other: &Task| other.status.state == TaskState::Running && other.is_wanted();
-    task.is_recoverable() && !state.slot_tasks(task.service, task.slot).any(|other| is_running(other))
-}
-
-/// Returns the endpoint of a task that can be reached: its program runs, and it does not have to stop. Its
-/// node is not down, or is in `expected_nodes`.
-fn find_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -> Option<Endpoint> {
-    let has_program = |task: &&Task| matches!(task.status.state, TaskState::Starting | TaskState::Running);
-    let is_needed = |task: &&Task| task.is_wanted() || is_irreplaceable(state, task);
-    let task = state.task(id).map(|task| &**task).filter(has_program).filter(is_needed)?;
-    if task.status.addresses.is_empty() {
-        return None;
+/// Returns the addresses of a network's standalone containers that need a route of their own.
+fn list_routed_addresses(state: &State, network: &Network) -> BTreeMap<ServiceId, (NodeId, Ipv4Addr)> {
+    if network.spec.driver != NetworkDriver::Overlay {
+        return BTreeMap::new();
     }
-    let is_up = |node: &Node| node.status.state != NodeState::Down || expected_nodes.contains(&node.id);
-    let node = state.node(task.node?).filter(|node| is_up(node))?;
-    let service = state.service(task.service).filter(|service| is_resolvable(state, service))?;
-    let container = &state.template_of(task)?.container;
-    // Ignores addresses that do not belong to the agent's node, unless CNI plugins choose them.
-    let addresses = task.network_names(container).filter_map(|name| {
-        let network = state.network(name)?;
-        let (vni, address) = task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
-        let is_own =
-            state.is_address_of(task, network, *address) || network.spec.driver == NetworkDriver::Cni;
-        (is_own && network.nodes.contains_key(&node.id)).then(|| (*vni, address.to_string()))
-    });
-    let addresses: BTreeMap<u32, String> = addresses.collect();
-    if addresses.is_empty() {
-        return None;
-    }
-    // A task that has joined a network later has aliases of its own there.
-    let joined_networks =
-        task.connections.iter().filter_map(|(name, names)| Some((state.network(name)?.vni, names.as_ref()?)));
-    let aliases = joined_networks
-        .flat_map(|(vni, names)| names.iter().map(move |name| TaskAlias { vni, name: name.clone() }));
-    // As in Docker, the short id of a standalone container is its default host name, and always one of its
-    // names. Only these containers have a `lifecycle`.
-    let short_id: Option<String> =
-        container.lifecycle.is_some().then(|| container_id(id).chars().take(SHORT_ID_LENGTH).collect());
-    let id_aliases =
-        addresses.keys().filter_map(|vni| Some(TaskAlias { vni: *vni, name: short_id.clone()? }));
-    let aliases = aliases.chain(id_aliases);
-    let is_starting = task.status.state == TaskState::Starting;
-    let percent = service.find_canary_share(task);
-    let update = service.rollout.as_ref().filter(|_| percent > 0 && !is_starting);
-    let message = TaskEndpoint {
-        id: id.to_string(),
-        service: service.id.to_string(),
-        node: node.id.to_string(),
-        slot: match task.slot {
-            Slot::Replica(number) => number,
-            Slot::Node(_) => 0,
-        },
-        hostname: if container.isolation.host_uts {
-            node.description.hostname.clone()
-        } else {
-            let subject = TaskContext { task: Some(id), ..TaskContext::new(service, task.slot, Some(node)) };
-            let given = container.hostname.as_deref().map(|given| expand(given, &subject));
-            let default = short_id.clone().unwrap_or_else(|| state.task_name(task));
-            choose_hostname(given.as_deref(), &default)
-        },
-        aliases: aliases.filter(|alias| addresses.contains_key(&alias.vni)).collect(),
-        ipv6: task
-            .network_names(container)
-            .any(|name| state.network(name).is_some_and(|network| network.spec.ipv6)),
-        addresses,
-        exposed_port: task.status.exposed_port.unwrap_or(0).into(),
-        canary: update.map(|rollout| CanaryShare { update: rollout.started.0, percent }),
-    };
-    Some(Endpoint { node: node.id, is_starting: is_starting || service.is_canary(task), message })
-}
-
-/// Returns whether a task is running, has to stop, and may still receive connections from other tasks. If its
-/// service is being removed, connections need not be preserved.
-pub(super) fn is_draining(state: &State, task: &Task) -> bool {
-    let is_up = |id| state.node(id).is_some_and(|node| node.status.state != NodeState::Down);
-    task.status.state == TaskState::Running
-        && !task.is_wanted()
-        && !task.lost
-        && task.node.is_some_and(is_up)
-        && state.service(task.service).is_some_and(|service| !service.removing)
+    let services = network.services.keys();
+    services.filter_map(|service| Some((*service, state.find_routed_address(*service, network)?))).collect()
 }
 
 impl DispatcherState {

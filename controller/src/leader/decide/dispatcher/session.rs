@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, mem::take, time::Duration};
 use super::{
     assignment::Assignment,
     network_changes::NetworkChanges,
-    network_updates::{NetworkContext, NetworkUpdates},
+    network_updates::{AcceptedFormats, NetworkContext, NetworkUpdates},
     node_tasks::NodeTasks,
     proxies::{ProxyData, SentToProxy},
     registries::SentSettings,
@@ -108,7 +108,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(key: SessionKey, term: u64, process: String, takes_peer_changes: bool) -> Self {
+    pub(super) fn new(key: SessionKey, term: u64, process: String, formats: AcceptedFormats) -> Self {
         let outbox = Outbox {
             welcome: true,
             controller_addresses: true,
@@ -122,7 +122,7 @@ impl Session {
             heartbeat_interval: Duration::ZERO,
             process,
             last_message: Duration::ZERO,
-            network_updates: NetworkUpdates::new(key.node, takes_peer_changes),
+            network_updates: NetworkUpdates::new(key.node, formats),
             assignment: Assignment::new(key.node, term, key.number),
             registries: SentSettings::default(),
             proxy: SentToProxy::default(),

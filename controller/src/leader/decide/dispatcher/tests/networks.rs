@@ -401,6 +401,35 @@ fn a_task_that_joins_a_network_is_announced_after_its_agent_reports_the_address(
 }
 
 #[test]
+fn long_lists_are_packed_only_for_agents_that_can_unpack_them() {
+    let (mut cluster, nodes) = start_cluster(2);
+    let hello = Hello { takes_packed_lists: true, ..cluster.hello(nodes[0], "") };
+    cluster.open_session_with(nodes[0], hello).unwrap();
+    for node in nodes.iter().cycle().take(9) {
+        start_task(&mut cluster, *node);
+    }
+    let [mut packed, plain] =
+        [nodes[0], nodes[1]].map(|node| find_network_update(&cluster.take_messages(node)).unwrap().clone());
+    assert_eq!((packed.tasks.len(), plain.tasks.len(), plain.packed.len()), (0, 9, 0));
+    wharf_proto::network_packing::unpack(&mut packed).unwrap();
+    assert_eq!(packed.tasks, plain.tasks);
+    assert_eq!(packed.networks[0].peers[0].subnet, plain.networks[0].own);
+}
+
+#[test]
+fn a_stopping_task_waits_longer_for_each_node_of_its_network() {
+    let (mut cluster, nodes) = start_cluster(4);
+    let tasks: Vec<TaskId> = nodes.iter().map(|node| start_task(&mut cluster, *node)).collect();
+    cluster.take_messages(nodes[0]);
+    stop(&mut cluster, tasks[0]);
+    let timeout = cluster.take_messages(nodes[0]).into_iter().find_map(|message| match message {
+        Message::Difference(difference) => Some(difference.tasks[0].release_timeout),
+        _ => None,
+    });
+    assert_eq!(timeout, Some(4 * 3));
+}
+
+#[test]
 fn a_changed_node_is_sent_as_a_difference_unless_its_peers_need_more() {
     let (mut cluster, nodes) = start_cluster(4);
     cluster

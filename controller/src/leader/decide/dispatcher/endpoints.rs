@@ -1,0 +1,142 @@
+//! Decides which tasks other containers can reach, and describes each of these *endpoints* for the agents:
+//! its addresses, host name and aliases. The index in `networks.rs` stores the results.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use wharf_cluster::{
+    expand::{TaskContext, expand},
+    ids::{NodeId, TaskId},
+    model::{ContainerSpec, NetworkDriver, Node, NodeState, Service, Slot, Task, TaskState, choose_hostname},
+    state::State,
+};
+use wharf_engine::container_id;
+use wharf_proto::{
+    network_packing::TaskRow,
+    v1::{CanaryShare, TaskAlias, TaskEndpoint},
+};
+
+/// Number of digits of a container's id that Docker's clients show.
+const SHORT_ID_LENGTH: usize = 12;
+
+/// Returns whether a service's name resolves to it. A service that is being removed keeps its name until its
+/// tasks have to stop, because services that depend on it stop first. If there is a new service with the same
+/// name, the name resolves to the new service.
+pub(super) fn is_resolvable(state: &State, service: &Service) -> bool {
+    !service.removing || state.service_named(&service.name).is_none()
+}
+
+/// Returns whether a task is running, has to stop, and may still receive connections from other tasks. If its
+/// service is being removed, connections need not be preserved.
+pub(super) fn is_draining(state: &State, task: &Task) -> bool {
+    let is_up = |id| state.node(id).is_some_and(|node| node.status.state != NodeState::Down);
+    task.status.state == TaskState::Running
+        && !task.is_wanted()
+        && !task.lost
+        && task.node.is_some_and(is_up)
+        && state.service(task.service).is_some_and(|service| !service.removing)
+}
+
+/// Returns whether a task was lost with its node, and no successor runs yet. It can be reached as soon as the
+/// node is back.
+fn is_irreplaceable(state: &State, task: &Task) -> bool {
+    let is_running = |other: &Task| other.status.state == TaskState::Running && other.is_wanted();
+    task.is_recoverable() && !state.slot_tasks(task.service, task.slot).any(|other| is_running(other))
+}
+
+/// Describes a task if it can be reached: its program runs, and it does not have to stop. Its node is not
+/// down, or is in `expected_nodes`.
+pub(super) fn describe_endpoint(state: &State, id: TaskId, expected_nodes: &BTreeSet<NodeId>) -> Option<TaskRow> {
+    let task = state.task(id)?;
+    let has_program = matches!(task.status.state, TaskState::Starting | TaskState::Running);
+    if !has_program || task.status.addresses.is_empty() {
+        return None;
+    }
+    if !task.is_wanted() && !is_irreplaceable(state, task) {
+        return None;
+    }
+    let is_up = |node: &Node| node.status.state != NodeState::Down || expected_nodes.contains(&node.id);
+    let node = state.node(task.node?).filter(|node| is_up(node))?;
+    let service = state.service(task.service).filter(|service| is_resolvable(state, service))?;
+    let container = &state.template_of(task)?.container;
+    let addresses = list_addresses(state, task, container, node.id);
+    if addresses.is_empty() {
+        return None;
+    }
+    // As in Docker, the short id of a standalone container is its default host name, and always one of its
+    // names. Only these containers have a `lifecycle`.
+    let short_id: Option<String> =
+        container.lifecycle.is_some().then(|| container_id(id).chars().take(SHORT_ID_LENGTH).collect());
+    let hostname = if container.isolation.host_uts {
+        node.description.hostname.clone()
+    } else {
+        let context = TaskContext { task: Some(id), ..TaskContext::new(service, task.slot, Some(node)) };
+        let declared = container.hostname.as_deref().map(|hostname| expand(hostname, &context));
+        let default = short_id.clone().unwrap_or_else(|| state.task_name(task));
+        choose_hostname(declared.as_deref(), &default)
+    };
+    let has_ipv6 = |name| state.network(name).is_some_and(|network| network.spec.ipv6);
+    let common = TaskEndpoint {
+        service: service.id.to_string(),
+        hostname,
+        aliases: list_aliases(state, task, &addresses, short_id.as_deref()),
+        ipv6: task.network_names(container).any(has_ipv6),
+        exposed_port: task.status.exposed_port.unwrap_or(0).into(),
+        canary: find_canary_share(service, task),
+        ..TaskEndpoint::default()
+    };
+    let row = TaskRow {
+        id,
+        node: node.id,
+        slot: match task.slot {
+            Slot::Replica(number) => number,
+            Slot::Node(_) => 0,
+        },
+        addresses,
+        // A task that has not passed its health check can be reached by its own names only, so that the members
+        // of a cluster, such as etcd, find each other before they are healthy. So can a canary.
+        is_starting: task.status.state == TaskState::Starting || service.is_canary(task),
+        common,
+        hostname_ends_with_slot: false,
+    };
+    Some(row.split_hostname())
+}
+
+/// Returns the addresses that the agent has reported for a task, sorted by VNI. An address that does not
+/// belong to the agent's node is ignored, unless CNI plugins choose the addresses of its network.
+fn list_addresses(state: &State, task: &Task, container: &ContainerSpec, node: NodeId) -> Vec<(u32, Ipv4Addr)> {
+    let addresses = task.network_names(container).filter_map(|name| {
+        let network = state.network(name)?;
+        let (vni, address) = task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
+        let is_own = state.is_address_of(task, network, *address) || network.spec.driver == NetworkDriver::Cni;
+        (is_own && network.nodes.contains_key(&node)).then_some((*vni, *address))
+    });
+    let mut addresses: Vec<_> = addresses.collect();
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}
+
+/// Returns the names that resolve to this task only: the aliases with which it has joined a network after its
+/// start, and the short id of a standalone container.
+fn list_aliases(state: &State, task: &Task, addresses: &[(u32, Ipv4Addr)], short_id: Option<&str>) -> Vec<TaskAlias> {
+    let mut aliases = Vec::new();
+    for (name, names) in &task.connections {
+        let Some(network) = state.network(name) else { continue };
+        if addresses.iter().any(|(vni, _)| *vni == network.vni) {
+            aliases.extend(names.iter().flatten().map(|name| TaskAlias { vni: network.vni, name: name.clone() }));
+        }
+    }
+    if let Some(short_id) = short_id {
+        aliases.extend(addresses.iter().map(|(vni, _)| TaskAlias { vni: *vni, name: short_id.to_owned() }));
+    }
+    aliases
+}
+
+/// Returns the share of requests for the canaries of a service, if this task is a healthy canary that gets requests.
+fn find_canary_share(service: &Service, task: &Task) -> Option<CanaryShare> {
+    let percent = service.find_canary_share(task);
+    if percent == 0 || task.status.state == TaskState::Starting {
+        return None;
+    }
+    Some(CanaryShare { update: service.rollout.as_ref()?.started.0, percent })
+}
