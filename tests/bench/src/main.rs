@@ -15,6 +15,7 @@ mod etcd;
 mod failover;
 mod fsync;
 mod history;
+mod idle;
 mod leader_kill;
 mod load;
 mod network;
@@ -65,6 +66,9 @@ enum Benchmark {
     /// Time until a global service with a published port runs on many real agents, and the CPU time and
     /// processes that the restart of one task costs the other nodes
     Agents(agents::AgentsArgs),
+    /// CPU time, memory and disk writes of three idle machines with 30 services, health checks, routes and a
+    /// standby, compared with three separate dockerds
+    Idle(idle::IdleArgs),
     /// CPU time that a scrape of the metrics costs an agent with 100 containers, and its controller
     Scrape,
     /// CPU time and disk space that the history of measurements costs an agent with 100 containers
@@ -133,6 +137,7 @@ fn main() -> anyhow::Result<()> {
     match benchmark {
         Benchmark::Node => node::measure(&mut report),
         Benchmark::Agents(args) => agents::measure(&args, &mut report)?,
+        Benchmark::Idle(args) => idle::measure(&args, &dir, &mut report)?,
         Benchmark::Scrape => scrape::measure(&mut report),
         Benchmark::History => history::measure(&mut report),
         Benchmark::Console => console::measure(&mut report),

@@ -1,4 +1,4 @@
-//! CPU time and priority of processes.
+//! CPU time, memory, disk writes and priority of processes.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -52,6 +52,42 @@ impl TreeUsage {
                 .collect(),
         }
     }
+}
+
+/// Usage of some processes, and of the descendants that they have waited for.
+pub struct ProcessUsage {
+    /// User and system time.
+    pub cpu_time: Duration,
+    /// Bytes that they have caused to be written to disks. Files in memory do not count.
+    pub written_bytes: u64,
+}
+
+impl ProcessUsage {
+    /// Reads the sums for these processes. Fails if a process has ended, because its usage would be missing.
+    pub fn read(pids: &[u32]) -> anyhow::Result<Self> {
+        let mut usage = ProcessUsage { cpu_time: Duration::ZERO, written_bytes: 0 };
+        for pid in pids {
+            let stat = Stat::read(*pid).with_context(|| format!("process {pid} has ended"))?;
+            usage.cpu_time += ticks(stat.own + stat.children);
+            usage.written_bytes += read_number(*pid, "io", "write_bytes:")?;
+        }
+        Ok(usage)
+    }
+}
+
+/// Returns the proportional set size of a process in KiB: a page that several processes share counts in
+/// parts.
+pub fn read_pss_kib(pid: u32) -> anyhow::Result<u64> {
+    read_number(pid, "smaps_rollup", "Pss:")
+}
+
+/// Returns the number after `key` in a file of `/proc/PID`.
+fn read_number(pid: u32, file: &str, key: &str) -> anyhow::Result<u64> {
+    let path = format!("/proc/{pid}/{file}");
+    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    let number =
+        text.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok());
+    number.with_context(|| format!("{path} has no {key}"))
 }
 
 fn process_cpu_time(pid: u32) -> Option<Duration> {

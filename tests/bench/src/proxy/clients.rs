@@ -1,9 +1,9 @@
 //! Clients of the proxies: wrk for requests, OpenSSL for handshakes, and Python for idle connections.
 
 use super::{Candidate, OPENSSL_DEFAULTS};
+use crate::{node::mib, usage::read_pss_kib};
 use anyhow::{Context, ensure};
 use std::{
-    fs,
     io::{BufRead, BufReader},
     process::Stdio,
     time::{Duration, Instant},
@@ -112,14 +112,7 @@ pub fn measure_memory(cluster: &Cluster, candidate: &Candidate, is_tls: bool) ->
         candidate.name
     );
     std::thread::sleep(SETTLE_TIME);
-    let read_size = |pid: &u32| {
-        let sizes = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
-        sizes
-            .lines()
-            .find_map(|line| line.strip_prefix("Pss:")?.trim().strip_suffix(" kB")?.parse::<f64>().ok())
-    };
-    let kibibytes =
-        candidate.pids.iter().map(read_size).sum::<Option<f64>>().context("a process has ended")?;
+    let kibibytes: u64 = candidate.pids.iter().map(|pid| read_pss_kib(*pid)).sum::<anyhow::Result<_>>()?;
     ensure!(client.wait()?.success(), "{} has closed idle connections", candidate.name);
-    Ok(kibibytes / 1024.0)
+    Ok(mib(kibibytes))
 }
