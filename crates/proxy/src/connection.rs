@@ -115,7 +115,7 @@ fn report_refusal(
     address: IpAddr,
     problem: &anyhow::Error,
 ) {
-    if proxy.routes.read().options.access_log != AccessLog::Off && proxy.limits.lock().take_log_turn() {
+    if proxy.routes.read().options.access_log != AccessLog::Off && proxy.limits.lock().should_log_refusal() {
         log_refused_connection(worker, entrance, address, UNANSWERED, &problem.to_string());
     }
 }

@@ -65,7 +65,7 @@ impl Control {
             }
         };
         let sockets: Vec<&OwnedFd> =
-            self.listeners.iter().filter(|_| sends_sockets).map(Listener::socket).collect();
+            if sends_sockets { self.listeners.iter().map(Listener::socket).collect() } else { Vec::new() };
         send_whole(stream, &serde_json::to_vec(&reply)?, &sockets)
     }
 

@@ -72,8 +72,9 @@ impl CountsByRoute {
         self.counts.entry(names).or_insert_with(|| Arc::new(RouteCounts::new(self.threads))).clone()
     }
 
-    /// Drops the names that no route or running request has any longer. Their requests stay in the sums of
-    /// the other names.
+    /// Merges the counters of removed routes into counters with fewer names, so that the number of series
+    /// stays bounded. Metrics are summed by stack, by route and by backend. A removed route keeps each name
+    /// that a live route still has, so that none of these sums falls.
     pub(crate) fn drop_unused_names(&mut self) {
         let mut used = BTreeSet::new();
         let mut unused = Vec::new();

@@ -31,8 +31,8 @@ pub(crate) struct Handshakes {
     profiles: BTreeMap<String, Arc<Profile>>,
 }
 
-/// Options, prepared for connections. Each has its own keys for tickets, so no session passes from one to
-/// another.
+/// One set of `tls.options`, prepared for connections. Each profile has its own keys for session tickets, so
+/// a client cannot resume a session with laxer options at a host with stricter options.
 pub(crate) struct Profile {
     options: TlsOptions,
     /// `None` if the options are unusable, so that their hosts accept no connections.
@@ -126,11 +126,11 @@ pub(crate) async fn accept(
     let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
     let profile = {
         let hello = start.client_hello();
-        // An authority has no certificate of a client.
+        // A CA that checks an ACME challenge has no client certificate, so it gets the default options.
         let is_challenge =
             hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_PROTOCOL));
         let host = hello.server_name().unwrap_or_default().trim_end_matches('.');
-        proxy.routes.read().handshakes.find(host).filter(|_| !is_challenge).cloned()
+        if is_challenge { None } else { proxy.routes.read().handshakes.find(host).cloned() }
     };
     let config = match &profile {
         Some(profile) => profile.config.clone().ok_or_else(|| {

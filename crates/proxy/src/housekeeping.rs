@@ -1,5 +1,5 @@
-//! Work by time: writes the access log, closes unused and dead connections to tasks, and ends a process that
-//! was replaced.
+//! Periodic work: writes the access log, closes unused and dead connections to tasks, and ends this process
+//! after a new process has replaced it and its last connection has ended.
 
 use std::{
     fs::{self, File},

@@ -8,6 +8,10 @@ use anyhow::{Context, bail};
 /// Largest number of threads for connections. Each keeps its own connections to the tasks.
 const MAX_THREADS: usize = 16;
 
+/// A request makes about 30 allocations, some of them too large for the fast path of the C library.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
     if std::env::args_os().skip(1).eq(["--version"]) {

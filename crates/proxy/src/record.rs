@@ -219,7 +219,9 @@ impl Drop for Record {
             kind,
             &counts,
         );
-        if let Some(route) = self.route.as_ref().filter(|_| self.status.is_server_error()) {
+        if self.status.is_server_error()
+            && let Some(route) = &self.route
+        {
             route.counts.set_last_problem(self.problem.as_deref().unwrap_or_default());
         }
         if self.access_log == AccessLog::All

@@ -33,7 +33,10 @@ impl Cors {
     pub(super) fn answer_preflight(&self, head: &Parts) -> Option<Response<ResponseBody>> {
         let is_preflight = head.method == Method::OPTIONS
             && head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-        let page = head.headers.get(header::ORIGIN).filter(|_| is_preflight)?;
+        if !is_preflight {
+            return None;
+        }
+        let page = head.headers.get(header::ORIGIN)?;
         let mut response = create_response(StatusCode::OK, "text/plain", String::new());
         set_headers(response.headers_mut(), &self.preflight_headers);
         self.allow_origin(Some(page), response.headers_mut());

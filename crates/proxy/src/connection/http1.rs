@@ -1,5 +1,10 @@
 //! Serves HTTP/1. Between the requests of a quiet connection, hyper's buffers are freed, because most
 //! connections are quiet.
+//!
+//! So a connection alternates between two states. `serve` waits for the first bytes of a request, without
+//! hyper and without a buffer. `serve_until_quiet` then hands the stream to hyper, and takes it back when no
+//! request is open. A *busy* connection, whose last request came soon after the previous response, stays with
+//! hyper until a whole check interval has passed without a request.
 
 use std::{
     future::poll_fn,
@@ -76,8 +81,9 @@ async fn serve_until_quiet(
     let keeps_buffers = AtomicBool::new(is_busy);
     client.body_length.store(ENDLESS, Relaxed);
     let service = service_fn(|request: Request<Incoming>| {
-        let length =
-            request.body().size_hint().exact().filter(|_| !request.headers().contains_key(header::UPGRADE));
+        // After an upgrade, the bytes belong to another protocol, and have no known end.
+        let is_upgrade = request.headers().contains_key(header::UPGRADE);
+        let length = if is_upgrade { None } else { request.body().size_hint().exact() };
         client.body_length.store(length.unwrap_or(ENDLESS), Relaxed);
         keeps_buffers.fetch_and(length.is_some(), Relaxed);
         request::handle(&client, request)
@@ -101,12 +107,12 @@ async fn serve_until_quiet(
         if total != first_total {
             *deadline = None;
         }
-        let mut is_due = !keeps_buffers.load(Relaxed);
+        let mut may_pause = !keeps_buffers.load(Relaxed);
         while check.as_mut().poll(cx).is_ready() {
             check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
-            is_due |= std::mem::replace(&mut checked_total, total) == total;
+            may_pause |= std::mem::replace(&mut checked_total, total) == total;
         }
-        if !is_due || !client.is_idle() {
+        if !may_pause || !client.is_idle() {
             return Poll::Pending;
         }
         // The rest of a body must never be taken for the next request.

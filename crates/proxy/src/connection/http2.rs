@@ -1,4 +1,5 @@
-//! Serves HTTP/2.
+//! Serves HTTP/2 to a client. hyper has no timeouts for it, so a check once a second ends a connection that
+//! is idle for too long, or whose client takes no part of its responses.
 
 use std::{future::poll_fn, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -31,10 +32,10 @@ pub(super) async fn serve(mut stream: ClientStream) {
         request::handle(&client, request)
     });
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let mut used = Instant::now();
+    let mut last_used = Instant::now();
     let mut checked_total = 0;
     let mut is_closing = false;
-    let mut flowing = Instant::now();
+    let mut last_progress = Instant::now();
     let mut checked_parts = 0;
     loop {
         let serving = poll_fn(|cx| {
@@ -49,20 +50,20 @@ pub(super) async fn serve(mut stream: ClientStream) {
         }
         let total = client.total.load(Relaxed);
         if std::mem::replace(&mut checked_total, total) != total || !client.is_idle() {
-            used = Instant::now();
+            last_used = Instant::now();
         }
         let parts = client.taken_parts.load(Relaxed);
         if std::mem::replace(&mut checked_parts, parts) != parts
             || client.waiting_responses.load(Relaxed) == 0
         {
-            flowing = Instant::now();
+            last_progress = Instant::now();
         }
         let limit = if total == 0 { HEADER_TIMEOUT } else { IDLE_TIMEOUT };
         // The client has not confirmed the end, or holds its responses back.
-        if used.elapsed() > limit + HEADER_TIMEOUT || flowing.elapsed() > STALL_TIMEOUT {
+        if last_used.elapsed() > limit + HEADER_TIMEOUT || last_progress.elapsed() > STALL_TIMEOUT {
             return;
         }
-        if (used.elapsed() > limit || client.slot.proxy.is_retiring())
+        if (last_used.elapsed() > limit || client.slot.proxy.is_retiring())
             && !std::mem::replace(&mut is_closing, true)
         {
             connection.as_mut().graceful_shutdown();

@@ -82,7 +82,7 @@ impl Limits {
     }
 
     /// Returns whether a refusal is logged now. A flood of connections must not displace the rest of the log.
-    pub(super) fn take_log_turn(&mut self) -> bool {
+    pub(super) fn should_log_refusal(&mut self) -> bool {
         let is_due = self.last_logged.is_none_or(|time| time.elapsed() >= LOG_INTERVAL);
         if is_due {
             self.last_logged = Some(Instant::now());

@@ -33,10 +33,7 @@ pub(crate) struct Origin {
 impl Origin {
     /// Returns the host as the client wrote it, and the port if there is one.
     fn split_authority(&self) -> (&str, Option<&str>) {
-        let text = self.authority.to_str().unwrap_or_default();
-        text.rsplit_once(':')
-            .filter(|_| !text.ends_with(']'))
-            .map_or((text, None), |(host, port)| (host, Some(port)))
+        split_port(self.authority.to_str().unwrap_or_default())
     }
 
     /// Returns the host in the form that rules have.
@@ -164,7 +161,8 @@ fn find_authority(head: &Parts) -> Option<HeaderValue> {
         _ => return None,
     };
     let text = authority.to_str().ok()?;
-    let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, ""));
+    let (host, port) = split_port(text);
+    let port = port.unwrap_or_default();
     let is_host = match host.strip_prefix('[') {
         Some(address) => address.strip_suffix(']')?.parse::<std::net::Ipv6Addr>().is_ok(),
         None => {
@@ -175,6 +173,16 @@ fn find_authority(head: &Parts) -> Option<HeaderValue> {
     (is_host && text.len() <= 260 && port.bytes().all(|byte| byte.is_ascii_digit())).then_some(authority)
 }
 
+/// Splits `host:port`. The colons of an IPv6 address in brackets do not begin a port.
+fn split_port(authority: &str) -> (&str, Option<&str>) {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
+        _ => (authority, None),
+    }
+}
+
+/// Returns whether a header makes claims about the client or the original request. Only a trusted proxy may
+/// send such headers.
 fn describes_origin(name: &str) -> bool {
     name == "forwarded"
         || (name.starts_with('x')

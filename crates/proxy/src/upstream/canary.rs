@@ -30,9 +30,10 @@ pub(super) struct Canaries {
 struct CanaryStats {
     opened: Instant,
     counters: Mutex<CanaryCounters>,
-    turns: Mutex<TrafficSplit>,
+    split: Mutex<TrafficSplit>,
 }
 
+/// Token bucket that gives the canaries their percentage of the requests.
 #[derive(Default)]
 struct TrafficSplit {
     credit: u64,
@@ -41,16 +42,20 @@ struct TrafficSplit {
 }
 
 impl TrafficSplit {
-    /// Counts a request. Returns the number of the turn if it is for a canary.
+    /// Counts a request. If it is for a canary, returns how many requests the canaries have got.
     fn take(&mut self, percent: u32) -> Option<usize> {
         self.credit = (self.credit + u64::from(percent)).min(MAX_CREDIT);
-        // With a fixed rhythm, the canaries could always get the same one of a client's requests.
-        let mut delay = DefaultHasher::new();
-        self.taken.hash(&mut delay);
-        (self.credit >= PRICE + delay.finish() % PRICE).then(|| {
-            (self.credit, self.taken) = (self.credit - PRICE, self.taken.wrapping_add(1));
-            self.taken
-        })
+        // With a fixed rhythm, the canaries could always get the same request of a client's sequence. So each
+        // request needs some pseudo-random extra credit, which it does not spend.
+        let mut hasher = DefaultHasher::new();
+        self.taken.hash(&mut hasher);
+        let jitter = hasher.finish() % PRICE;
+        if self.credit < PRICE + jitter {
+            return None;
+        }
+        self.credit -= PRICE;
+        self.taken = self.taken.wrapping_add(1);
+        Some(self.taken)
     }
 }
 
@@ -72,7 +77,7 @@ impl CanaryStatsByUpdate {
         self.0.retain(|_, stats| stats.strong_count() > 0);
         let stats = self.0.get(&(service, update)).and_then(Weak::upgrade).unwrap_or_else(|| {
             let counters = Mutex::new(CanaryCounters { service, update, ..CanaryCounters::default() });
-            Arc::new(CanaryStats { opened: Instant::now(), counters, turns: Mutex::default() })
+            Arc::new(CanaryStats { opened: Instant::now(), counters, split: Mutex::default() })
         });
         self.0.insert((service, update), Arc::downgrade(&stats));
         match all.iter_mut().find(|known| Arc::ptr_eq(&known.stats, &stats)) {
@@ -107,7 +112,7 @@ impl Sample {
             let server = match preferred {
                 Some(id) => usable.find(|server| server.id == id),
                 None => {
-                    let turn = canaries.stats.turns.lock().take(canaries.percent)?;
+                    let turn = canaries.stats.split.lock().take(canaries.percent)?;
                     usable.cycle().nth(turn % canaries.servers.len())
                 }
             };

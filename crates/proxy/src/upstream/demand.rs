@@ -19,8 +19,8 @@ use crate::request::Refusal;
 const WAKE_TIME: Duration = Duration::from_secs(60);
 /// Largest number of requests that wait for one pool.
 const MAX_WAITING: usize = 1000;
-/// Time without a waiting request after which the next one tells the agent. It also reads the counters by
-/// itself.
+/// Debounce time for waking a service: a request notifies the agent only if no other request has found the
+/// pool empty within this time. The agent also polls the counters, so a lost notification only costs time.
 const QUIET_TIME: Duration = Duration::from_millis(200);
 
 /// Requests of a pool.
@@ -79,7 +79,8 @@ impl Demand {
     }
 
     /// Returns whether a request without a task should wait further, because its service is waking.
-    /// `is_empty` is false if the pool has tasks that do not listen.
+    /// `is_empty` is false if the pool has tasks that do not listen: the request then waits only if the pool
+    /// was empty a short time ago. A waiting request keeps its place in the queue in `slot`.
     pub(super) fn wait_for_wake<'a>(
         &'a self,
         slot: &mut Option<QueueSlot<'a>>,

@@ -1,5 +1,9 @@
-//! Speaks HTTP/1.1 with a task. The request drives its connection itself, which is faster than a separate
-//! asynchronous task.
+//! Speaks HTTP/1.1 with a task.
+//!
+//! hyper splits a client connection into a sender and a *driver*, a future that does the reading and writing.
+//! Usually the driver is spawned, which costs two wake-ups for each request. Here the request polls the
+//! driver itself, and then the body of the response does. An idle connection in the pool is not polled at
+//! all, so `check_idle` has to find out whether the task has closed it.
 
 use std::{
     future::poll_fn,
@@ -71,8 +75,11 @@ pub(super) async fn send(
             .flatten()
             .map(|(connection, _)| connection)
     };
-    let reused = std::iter::from_fn(|| may_reuse.then(take_idle).flatten())
-        .find_map(|mut idle| idle.check_idle().then_some(idle));
+    let reused = if may_reuse {
+        std::iter::from_fn(take_idle).find_map(|mut idle| idle.check_idle().then_some(idle))
+    } else {
+        None
+    };
     let was_reused = reused.is_some();
     let mut connection = match reused {
         Some(connection) => connection,
@@ -103,8 +110,8 @@ pub(super) async fn send(
             }
         });
     }
-    // Only the driver completes the response, so it needs no waker. Then it must not wait for its turn
-    // either.
+    // Only the driver completes the response, so the response needs no waker. Without a waker, it must never
+    // yield for tokio's budget of a task, which `unconstrained` prevents.
     let mut response = pin!(unconstrained(connection.sender.try_send_request(request)));
     let response = poll_fn(|cx| {
         connection.drive(cx);
@@ -155,11 +162,11 @@ impl Http1Body {
 
 impl Drop for Http1Body {
     fn drop(&mut self) {
-        let Some(mut connection) =
-            self.connection.take().filter(|_| self.has_ended || self.incoming.is_end_stream())
-        else {
+        // A connection with the unread rest of a body cannot take another request, so it is closed.
+        if !self.has_ended && !self.incoming.is_end_stream() {
             return;
-        };
+        }
+        let Some(mut connection) = self.connection.take() else { return };
         if connection.check_idle() {
             self.server.use_connections(self.thread, |connections| {
                 connections.http1.push((connection, Instant::now()));

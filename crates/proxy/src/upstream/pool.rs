@@ -1,4 +1,9 @@
 //! The tasks of each route, and the open connections to them.
+//!
+//! A `Server` is one task at one port. A `Pool` has the servers among which a route distributes its requests
+//! in turn, and routes with the same services and port share it. `Pools` has all pools, and updates them when
+//! the agent reports other tasks. It holds only weak references, so a pool ends with its last route and
+//! request.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -43,12 +48,14 @@ pub(crate) struct Server {
     pub(crate) id: u64,
     pub(super) address: SocketAddrV4,
     pub(crate) address_text: String,
+    /// Address of this node from which the proxy connects.
     pub(super) source: Option<Ipv4Addr>,
     pub(super) scheme: Scheme,
     /// True for the agent's socket for the console, which has no address.
     pub(super) is_console: bool,
     pub(super) sockets: Arc<OpenSockets>,
     is_removed: AtomicBool,
+    /// Time of the last failed attempt to connect.
     failed: Mutex<Option<Instant>>,
     /// For each thread.
     connections: Box<[Mutex<Connections>]>,
@@ -97,7 +104,7 @@ impl Server {
 pub(crate) struct Pool {
     pub(super) demand: super::demand::Demand,
     servers: RwLock<Vec<Arc<Server>>>,
-    /// They are not among `servers`.
+    /// Tasks of a new version that get a share of the requests. They are not among `servers`.
     pub(super) canaries: RwLock<Vec<Canaries>>,
     next: AtomicUsize,
     /// End of the time in which requests wait for a task.
@@ -112,16 +119,17 @@ impl Pool {
         if failures >= servers.len() {
             return None;
         }
-        let preferred =
-            preferred.filter(|_| failures == 0).and_then(|id| servers.iter().find(|server| server.id == id));
         let (before, after) = servers.split_at(self.next.fetch_add(1, Relaxed) % servers.len());
-        preferred
-            .into_iter()
-            .chain(after)
-            .chain(before)
-            .find(|server| !server.has_failed())
-            .or(after.first())
-            .cloned()
+        // Only the first attempt goes to the task of a sticky cookie.
+        if failures == 0
+            && let Some(id) = preferred
+            && let Some(server) = servers.iter().find(|server| server.id == id)
+            && !server.has_failed()
+        {
+            return Some(server.clone());
+        }
+        let mut round_robin = after.iter().chain(before);
+        round_robin.find(|server| !server.has_failed()).or(after.first()).cloned()
     }
 
     pub(super) fn is_changing(&self) -> bool {
@@ -143,7 +151,7 @@ impl Pool {
         threads: usize,
         canary_stats: &mut CanaryStatsByUpdate,
     ) -> Vec<Weak<OpenSockets>> {
-        let mut known: HashMap<_, _> =
+        let mut previous_servers: HashMap<_, _> =
             self.list_servers().into_iter().map(|server| ((server.address, server.source), server)).collect();
         let mut servers = Vec::new();
         let mut canaries = Vec::new();
@@ -161,7 +169,7 @@ impl Pool {
             .flat_map(|service| all.get(service).into_iter().flatten().map(move |task| (*service, task)));
         for (service, task) in tasks.chain(agent.iter().map(|agent| (CONSOLE_SERVICE, agent))) {
             let address = SocketAddrV4::new(task.address, key.port.choose(task.exposed_port));
-            let server = known.remove(&(address, task.source)).unwrap_or_else(|| {
+            let server = previous_servers.remove(&(address, task.source)).unwrap_or_else(|| {
                 has_new = true;
                 let mut id = DefaultHasher::new();
                 (&key.services, address).hash(&mut id);
@@ -183,14 +191,14 @@ impl Pool {
                 None => servers.push(server),
             }
         }
-        if has_new || !known.is_empty() {
+        if has_new || !previous_servers.is_empty() {
             *self.changing_until.lock() =
                 Some(Instant::now() + if servers.is_empty() { REPLACEMENT_TIME } else { START_TIME });
         }
         *self.servers.write() = servers;
         *self.canaries.write() = canaries;
-        known.values().for_each(|server| server.remove());
-        known.values().map(|server| Arc::downgrade(&server.sockets)).collect()
+        previous_servers.values().for_each(|server| server.remove());
+        previous_servers.values().map(|server| Arc::downgrade(&server.sockets)).collect()
     }
 }
 
@@ -262,9 +270,13 @@ impl Pools {
         let mut sums = std::collections::BTreeMap::<u64, control::Demand>::new();
         for (key, pool) in self.pools.iter().filter_map(|(key, pool)| Some((key, pool.upgrade()?))) {
             let part = pool.demand.read(key.services.len());
-            for id in key.services.iter().filter(|_| part.requests > 0) {
+            if part.requests == 0 {
+                continue;
+            }
+            for id in &key.services {
                 let sum = sums.entry(*id).or_default();
-                (sum.requests, sum.open) = (sum.requests + part.requests, sum.open + part.open);
+                sum.requests += part.requests;
+                sum.open += part.open;
             }
         }
         sums
