@@ -99,10 +99,15 @@ impl Volume {
     /// Returns the locations of the repositories that have got a backup of the volume.
     fn list_repositories(&self) -> impl Iterator<Item = &str> {
         let history = &self.backups;
-        // Before feature level 6, results did not name their repository.
-        let is_unnamed = history.repositories.is_empty() && history.last_good.is_some();
-        let assumed = self.spec.backup.as_ref().filter(|_| is_unnamed).map(|policy| &policy.repository);
+        let assumed = self.assume_legacy_repository();
         history.repositories.iter().chain(assumed).map(|location| location.trim_end_matches('/'))
+    }
+
+    /// Returns the repository of the present policy if the volume only has backups from before feature level
+    /// 6, whose results did not name their repository.
+    fn assume_legacy_repository(&self) -> Option<&String> {
+        let is_unnamed = self.backups.repositories.is_empty() && self.backups.last_good.is_some();
+        if is_unnamed { Some(&self.spec.backup.as_ref()?.repository) } else { None }
     }
 
     fn had_backup_in(&self, location: &str) -> bool {

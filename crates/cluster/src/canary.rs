@@ -1,9 +1,10 @@
 //! Judges the canary of an update: compares the answers of both versions, which the proxies have counted.
 //!
-//! A canary fails if its errors, or its slow answers, exceed a limit by more than chance explains. It passes
-//! if they are within the limit. In between it continues, because more requests settle the question. A
-//! version that fails most requests is no measure: the canary does not pass by failing as often, nor fail by
-//! answering later.
+//! A canary is a task of the new version that gets a share of the requests before the rollout continues. It
+//! fails if its rate of errors, or of slow answers, exceeds the old version's rate by more than a tolerance
+//! and by more than chance explains. It passes if both rates are within the tolerance. In between it
+//! continues, because more requests settle the question. If the old version fails most requests, it is no
+//! baseline: the canary does not pass by failing equally often, and its answer times are not compared.
 //!
 //! # States
 //!
@@ -88,14 +89,19 @@ impl Comparison {
     }
 
     fn is_surely_worse(&self) -> bool {
-        self.new.find_bounds().0 > self.old.find_bounds().1 * TOLERATED_FACTOR + self.tolerance
+        let (lowest_new, _) = self.new.find_bounds();
+        let (_, highest_old) = self.old.find_bounds();
+        lowest_new > highest_old * TOLERATED_FACTOR + self.tolerance
     }
 }
 
 /// Returns the command with the verdict on a service's canary, or `None` if none runs.
 #[must_use]
 pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Timestamp) -> Option<Command> {
-    let rollout = service.rollout.as_ref().filter(|_| service.runs_canary() && !service.is_paused())?;
+    let rollout = service.rollout.as_ref()?;
+    if !service.runs_canary() || service.is_paused() {
+        return None;
+    }
     let (mut verdict, mut message) = decide(state, service, service.spec.canary.as_ref()?, measured, now);
     if verdict == CanaryVerdict::Failed
         && let Err(refusal) = check_automatic_rollback(state, service, rollout.from)
@@ -111,6 +117,7 @@ pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Tim
     })
 }
 
+/// Returns the verdict, and its explanation for users.
 fn decide(
     state: &State,
     service: &Service,
@@ -146,7 +153,8 @@ fn decide(
             format!("the canary has more errors: {figures}{}", explain_refusals(new)),
         );
     }
-    if has_lasted && has_enough_requests && are_times_comparable && times.is_surely_worse() {
+    let can_judge_times = has_lasted && has_enough_requests && are_times_comparable;
+    if can_judge_times && times.is_surely_worse() {
         return (CanaryVerdict::Failed, format!("the canary is slower: {figures}"));
     }
     let awaited = if start.is_none() && count_tasks(service) > 0 {
@@ -204,7 +212,10 @@ fn find_start(state: &State, service: &Service) -> Option<Timestamp> {
             && service.has_equivalent_templates(task.template_version, service.template_version)
     });
     let starts: Vec<Timestamp> = running.filter_map(|task| task.status.running).collect();
-    starts.iter().copied().min().filter(|_| starts.len() >= count_tasks(service) as usize)
+    if starts.len() < count_tasks(service) as usize {
+        return None;
+    }
+    starts.into_iter().min()
 }
 
 /// Returns why the cluster does not promote the canaries of a service by itself, if that is so.

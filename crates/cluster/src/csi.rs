@@ -1,9 +1,15 @@
-//! Decisions about the volumes of CSI drivers. The leader makes all calls for a volume, one at a time,
-//! through the agents.
+//! Decisions about the volumes of CSI drivers (Container Storage Interface, as in Kubernetes).
 //!
-//! * `plan`: finds what a volume needs next; `call`: the calls, and how they change a volume's record
-//! * `retries`: decides when a failed call is repeated; `plugins`: finds the containers that answer calls
-//! * `copies`: changes of the record for snapshots and restores; `keys`: names of objects in a driver
+//! The replicated state has a *record* for each volume (`CsiVolume`): what exists in the driver, and on which
+//! nodes it is attached and mounted. A *plugin* is a container of the driver. The leader compares the record
+//! with the volume's tasks, and makes the necessary calls, one at a time, through the agents of the plugins.
+//!
+//! * `plan`: finds what a volume needs next
+//! * `call`: the calls, and how they change the record
+//! * `retries`: decides when a failed call is repeated
+//! * `plugins`: finds the plugins that answer calls
+//! * `copies`: changes of the record for snapshots and restores
+//! * `keys`: names of objects in a driver
 //! * `defaults`: settings that drivers need and users have not given
 
 mod call;

@@ -1,5 +1,13 @@
-//! Gives the writable relative paths of a stack their volumes. The stack and the path alone identify the
-//! data, so it stays the same for any service, and wherever the project lies.
+//! Turns the relative bind mounts of a Compose file, such as `./data`, into volumes.
+//!
+//! The project's directory is on the user's machine, so containers cannot write to it. Instead, each writable
+//! path becomes a volume, which is called a *directory*. The stack and the path alone identify the volume, so
+//! the data stays the same for any service, and wherever the project lies. A path within an existing volume
+//! is mounted as a subpath of that volume.
+//!
+//! Many of these paths are never written. So the `Binding` of a volume says when it is tied to a node: when
+//! its first task is placed (`AtStart`), when a node reports a write (`OnWrite`), or separately on each node
+//! (`PerNode`).
 //!
 //! * `nested`: the volumes that copies and moves have to include
 //! * `rollback`: the volumes that an older template has to mount
@@ -36,7 +44,8 @@ pub struct PathUse<'a> {
     pub is_global: bool,
     /// True if the source is a single file.
     pub is_file: bool,
-    /// True if the service will probably write there. A wrong sign only costs freedom of placement.
+    /// True if there is a hint that the service will write there. A wrong hint only ties the volume to a node
+    /// early.
     pub has_sign: bool,
 }
 
@@ -98,14 +107,43 @@ pub fn has_data(state: &State, volume: &Volume) -> bool {
 /// existing one.
 #[must_use]
 pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement {
-    let writers = || uses.iter().filter(|used| used.is_writable);
+    let existing = find_existing_volumes(state, stack, uses);
+    let mut arrangement = existing.clone();
+    for used in uses.iter().filter(|used| used.is_writable && existing.find_path(used.source).is_none()) {
+        let spec = DirectorySpec { path: used.source.to_owned(), ..DirectorySpec::default() };
+        arrangement.volumes.insert(spec.path.clone(), (name_volume(stack, used.source), spec));
+    }
+
+    // A mount uses the volume around its source, and all volumes within its source. Unused volumes are
+    // dropped.
+    let mut users: BTreeMap<String, Vec<&PathUse<'_>>> = BTreeMap::new();
+    for used in uses {
+        let inner = arrangement.list_inner(used.source).into_iter().map(|(_, mount)| mount.source);
+        for path in arrangement.find_path(used.source).map(str::to_owned).into_iter().chain(inner) {
+            users.entry(path).or_default().push(used);
+        }
+    }
+    arrangement.volumes.retain(|path, _| users.contains_key(path));
+    // Both maps now have the same keys, in the same order.
+    for ((path, users), (_, spec)) in users.iter().zip(arrangement.volumes.values_mut()) {
+        spec.binding =
+            if spec.node.is_some() { Binding::AtStart } else { choose_binding(path, users, spec.binding) };
+    }
+    arrangement.form_groups(&users);
+    arrangement
+}
+
+/// Returns the volumes of a stack that have to stay, because they have data or may get some at any moment.
+fn find_existing_volumes(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement {
     let mut existing = Arrangement::default();
     for volume in state.list_directory_volumes(stack).filter(|volume| !volume.removing) {
         let Some(spec) = &volume.spec.directory else { continue };
         // A running task may be about to write there.
         let is_in_use = || {
             state.find_declaring_stack(volume).is_some()
-                && writers().any(|used| find_inner_path(&spec.path, used.source).is_some())
+                && uses
+                    .iter()
+                    .any(|used| used.is_writable && find_inner_path(&spec.path, used.source).is_some())
         };
         let is_bound = has_data(state, volume);
         if is_bound || is_in_use() {
@@ -119,27 +157,10 @@ pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement 
             existing.volumes.insert(spec.path.clone(), (volume.name.to_string(), spec));
         }
     }
-    let mut arrangement = existing.clone();
-    for used in writers().filter(|used| existing.find_path(used.source).is_none()) {
-        let spec = DirectorySpec { path: used.source.to_owned(), ..DirectorySpec::default() };
-        arrangement.volumes.insert(spec.path.clone(), (name_volume(stack, used.source), spec));
-    }
-    let mut users: BTreeMap<String, Vec<&PathUse<'_>>> = BTreeMap::new();
-    for used in uses {
-        let inner = arrangement.list_inner(used.source).into_iter().map(|(_, mount)| mount.source);
-        for path in arrangement.find_path(used.source).map(str::to_owned).into_iter().chain(inner) {
-            users.entry(path).or_default().push(used);
-        }
-    }
-    arrangement.volumes.retain(|path, _| users.contains_key(path));
-    for ((path, users), (_, spec)) in users.iter().zip(arrangement.volumes.values_mut()) {
-        spec.binding =
-            if spec.node.is_some() { Binding::AtStart } else { choose_binding(path, users, spec.binding) };
-    }
-    arrangement.form_groups(&users);
-    arrangement
+    existing
 }
 
+/// Decides when the volume of `path` is tied to a node. `users` are the mounts that reach the volume.
 fn choose_binding(path: &str, users: &[&PathUse<'_>], previous: Binding) -> Binding {
     if users.iter().all(|used| used.is_global) {
         return Binding::PerNode;
@@ -199,8 +220,8 @@ impl Arrangement {
             .collect()
     }
 
-    /// Returns these mounts with their targets for a container that has the source at `target`. It leaves out
-    /// the mounts that would be hidden by the container's other `targets`.
+    /// Returns the mounts of `list_inner` with their targets in a container that has the source at `target`.
+    /// It leaves out the mounts that would be hidden by the container's other `targets`.
     #[must_use]
     pub fn list_inner_mounts(
         &self,
@@ -222,7 +243,8 @@ impl Arrangement {
             .find(|path| self.volumes.contains_key(*path) && find_inner_path(path, source).is_some())
     }
 
-    /// Joins the volumes that begin with their first task and that a service needs together.
+    /// Forms groups of `AtStart` volumes that have to be on one node, because they are linked by services
+    /// that mount several of them. A group is named after its first path.
     fn form_groups(&mut self, users: &BTreeMap<String, Vec<&PathUse<'_>>>) {
         // Paths and services of each group.
         let mut groups: Vec<(BTreeSet<&str>, BTreeSet<&str>)> = Vec::new();

@@ -67,12 +67,13 @@ impl Exposure {
     /// Appends the port that follows these ports. Returns false for any other port.
     fn append(&mut self, next: &Exposure) -> bool {
         let follows = |own: PortRange, next: PortRange| own.last.checked_add(1) == Some(next.first);
-        let is_next = follows(self.targets, next.targets)
-            && match (self.published, next.published) {
-                (Some(own), Some(next)) => follows(own, next),
-                (own, next) => own == next,
-            }
-            && *self == Exposure { targets: self.targets, published: self.published, ..next.clone() };
+        let has_next_published = match (self.published, next.published) {
+            (Some(own), Some(next)) => follows(own, next),
+            (own, next) => own == next,
+        };
+        let has_same_settings =
+            || *self == Exposure { targets: self.targets, published: self.published, ..next.clone() };
+        let is_next = follows(self.targets, next.targets) && has_next_published && has_same_settings();
         if is_next {
             self.targets.last = next.targets.last;
             self.published =
@@ -85,7 +86,10 @@ impl Exposure {
     #[must_use]
     pub fn write_warning(&self, service: &ServiceName) -> Option<String> {
         let database = DATABASES.iter().find(|(port, _)| self.targets.numbers().contains(port));
-        let (port, database) = database.filter(|_| self.is_public() && self.protocol == Protocol::Tcp)?;
+        let (port, database) = database?;
+        if !self.is_public() || self.protocol != Protocol::Tcp {
+            return None;
+        }
         Some(format!(
             "{self}, whatever ufw denies, and {port} is the usual port of {database}. Other services need no published port: remove \
              it from ports, and connect with wharf port-forward {service} {port}. Or name the clients: x-wharf-allow: [ADDRESS]"

@@ -79,21 +79,8 @@ pub fn compute_allocation(
         return Err(Reason::Memory);
     }
     // A standalone container occupies its ports only while it runs, so its node checks them at each start.
-    let occupies_ports = !template.container.is_standalone();
-    let ports = template.container.ports.iter().filter(|port| occupies_ports && port.mode == PortMode::Host);
-    for port in ports {
-        let Some(range) = port.published.map(PortRange::from).or(port.published_range) else { continue };
-        // `load` has ports that tasks publish on this node only, `locations` the ports that services publish
-        // on all nodes.
-        let is_free = |number: &u16| {
-            !load.is_port_taken(*number, port.protocol) && !locations.is_published(*number, port.protocol)
-        };
-        // The service's tasks on the node use one port of the range each. The node chooses these ports, so
-        // `load` does not contain them, and as many free ones are skipped.
-        let used_by_service = if port.published.is_some() { 0 } else { load.count_tasks(candidate.service) };
-        if range.numbers().filter(is_free).nth(used_by_service as usize).is_none() {
-            return Err(Reason::HostPort(range, port.protocol));
-        }
+    if !template.container.is_standalone() {
+        check_host_ports(candidate, load, locations)?;
     }
     let max_tasks = template.placement.max_replicas_per_node;
     if max_tasks > 0 && load.count_tasks(candidate.service) >= max_tasks {
@@ -110,8 +97,32 @@ pub fn compute_allocation(
     Ok((allocation != Allocation::default()).then(|| Arc::new(allocation)))
 }
 
-/// Chooses devices for a task. Enough devices must remain for `user_requests`, the requests of tasks that
-/// will share the namespaces of this task.
+/// Checks that the node has a free number for each port that the task publishes on its own node.
+fn check_host_ports(
+    candidate: Candidate<'_>,
+    load: &NodeLoad,
+    locations: &Locations<'_>,
+) -> Result<(), Reason> {
+    for port in candidate.template.container.ports.iter().filter(|port| port.mode == PortMode::Host) {
+        let Some(range) = port.published.map(PortRange::from).or(port.published_range) else { continue };
+        // `load` has ports that tasks publish on this node only, `locations` the ports that services publish
+        // on all nodes.
+        let is_free = |number: &u16| {
+            !load.is_port_taken(*number, port.protocol) && !locations.is_published(*number, port.protocol)
+        };
+        // The service's tasks on the node use one port of the range each. The node chooses these ports, so
+        // `load` does not contain them, and as many free ones are skipped.
+        let used_by_service = if port.published.is_some() { 0 } else { load.count_tasks(candidate.service) };
+        if range.numbers().filter(is_free).nth(used_by_service as usize).is_none() {
+            return Err(Reason::HostPort(range, port.protocol));
+        }
+    }
+    Ok(())
+}
+
+/// Chooses devices for a task, and returns the position of each device in the node's list with the task's
+/// share. Enough devices must remain for `user_requests`, the requests of tasks that will share the
+/// namespaces of this task.
 fn assign_devices(
     template: &TaskTemplate,
     user_requests: Vec<&DeviceRequest>,

@@ -1,5 +1,12 @@
-//! Decides when a service that follows new images is checked and updated. The leader executes this
-//! (`controller/src/features/image_updates.rs`).
+//! Decides on automatic image updates, as Watchtower makes them for Docker. A service *follows* a tag or a
+//! range of versions. The leader executes the decisions (`controller/src/features/image_updates.rs`):
+//!
+//! 1. When `is_check_due`, it asks the registry, and records the new images as *candidates*.
+//! 2. A candidate waits for its minimum age, the maintenance window, and a healthy service
+//!    (`find_due_image`).
+//! 3. The leader backs up the volumes (`list_volumes_to_back_up`), and proposes the update (`create_update`).
+//!
+//! `assess` describes this progress for users.
 //!
 //! * `policy`: the settings of a service, from its spec or from the labels of other tools
 //! * `choice`: which of a registry's images are candidates
@@ -91,37 +98,41 @@ impl Assessment {
     }
 }
 
+fn find_active_policy(state: &State, service: &Service) -> Option<ImagePolicy> {
+    if service.removing { None } else { find_policy(state, &service.spec) }
+}
+
 /// Returns the state of a service; `None` if it follows no images.
 #[must_use]
 pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assessment> {
-    let policy = find_policy(state, &service.spec).filter(|_| !service.removing)?;
-    let found = assess_images(state, service, &policy, now);
-    Some(match (&service.image_history.postponed, found.stage) {
+    let policy = find_active_policy(state, service)?;
+    let assessment = assess_images(state, service, &policy, now);
+    Some(match (&service.image_history.postponed, assessment.stage) {
         (Some(failure), Stage::Due | Stage::Waiting) => {
-            Assessment::new(Stage::Blocked, &found.image, failure.since, &failure.reason)
+            Assessment::new(Stage::Blocked, &assessment.image, failure.since, &failure.reason)
                 .with_remedy("the update follows a good backup; see: wharf get volumes")
         }
-        _ => found,
+        _ => assessment,
     })
 }
 
 /// Returns the image whose update may begin now.
 #[must_use]
 pub fn find_due_image(state: &State, service: &Service, now: Timestamp) -> Option<String> {
-    let policy = find_policy(state, &service.spec).filter(|_| !service.removing)?;
+    let policy = find_active_policy(state, service)?;
     let postponed = service.image_history.postponed.as_ref();
     if postponed.is_some_and(|failure| now < failure.at.plus_millis(policy.interval)) {
         return None;
     }
-    let found = assess_images(state, service, &policy, now);
-    (found.stage == Stage::Due).then_some(found.image)
+    let assessment = assess_images(state, service, &policy, now);
+    (assessment.stage == Stage::Due).then_some(assessment.image)
 }
 
 /// Returns whether the leader should ask the registry of a service now. It also does so right before an
 /// update, because the image may have been withdrawn.
 #[must_use]
 pub fn is_check_due(state: &State, service: &Service, now: Timestamp) -> bool {
-    let Some(policy) = find_policy(state, &service.spec).filter(|_| !service.removing) else { return false };
+    let Some(policy) = find_active_policy(state, service) else { return false };
     let history = &service.image_history;
     // The delay doubles, because a registry may refuse a client for its many requests.
     let retry =
@@ -163,10 +174,11 @@ pub fn list_names_to_check(service: &Service, policy: &ImagePolicy, tags: &[Stri
     let tags = tags.iter().map(String::as_str);
     let successors =
         policy.find_range().map(|range| range.list_successors(current.tag, tags)).unwrap_or_default();
-    // Frequent releases must not keep every version from reaching its age.
+    // Besides the highest version, the lowest versions that are already waiting for their minimum age stay
+    // candidates. Otherwise, frequent releases would keep every version from reaching that age.
     let is_aging = |tag: &&&str| {
-        let mut known = service.image_history.candidates.iter();
-        policy.min_age > 0 && known.any(|known| ImageParts::split(&known.image).tag == **tag)
+        let mut candidates = service.image_history.candidates.iter();
+        policy.min_age > 0 && candidates.any(|candidate| ImageParts::split(&candidate.image).tag == **tag)
     };
     let aging: Vec<&&str> = successors.iter().skip(1).filter(is_aging).collect();
     let oldest = &aging[aging.len().saturating_sub(MAX_VERSIONS - 1)..];
@@ -215,14 +227,19 @@ pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>
 /// Assesses a service without regard to failed backups.
 fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Timestamp) -> Assessment {
     let history = &service.image_history;
-    if let Some(installed) = history.installed.as_ref().filter(|_| service.is_installing_image()) {
+    if let Some(installed) = &history.installed
+        && service.is_installing_image()
+    {
         return Assessment::new(Stage::Updating, &installed.image, installed.at, "");
     }
     if let Some(failure) = &history.unanswered {
         return Assessment::new(Stage::Unchecked, "", failure.since, &failure.reason)
             .with_remedy("check the name of the image, and the settings of its registry: wharf registry ls");
     }
-    let offered = history.candidates.iter().filter(|known| is_new_image(service, policy, &known.image));
+    // The candidates are sorted with the best first. `skipped` is the best image that has failed or was left
+    // before.
+    let offered =
+        history.candidates.iter().filter(|candidate| is_new_image(service, policy, &candidate.image));
     let mut usable = Vec::new();
     let mut skipped = None;
     let own_tag = ImageParts::split(&service.spec.template.container.image).tag;
@@ -273,13 +290,13 @@ fn assess_without_update(state: &State, service: &Service, skipped: Option<&Imag
         rollout.is_automatic_rollback()
             && failed.is_some_and(|failed| has_same_digest(&failed.spec.container.image, image))
     });
-    let found = match rollback {
+    let assessment = match rollback {
         Some(rollback) => Assessment::new(Stage::Failed, image, rollback.started, &*rollback.message),
         None => {
             Assessment::new(Stage::Ignored, image, service.updated, "the service has left this image before")
         }
     };
-    found.with_remedy(format!(
+    assessment.with_remedy(format!(
         "wait for a newer image, or try again: {}",
         write_update_command(state, service, image)
     ))
@@ -307,11 +324,12 @@ fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &Excluded
             (Stage::Ignored, "its tag has another form than that of the service".to_owned())
         }
     };
-    let found = Assessment::new(stage, image, service.updated, message);
+    let assessment = Assessment::new(stage, image, service.updated, message);
     if stage == Stage::Waiting {
-        return found;
+        return assessment;
     }
-    found.with_remedy(format!("narrow the range, or take it: wharf update {} --image {image}", service.name))
+    assessment
+        .with_remedy(format!("narrow the range, or take it: wharf update {} --image {image}", service.name))
 }
 
 /// Returns why the result of an update would not tell whether the new image works.

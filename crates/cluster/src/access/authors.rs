@@ -1,5 +1,12 @@
-//! Keeps what happens later without a caller within the rights of the user who wrote a spec: commands of
-//! backups, and names that get their meaning only when a task is placed.
+//! Prevents privilege escalation through things that happen after a request, when there is no caller to
+//! check.
+//!
+//! A spec that a non-admin user writes stores that user's roles as its *author*. A spec of an admin has no
+//! author. The author's roles are checked later ("late"):
+//!
+//! * when a task is placed, because only then a volume name such as `data-{{.Task.Slot}}` gets its value, and
+//!   the task whose namespaces are shared is known
+//! * when a backup runs a command that a label of the service names
 //!
 //! The state machine checks placements, too. So a change of [`check_late_volume`], [`check_late_entry`] or of
 //! what they call needs a feature level. They only apply to specs with an author.
@@ -33,19 +40,28 @@ pub fn record_author(
     if !rights.is_admin() {
         limit_routes(spec);
     }
-    spec.author = match previous {
-        _ if state.level() < Level::SIXTH => None,
-        _ if !rights.is_admin() => Some(Author { grants: rights.grants().to_vec() }),
-        // An admin who only scales a service or changes its image has not approved the rest of it.
-        Some(previous) if update == SocketUpdate::Partial && has_same_reach(previous, spec) => {
-            previous.author.clone()
-        }
-        _ => None,
-    };
+    if !stores_authors(state) {
+        spec.author = None;
+    } else if !rights.is_admin() {
+        spec.author = Some(Author { grants: rights.grants().to_vec() });
+    } else if let Some(previous) = previous
+        && update == SocketUpdate::Partial
+        && needs_same_rights(previous, spec)
+    {
+        // An admin who only scales a service or changes its image has not approved the rest of the spec.
+        spec.author.clone_from(&previous.author);
+    } else {
+        spec.author = None;
+    }
 }
 
-/// Returns whether two specs are equal in everything for which their author is asked later.
-fn has_same_reach(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+/// Specs have no author below feature level 6.
+fn stores_authors(state: &State) -> bool {
+    state.level() >= Level::SIXTH
+}
+
+/// Returns whether two specs are equal in all settings that are later checked against the author's roles.
+fn needs_same_rights(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let has_routes = |spec: &ServiceSpec| has_route_labels([&spec.template.container.labels, &spec.labels]);
     let before = &old.template.container;
     let after = &new.template.container;
@@ -62,8 +78,9 @@ fn has_same_reach(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         && (has_limited_routes(new) || !has_routes(new))
 }
 
-/// Returns whether the labels of a service may decide what happens in one of its tasks. A user can write the
-/// labels of a service that still has a task of an admin.
+/// Returns whether the labels of a service may decide what happens in a task, such as the command of a
+/// backup. The author of the labels must be allowed to enter the task: after a user's update, the service may
+/// still have a privileged task of an admin's template.
 pub(crate) fn may_labels_control(state: &State, service: &Service, task: &Task) -> bool {
     service.spec.author.as_ref().is_none_or(|author| check_task_entry(state, author, task).is_ok())
 }
@@ -82,6 +99,7 @@ pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &
         // Placeholders can make the name of a volume that another stack is about to create.
         None => {
             let mut prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
+            // The longest prefix that names an existing stack, or a stack of the author, owns the name.
             match prefixes
                 .find(|prefix| state.stack(prefix).is_some() || rights.allows(Action::Deploy, prefix))
             {
@@ -99,11 +117,13 @@ pub(crate) fn check_late_entry(state: &State, candidate: Candidate<'_>, other: &
     find_author(state, candidate).map_or(Ok(()), |(_, author)| check_task_entry(state, author, other))
 }
 
+/// Checks that an author may run commands in the container of a task.
 fn check_task_entry(state: &State, author: &Author, task: &Task) -> Result<(), Refusal> {
     let Some(service) = state.service(task.service) else { return Ok(()) };
     let Some(template) = service.templates.get(&task.template_version) else { return Ok(()) };
     let rights = author.to_rights();
-    // Users keep what was accepted for them, also if a permit is taken away.
+    // A template of a user with no more rights than this author was accepted earlier. It remains accessible
+    // even if an admin has since removed a permit.
     if template.author.as_ref().is_some_and(|other| rights.includes(&other.to_rights())) {
         return Ok(());
     }
@@ -117,18 +137,22 @@ fn find_author<'a>(state: &'a State, candidate: Candidate<'_>) -> Option<(&'a Se
     if service.spec.author.is_none() && service.templates.values().all(|template| template.author.is_none()) {
         return None;
     }
-    let mut templates = service.templates.values();
+    // The candidate has no template version. Search by address first, which is fast, and then by value.
     let template = if std::ptr::eq(candidate.template, &service.spec.template) {
         service.templates.get(&service.template_version)
     } else {
-        templates.find(|template| std::ptr::eq(&*template.spec, candidate.template)).or_else(|| {
+        let by_address =
+            service.templates.values().find(|template| std::ptr::eq(&*template.spec, candidate.template));
+        by_address.or_else(|| {
             service.templates.values().rev().find(|template| *template.spec == *candidate.template)
         })
     };
-    // The labels of the service fill placeholders.
+    if let Some(author) = template.and_then(|template| template.author.as_ref()) {
+        return Some((service, author));
+    }
+    // The labels of the service fill placeholders, so their author can choose volumes in an admin's template.
     let uses_labels = candidate.template.container.volume_names().any(has_placeholder);
-    let of_labels = service.spec.author.as_ref().filter(|_| uses_labels || template.is_none());
-    Some((service, template.and_then(|template| template.author.as_ref()).or(of_labels)?))
+    if uses_labels || template.is_none() { Some((service, service.spec.author.as_ref()?)) } else { None }
 }
 
 impl Delegate {
@@ -143,8 +167,8 @@ impl Delegate {
 }
 
 impl Source {
-    /// Returns the current rights with which the source deploys one of its stacks. Whoever can push a branch
-    /// writes its preview, so a preview has no role in another stack.
+    /// Returns the current rights with which a Git source deploys its main stack or the preview of a branch.
+    /// Whoever can push a branch controls its preview, so a preview has no role in another stack.
     #[must_use]
     pub fn find_rights(&self, state: &State, stack: &str) -> Rights {
         let rights = self.author.find_rights(state);

@@ -1,5 +1,8 @@
-//! Decides whether a user may propose a command. Each command names its check in its rules; this file has
-//! the checks that several of them share.
+//! Authorization checks that several commands share: for stacks, service specs, secrets, configs and tasks.
+//!
+//! The rules of each command (see `handlers`) call these methods of `User` before the leader proposes the
+//! command. A spec passes if the user has a role in its stack, the stack has a permit for each privileged
+//! setting, and the user may use all objects that the spec names.
 
 use super::{
     Action, Privilege, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
@@ -18,8 +21,11 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Returns the stored spec of a service with the number of replicas and restarts of `wanted`, if these are
-/// all that it changes. Docker's clients scale and restart a service by sending its whole spec.
+/// Recognizes an update that only scales or restarts a service, which needs a weaker role than a deployment.
+/// Docker's clients send the whole spec for both.
+///
+/// Returns the stored spec with the replicas and the restart counter of `wanted`, or `None` if `wanted`
+/// changes anything else.
 #[must_use]
 pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -> Option<ServiceSpec> {
     let mut changed = ServiceSpec::clone(&state.service_named(name)?.spec);
@@ -27,6 +33,7 @@ pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -
         changed.mode = wanted.mode;
     }
     changed.template.restarted = wanted.template.restarted;
+    // The comparison ignores the fields that the cluster or Docker's API fills in.
     let mut compared = ServiceSpec {
         docker_settings: changed.docker_settings.clone(),
         author: changed.author.clone(),
@@ -45,8 +52,8 @@ pub(crate) struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    /// Checks a whole stack, also the parts that do not change: a changed config or volume takes over a
-    /// privileged service.
+    /// Checks a whole stack, including the parts that do not change: by changing only a config or a volume, a
+    /// user could take control of an unchanged privileged service.
     pub(crate) fn check_stack(&self, spec: &StackSpec) -> Result<(), Refusal> {
         let StackSpec { name: stack, services, volumes, networks, secrets, configs, project: _ } = spec;
         let User { state, rights } = *self;
@@ -130,6 +137,8 @@ impl<'a> User<'a> {
         Ok(())
     }
 
+    /// Checks the privileged settings of a container, its rights through Docker's socket, and the objects
+    /// that it names.
     fn check_container(
         &self,
         name: &ServiceName,

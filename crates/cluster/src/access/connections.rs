@@ -1,5 +1,10 @@
-//! Decides which servers a user may make a controller call. A controller reaches more than containers do: its
-//! own machine, the services of its hosting company, and perhaps other networks.
+//! Protects against server-side request forgery: decides which servers a non-admin user may make a controller
+//! call.
+//!
+//! A controller reaches more than containers do: its own machine, the services of its hosting company, and
+//! perhaps other networks. So each server needs a permit such as `connect:example.org`. `check_connection`
+//! checks the name of the server, and returns a `Reach`, against which the caller checks the resolved
+//! addresses.
 
 use super::{Action, Privilege, Refusal, Rights, permits::quote};
 use crate::{model::Permit, state::State};
@@ -24,11 +29,11 @@ const SPECIAL_NETWORKS: [([u8; 4], u32); 11] = [
     ([224, 0, 0, 0], 3),
 ];
 
-/// Addresses to which the name of an allowed server may lead.
+/// Addresses to which the name of an allowed server may resolve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// Addresses of the internet, without the cluster's machines. A star in a permit also matches names whose
-    /// addresses the user chooses.
+    /// Public addresses, except those of the cluster's machines. Wildcard permits allow only these, because a
+    /// wildcard also matches names whose DNS records the user controls.
     Public,
     /// All addresses.
     Any,
@@ -102,9 +107,10 @@ fn find_reach(entry: &str, host: &str, port: u16) -> Option<Reach> {
 
 /// Parses `HOST[:PORT]`. The host is a name, an address, `*.DOMAIN` or `*`.
 pub(super) fn parse_server(text: &str) -> Option<(String, Option<u16>)> {
-    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => (host, Some(port.parse().ok()?)),
-        None => (text, None),
+    let is_bare_ipv6 = text.ends_with(']');
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !is_bare_ipv6 => (host, Some(port.parse().ok()?)),
+        _ => (text, None),
     };
     let is_valid = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) => address.parse::<IpAddr>().is_ok(),

@@ -1,4 +1,7 @@
-//! Decides who may enter a container. Whoever runs a command in it has all its privileges.
+//! Decides who may enter a container, that is, run a command in it or copy its files.
+//!
+//! Whoever enters a container gains its privileges, and reaches all containers that are linked to it by
+//! shared namespaces or by `exec_in`. So the check walks over the linked services, and checks each of them.
 
 use super::{
     Action, Refusal, Rights, Subject, find_service_owner, find_socket_rights, permits::check_privileges,
@@ -8,7 +11,7 @@ use crate::{
     model::{ContainerSpec, Service, ServiceName},
     state::State,
 };
-use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet};
 
 /// Checks that a user may run commands in a container of a service, or reach its files. An admin may have
 /// given the container more than the stack's users may have.
@@ -27,29 +30,26 @@ pub fn check_entry(
     let mut waiting = vec![(service, container)];
     let mut seen = BTreeSet::from([service.id]);
     while let Some((service, container)) = waiting.pop() {
-        check_one(state, rights, service, container)?;
-        let others = container.shared_namespaces.services().chain(container.exec_in.as_deref());
-        let others =
-            others.filter_map(|other| state.service_named(&ServiceName::new(&service.name.stack, other)));
+        check_container(state, rights, service, container)?;
+        let stack = &service.name.stack;
+        let linked_names = container.shared_namespaces.services().chain(container.exec_in.as_deref());
+        let linked = linked_names.filter_map(|name| state.service_named(&ServiceName::new(stack, name)));
         // Namespaces are shared in both directions.
-        let uses_it = |other: &&Arc<Service>| {
-            other
-                .spec
-                .template
-                .container
-                .shared_namespaces
-                .services()
-                .any(|name| *name == *service.name.service)
-        };
-        let users = state.services_of(&service.name.stack).filter(uses_it);
-        for other in others.chain(users).filter(|other| seen.insert(other.id)) {
+        let joining = state.services_of(stack).filter(|other| joins_namespace_of(other, service));
+        for other in linked.chain(joining).filter(|other| seen.insert(other.id)) {
             waiting.push((other, &other.spec.template.container));
         }
     }
     Ok(())
 }
 
-fn check_one(
+fn joins_namespace_of(service: &Service, owner: &Service) -> bool {
+    service.spec.template.container.shared_namespaces.services().any(|name| *name == *owner.name.service)
+}
+
+/// Checks that a single container has no privilege, object or socket right that the user could not have given
+/// it.
+fn check_container(
     state: &State,
     rights: &Rights,
     service: &Service,
@@ -58,15 +58,15 @@ fn check_one(
     let name = &service.name;
     let stack = find_service_owner(&service.name, &service.spec);
     rights.check(Action::Exec, stack)?;
-    let user = format!("entering {name}");
-    check_privileges(state, stack, &user, &list_container_privileges(container))?;
+    let purpose = format!("entering {name}");
+    check_privileges(state, stack, &purpose, &list_container_privileges(container))?;
     let declared = container.volume_names().map(Cow::Borrowed);
     let volumes: BTreeSet<Cow<'_, str>> =
         state.tasks_of(service.id).flat_map(|task| state.volumes_of(task)).chain(declared).collect();
     let files = container.files.iter().map(|file| Subject::File(file.kind, &file.source));
     let networks = container.networks.keys().map(|name| Subject::Network(name));
     let mut subjects = volumes.iter().map(|name| Subject::Volume(name)).chain(files).chain(networks);
-    subjects.try_for_each(|subject| subject.check_access(state, rights, Action::Exec, stack, &user))?;
+    subjects.try_for_each(|subject| subject.check_access(state, rights, Action::Exec, stack, &purpose))?;
     match find_socket_rights(state, container) {
         Some(gained) if !rights.includes(&gained) => Err(Refusal(format!(
             "you may not enter {name}: it has {gained} through Docker's socket, and you have {rights}"

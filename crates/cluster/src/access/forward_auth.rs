@@ -1,5 +1,8 @@
-//! Finds the services that forward-auth middlewares ask. Such a service decides who may pass, so a non-admin
-//! user must not take its name.
+//! Protects the services that forward-auth middlewares call.
+//!
+//! A forward-auth middleware of a route asks a service, by its host name, whether a request may pass. A
+//! non-admin user who controlled a container with that name could let anybody in. These functions find such
+//! names.
 
 use super::{find_service_owner, has_limited_routes};
 use crate::{
@@ -11,6 +14,7 @@ use wharf_routes::{
     step::{ForwardAuth, Step},
 };
 
+/// Returns whether the spec of a service has no marks of a non-admin writer.
 pub(crate) fn is_of_admin(service: &Service) -> bool {
     service.spec.author.is_none() && !has_limited_routes(&service.spec)
 }
@@ -27,17 +31,18 @@ pub(crate) fn would_be_asked(state: &State, container: &Service, new_name: &str)
         .filter(|service| find_service_owner(&service.name, &service.spec) == stack && is_of_admin(service))
         .filter_map(|service| read_declarations(&service.name.service, &service.spec, true))
         .flat_map(|found| found.middlewares);
-    let mut steps = (FileDeclarations::read(&state.proxy_settings().traefik_file).middlewares.into_iter())
-        .chain(in_stack)
-        .flat_map(
-            |(_, middleware)| if let Ok(Middleware::Steps(steps)) = middleware { steps } else { Vec::new() },
-        );
-    steps.any(|step| match step {
-        Step::ForwardAuth(auth) => names.iter().any(|name| name.eq_ignore_ascii_case(find_host(&auth))),
+    let in_file = FileDeclarations::read(&state.proxy_settings().traefik_file).middlewares;
+    let calls_new_name = |step: &Step| match step {
+        Step::ForwardAuth(auth) => names.iter().any(|name| name.eq_ignore_ascii_case(find_host(auth))),
+        _ => false,
+    };
+    in_file.into_iter().chain(in_stack).any(|(_, middleware)| match middleware {
+        Ok(Middleware::Steps(steps)) => steps.iter().any(calls_new_name),
         _ => false,
     })
 }
 
+/// Returns the host name, without the port, that a forward-auth middleware calls.
 pub(crate) fn find_host(auth: &ForwardAuth) -> &str {
     auth.authority.split(':').next().unwrap_or_default()
 }

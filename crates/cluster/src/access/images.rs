@@ -1,5 +1,11 @@
-//! Decides who may write images. Everybody with a role may pull them. A repository belongs to the stack at
-//! the beginning of its name.
+//! Decides who may write images. Everybody with a role may pull them.
+//!
+//! A repository belongs to the stack at the beginning of its name: `shop/web` and `shop-web` belong to
+//! `shop`. A user who may deploy that stack may write the repository. Other repositories, and pushes to
+//! registries outside of the cluster, need the permit `push:REPOSITORY`.
+//!
+//! The cluster also serves Docker's API. The images of this "endpoint" are shared by all users, so the same
+//! rules apply to `docker tag` and `docker rmi` there.
 
 use super::{Action, Privilege, Refusal, Rights, find_service_owner, is_permitted_for};
 use crate::{
@@ -118,8 +124,8 @@ fn is_reserved(first: &str) -> bool {
         || first.split_once('_').is_some_and(|(_, port)| is_port(port))
 }
 
-/// Returns the stack of a name without a slash: its longest beginning that exists or that the caller may
-/// deploy. So `shop-eu-web` belongs to `shop`, unless there is a stack `shop-eu`.
+/// Returns the stack that owns a name without a slash: the longest prefix that is an existing stack, or a
+/// stack that the caller may deploy. So `shop-eu-web` belongs to `shop`, unless there is a stack `shop-eu`.
 fn find_flat_owner<'a>(state: &State, rights: &Rights, name: &'a str) -> Option<&'a str> {
     let parts = name.rmatch_indices(['-', '_']).map(|(end, _)| &name[..end]);
     std::iter::once(name)

@@ -1,4 +1,12 @@
-//! Decides which volumes, networks, secrets, configs and containers a user may create, change or use.
+//! Decides which volumes, networks, secrets, configs and containers a non-admin user may create, change or
+//! use.
+//!
+//! The names of these objects are global, and each object belongs to one stack.
+//!
+//! * Changing an object needs the role `deploy` in its stack.
+//! * Using an object of another stack needs a role there, or a permit such as `volume:NAME`.
+//! * Creating an object must not squat on a name that another stack will need. Stacks name their objects
+//!   `STACK_NAME`, so `shop_data` is reserved for the stack `shop`.
 
 use super::{
     Action, Privilege, Refusal, Rights,
@@ -15,7 +23,10 @@ use crate::{
     },
     state::State,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Object that containers use by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,29 +103,17 @@ impl<'a> Subject<'a> {
         )))
     }
 
-    /// Returns the stack that is entitled to the missing object of this name.
+    /// Returns the stack for which the name of a missing object is reserved: the stack of a service that will
+    /// mount a volume of this name, or else the stack that the name begins with.
     fn find_claimant(self, state: &'a State, rights: &Rights) -> Option<&'a str> {
         let name = self.get_kind_and_name().1;
+        if let Subject::Volume(_) = self
+            && let Some(service) = find_service_mounting(state, name)
+        {
+            return Some(find_service_owner(&service.name, &service.spec));
+        }
         let mut prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
-        let by_name =
-            prefixes.find(|stack| state.stack(stack).is_some() || rights.allows(Action::Deploy, stack));
-        // A node creates the volume of a service with its first task.
-        let by_use = || {
-            let Subject::Volume(_) = self else { return None };
-            let may_name = |service: &Service, used: &str| match used.split_once("{{") {
-                // The tasks of a user are checked when the placeholders have their values.
-                Some((prefix, _)) => {
-                    service.spec.author.is_none() && !prefix.is_empty() && name.starts_with(prefix)
-                }
-                None => used == name,
-            };
-            let mut services = state.services();
-            let user = services.find(|service| {
-                service.spec.template.container.volume_names().any(|used| may_name(service, used))
-            })?;
-            Some(find_service_owner(&user.name, &user.spec))
-        };
-        by_use().or(by_name)
+        prefixes.find(|stack| state.stack(stack).is_some() || rights.allows(Action::Deploy, stack))
     }
 
     /// Checks that a user may give the object to a container or volume of a stack.
@@ -126,16 +125,16 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Checks that a user may reach the object through a container of a stack. Without a permit for it, the
-    /// user needs a role in its stack, and an admin must not have given it more than the user could, such as
-    /// a directory of the node.
+    /// Checks that a user may reach the object through a container of a stack. Without a permit for the
+    /// object, the user needs a role in the object's stack, and the object must have no privilege that
+    /// `stack` lacks, such as a directory of the node. `purpose` begins the error message.
     pub(super) fn check_access(
         self,
         state: &State,
         rights: &Rights,
         action: Action,
         stack: &str,
-        user: &str,
+        purpose: &str,
     ) -> Result<(), Refusal> {
         let privileges = match self {
             Subject::Volume(name) => state.volume(name).map(|volume| list_volume_privileges(&volume.spec)),
@@ -148,13 +147,28 @@ impl<'a> Subject<'a> {
         if is_own && privileges.iter().flatten().all(|privilege| is_permitted(state, stack, privilege)) {
             return Ok(());
         }
-        check_privileges(state, stack, user, &[self.to_privilege()])
+        check_privileges(state, stack, purpose, &[self.to_privilege()])
     }
 
     fn explain(self, reason: &str) -> Refusal {
         let (kind, name) = self.get_kind_and_name();
         Refusal(format!("{kind} {name}: {reason}"))
     }
+}
+
+/// Returns a service whose mounts may name a volume. The volume need not exist, because a node only creates
+/// it for the first task.
+fn find_service_mounting<'a>(state: &'a State, volume: &str) -> Option<&'a Arc<Service>> {
+    let may_name_volume = |service: &Service, mounted: &str| match mounted.split_once("{{") {
+        // Only an admin's placeholders reserve names. The tasks of a user are checked when they are placed.
+        Some((prefix, _)) => {
+            service.spec.author.is_none() && !prefix.is_empty() && volume.starts_with(prefix)
+        }
+        None => mounted == volume,
+    };
+    state.services().find(|service| {
+        service.spec.template.container.volume_names().any(|mounted| may_name_volume(service, mounted))
+    })
 }
 
 /// Checks the objects that a container names. `stack` is its owner, and `name` its service.
@@ -276,9 +290,9 @@ pub(crate) fn check_network(
     check_privileges(state, stack, &format!("network {name}"), &privileges)
 }
 
-/// Checks that an admin's stack does not get a volume by accident that the users of another stack can read.
-/// They may have created it for this purpose. Stacks without such users share a volume by declaring the same
-/// name.
+/// Checks that an admin's stack does not adopt, by its name, an existing volume that the users of another
+/// stack can read. These users may have created the volume to get at the data. If there are no such users,
+/// two stacks can share a volume by declaring the same name.
 pub(crate) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(), Refusal> {
     let has_other_users = |owner: &str| {
         let records = state.access_records(AccessKind::Account);
@@ -291,9 +305,8 @@ pub(crate) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(
     };
     let is_new =
         |name: &&String| state.stack(&spec.name).is_none_or(|stack| !stack.volumes.contains_key(*name));
-    for name in
-        spec.volumes.iter().filter(|(_, volume)| !volume.external).map(|(name, _)| name).filter(is_new)
-    {
+    let declared_names = spec.volumes.iter().filter(|(_, volume)| !volume.external).map(|(name, _)| name);
+    for name in declared_names.filter(is_new) {
         let volume = Subject::Volume(name);
         if let Some(owner) =
             volume.find_owner(state).filter(|owner| *owner != spec.name && has_other_users(owner))

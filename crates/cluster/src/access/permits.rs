@@ -23,19 +23,25 @@ pub fn is_permitted_for(state: &State, rights: &Rights, action: Action, privileg
     rights.is_admin() || state.permits().any(|permit| applies(permit) && permit.allows(privilege))
 }
 
-/// Checks that a non-admin user may use a privilege in a stack. `user` names what needs it.
+/// Checks that a non-admin user may use a privilege in a stack. `purpose` names what needs the privilege,
+/// such as `service shop/web`, and begins the error message.
 ///
 /// # Errors
 /// When no permit allows it.
-pub fn check_privilege(state: &State, stack: &str, user: &str, privilege: &Privilege) -> Result<(), Refusal> {
-    check_privileges(state, stack, user, std::slice::from_ref(privilege))
+pub fn check_privilege(
+    state: &State,
+    stack: &str,
+    purpose: &str,
+    privilege: &Privilege,
+) -> Result<(), Refusal> {
+    check_privileges(state, stack, purpose, std::slice::from_ref(privilege))
 }
 
 /// Checks several privileges. The error names all that are missing, so that an admin is asked only once.
 pub(super) fn check_privileges(
     state: &State,
     stack: &str,
-    user: &str,
+    purpose: &str,
     privileges: &[Privilege],
 ) -> Result<(), Refusal> {
     /// Largest number of privileges in an error.
@@ -48,7 +54,7 @@ pub(super) fn check_privileges(
         return Ok(());
     }
     Err(Refusal(format!(
-        "{user} needs {}, which stack {stack} may not use; an admin can allow it: wharf permit add {} {}",
+        "{purpose} needs {}, which stack {stack} may not use; an admin can allow it: wharf permit add {} {}",
         missing.join(", "),
         quote(stack),
         missing.join(" ")

@@ -1,5 +1,9 @@
-//! Finds the settings that reach beyond a stack: most give root on a node. Users who are no admins need a
-//! permit for each.
+//! Finds the settings of containers, volumes and networks that reach beyond a stack. Most of them give root
+//! on a node.
+//!
+//! Each such setting is a `Privilege`, written `KIND` or `KIND:VALUE`. A non-admin user may only use it if an
+//! admin has given the stack a permit with a matching entry. This file lists the privileges of a spec, and
+//! matches them against entries.
 
 use super::connections::{CONNECT, parse_server};
 use crate::{
@@ -176,6 +180,7 @@ impl Privilege {
         if kind == "all" {
             return !OBJECT_KINDS.contains(&self.kind);
         }
+        // A permit for a writable bind mount includes the read-only mount of the same path.
         if kind != self.kind && (kind, self.kind) != ("bind", "bind-ro") {
             return false;
         }
@@ -285,15 +290,16 @@ pub(super) fn has_priority(settings: &KernelSettings) -> bool {
     *oom_score_adj < 0 || *oom_kill_disable || *cpu_rt_period != 0 || *cpu_rt_runtime != 0
 }
 
-/// `is_filled` is true if the node writes initial files to the source.
+/// Returns the privileges of a mount. `is_filled` is true if the node writes initial files to the source.
 fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
     match &mount.kind {
         MountKind::Project { source: _, version: _ } => Vec::new(),
         // All agents that know these mounts keep links within the volume. `objects` checks whose volume it
         // is.
         MountKind::Directory(_) => Vec::new(),
-        // The container gets the rights of its creator there. A placeholder can lead anywhere, even before
-        // `..`.
+        // The cluster's Docker socket only gives a container the rights of its creator. A path with a
+        // placeholder does not qualify, because the placeholder's value can lead anywhere, even if `..`
+        // follows it.
         MountKind::Bind { source, .. }
             if is_cluster_socket(Path::new(source)) && !has_placeholder(source) && !is_filled =>
         {
@@ -309,7 +315,11 @@ fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
         // An agent of an earlier version checks the path before the runtime mounts it, and a container can
         // change it in between.
         MountKind::Volume { name: _, nocopy: _, subpath } => {
-            subpath.iter().map(|_| Privilege::new("volume-subpath", "")).collect()
+            if subpath.is_some() {
+                vec![Privilege::new("volume-subpath", "")]
+            } else {
+                Vec::new()
+            }
         }
         MountKind::Tmpfs { options, size: _, mode: _ } => {
             let names = options
@@ -369,8 +379,14 @@ pub(super) fn list_volume_privileges(spec: &VolumeSpec) -> Vec<Privilege> {
 pub(super) fn list_network_privileges(name: &str, spec: &NetworkSpec, pool: Subnet) -> Vec<Privilege> {
     #[rustfmt::skip]
     let NetworkSpec { driver, subnet, conf_list, internal: _, attachable: _, ipv6: _, encrypted: _, external: _, labels: _, mtu: _ } = spec;
-    let foreign = subnet.filter(|subnet| subnet.prefix() < pool.prefix() || !pool.overlaps(*subnet));
-    let plugins = (*driver == NetworkDriver::Cni)
-        .then(|| Privilege::new("cni", if conf_list.is_empty() { name } else { conf_list }));
-    foreign.map(|subnet| Privilege::new("subnet", subnet.to_string())).into_iter().chain(plugins).collect()
+    let mut found = Vec::new();
+    if let Some(subnet) = subnet
+        && (subnet.prefix() < pool.prefix() || !pool.overlaps(*subnet))
+    {
+        found.push(Privilege::new("subnet", subnet.to_string()));
+    }
+    if *driver == NetworkDriver::Cni {
+        found.push(Privilege::new("cni", if conf_list.is_empty() { name } else { conf_list }));
+    }
+    found
 }

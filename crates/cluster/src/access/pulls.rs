@@ -1,5 +1,7 @@
-//! Decides which images a node may get from other nodes, and what a tag means while its registry does not
-//! answer.
+//! Authorizes pulls that bypass the registry.
+//!
+//! A node can get an image from other nodes, and can ask the cluster for the digest of a tag while the
+//! registry does not answer. Both are limited to the images of the node's own tasks.
 
 use super::{ImageWrite, check_image_write};
 use crate::{
@@ -14,9 +16,11 @@ pub fn may_get_image(state: &State, node: NodeId, image: &str, target: &str) -> 
     ImageParts::split(image).digest.is_none_or(|pinned| pinned == target) && has_task_with(state, node, image)
 }
 
-/// Returns the digest to which a service has last pinned the tag of a node's task.
+/// Returns the digest for the tag `image`, taken from the newest service whose image is
+/// `REPOSITORY:TAG@DIGEST`. Returns `None` if the node has no task with this image.
 ///
-/// Anybody can write any digest after a tag. So a service counts only if its writer could have moved the tag.
+/// Anybody can write any digest after a tag. So a service is ignored unless its author could have pushed the
+/// tag.
 #[must_use]
 pub fn find_pinned_digest<'a>(state: &'a State, node: NodeId, image: &str) -> Option<&'a str> {
     if !has_task_with(state, node, image) {

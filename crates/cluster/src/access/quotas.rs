@@ -1,5 +1,8 @@
-//! Measures what the stacks of a quota use, and rejects changes that exceed it. The declared tasks count,
-//! whether or not they run. So do tasks beyond these that have not stopped yet.
+//! Measures what the stacks of a quota use, and rejects commands that would exceed the quota.
+//!
+//! The usage of a service is the larger of two amounts: what its spec declares, whether or not the tasks run,
+//! and what its tasks on nodes use, including tasks that are still stopping. A command is only rejected if it
+//! raises a sum above the limit, so a stack that is already over its quota can still shrink.
 
 use super::{Privilege, Refusal, Rights, check_privilege, find_service_owner, privileges::has_priority};
 use crate::{
@@ -40,6 +43,7 @@ impl Usage {
         self.combine(other, u64::saturating_add)
     }
 
+    /// Applies an operation, such as the maximum, to each amount of two usages.
     fn combine(self, other: Usage, operation: fn(u64, u64) -> u64) -> Usage {
         Usage {
             nano_cpus: operation(self.nano_cpus, other.nano_cpus),
@@ -124,6 +128,7 @@ pub fn measure_usage<'a>(state: &'a State, quota: &Quota) -> BTreeMap<&'a Servic
     usages
 }
 
+/// Returns the usage that the spec of a service declares, or nothing if the service will start no more tasks.
 fn measure_declared(state: &State, service: &Service) -> Usage {
     // A container of Docker's API can be started again.
     let has_ended = service.is_run()
@@ -136,6 +141,7 @@ fn measure_declared(state: &State, service: &Service) -> Usage {
     }
 }
 
+/// Returns the highest usage that a spec can cause, including the additional tasks of a canary.
 fn measure_spec(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Usage {
     let tasks = match spec.mode {
         // A request must always be able to wake a service.
@@ -202,6 +208,7 @@ pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal
         })
         .collect();
     for (name, quota) in state.quotas() {
+        // Start from the present usage, subtract the old specs, and add the new specs.
         let mut affected =
             changed.iter().filter(|(service, spec)| quota.applies_to(service, spec)).peekable();
         if affected.peek().is_none() {
@@ -221,9 +228,10 @@ pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal
         }
         for (service, spec) in affected {
             let usage = measure_spec(state, service, spec);
-            let is_reduced =
-                state.service_named(service).is_some_and(|known| known.spec.template == spec.template)
-                    && usage.tasks <= before.get(service).map_or(0, |known| known.tasks);
+            // A service that lacks the limits which the quota demands can still be scaled down.
+            let keeps_template =
+                state.service_named(service).is_some_and(|old| old.spec.template == spec.template);
+            let is_reduced = keeps_template && usage.tasks <= before.get(service).map_or(0, |old| old.tasks);
             if !is_reduced {
                 check_has_limits(name, quota, service, spec)?;
             }
@@ -266,6 +274,8 @@ fn check_has_limits(
 }
 
 impl Resource {
+    /// Fails if the sum of this resource grows, and ends above the limit. The error names the largest
+    /// consumers.
     fn check(
         &self,
         name: &str,
@@ -302,8 +312,8 @@ impl Resource {
     }
 }
 
-/// Checks new limits for an existing container (`docker update`). Only its node stores them, so a quota
-/// allows none above the limits that it has counted.
+/// Checks new limits for an existing container (`docker update`). Only the container's node stores the new
+/// limits, so the quota keeps counting the limits in the spec. They must therefore not rise.
 ///
 /// # Errors
 /// When a limit rises under a quota, or the settings need a permit.
@@ -329,7 +339,8 @@ pub fn check_new_limits(
         resources.unwrap_or(&template.resources),
         settings.unwrap_or(&template.container.kernel_settings),
     );
-    // The node keeps an earlier change of the missing part, which is unknown here.
+    // Both parts can limit the CPU. If the request omits one, the node keeps its value from an earlier
+    // update, which is unknown here.
     let is_partial = resources.is_some() != settings.is_some();
     let rises = |wanted: u64, counted: u64| counted != 0 && (wanted == 0 || wanted > counted);
     let is_exceeded = |quota: &Quota| {

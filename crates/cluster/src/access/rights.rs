@@ -19,7 +19,7 @@ pub struct Rights {
     is_admin: bool,
     /// `None` for an admin, whose requests should not allocate memory for this.
     grants: Option<Arc<[Grant]>>,
-    /// Rights of a container's creator, if a label has reduced them.
+    /// Rights before `limit_to` has reduced them. A label can give a container less than its creator has.
     unreduced: Option<Arc<Rights>>,
 }
 
@@ -64,7 +64,8 @@ impl Rights {
         self.grants.as_deref().unwrap_or_default()
     }
 
-    /// Returns the stacks in which the caller may take an action. An admin has none.
+    /// Returns the patterns of the stacks in which the caller may take an action. The list is empty for an
+    /// admin.
     pub fn list_patterns(&self, action: Action) -> impl Iterator<Item = &StackPattern> {
         self.grants().iter().filter(move |grant| grant.role >= action.role()).map(|grant| &grant.stacks)
     }
@@ -150,7 +151,10 @@ impl Rights {
     pub fn confine_to(&self, stack: &str) -> Rights {
         let roles = self.grants().iter().filter(|grant| grant.stacks.matches(stack)).map(|grant| grant.role);
         let highest = if self.is_admin { Some(AccessRole::Deploy) } else { roles.max() };
-        highest.zip(stack.parse().ok()).map(|(role, stacks)| Grant { role, stacks }).into_iter().collect()
+        match (highest, stack.parse()) {
+            (Some(role), Ok(stacks)) => Rights::from_iter([Grant { role, stacks }]),
+            _ => Rights::default(),
+        }
     }
 
     /// Returns whether the caller may read the hashes of passwords in a stack's labels. Traefik needs them

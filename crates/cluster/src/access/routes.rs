@@ -1,9 +1,13 @@
-//! Decides which routes a non-admin user may have. A route gets the requests, and so the cookies and
-//! passwords, of all visitors of its host.
+//! Decides which HTTP routes a non-admin user may have. A route receives the requests, and so the cookies and
+//! passwords, of all visitors of its host name.
 //!
-//! The permits that a route needs can change without a request of its user. So the leader marks such
-//! services, and checks their permits each time it derives the routes. The check of a command only tells the
-//! user early.
+//! Labels of a service declare routers and middlewares, as in Traefik. A user's stack needs a permit for each
+//! host name, for each middleware that it borrows from another stack, and for publishing a port of the
+//! proxies.
+//!
+//! The permits that a route needs can change without a request of its user. So the leader marks a user's
+//! service with a label ("limited routes"), and checks its permits each time it derives the routes. The check
+//! of a command only gives the user an early error.
 
 use super::{
     Privilege, Refusal, find_service_owner,
@@ -59,6 +63,7 @@ pub(crate) fn may_borrow_middleware(state: &State, stack: &str, name: &str) -> b
     is_permitted(state, stack, &Privilege::new("middleware", name))
 }
 
+/// Returns the permits that the host names of a router need. A rule that matches any host needs `host:*`.
 fn list_host_privileges(state: &State, stack: &str, router: &Router) -> impl Iterator<Item = Privilege> {
     let mut hosts = BTreeSet::from_iter(router.rule.find_host_limit().unwrap_or_else(|| vec!["*"]));
     // The cluster gets certificates for all of these.
@@ -75,22 +80,14 @@ pub(super) fn check_routes(
     specs: &[(&str, &ServiceSpec)],
 ) -> Result<(), Refusal> {
     let settings = state.proxy_settings();
-    // Below feature level 6, a rollback can return to a template from a time when only admins had written the
-    // service.
-    let is_unmarked = |(name, spec): &&(&str, &ServiceSpec)| {
-        !has_limited_routes(spec) && read_declarations(name, spec, true).is_some()
-    };
-    if let Some((name, _)) = specs.iter().find(is_unmarked) {
-        return Err(Refusal(format!(
-            "this version of {name} has labels for routes, so only an admin can return to it; apply its file instead"
-        )));
-    }
+    check_legacy_rollback(specs)?;
     let read =
         |name: &str, spec: &ServiceSpec| read_declarations(name, spec, !settings.ignores_traefik_labels);
     let new: Vec<Declarations> = specs.iter().filter_map(|(name, spec)| read(name, spec)).collect();
     let routers = new.iter().flat_map(|found| &found.routers);
     let mut needed: Vec<Privilege> =
         routers.flat_map(|router| list_host_privileges(state, stack, router)).collect();
+    // A middleware is borrowed if neither the new specs nor the existing services of the stack declare it.
     let mut borrowed: BTreeSet<&str> = new
         .iter()
         .flat_map(Declarations::list_used_middlewares)
@@ -113,8 +110,22 @@ pub(super) fn check_routes(
     check_privileges(state, stack, "a route or published port", &needed)
 }
 
-/// Checks that a user does not make an admin's container, which the user may enter, decide about the requests
-/// of other routes.
+/// Rejects routes without the mark of a user. Below feature level 6, a rollback can return to a template from
+/// a time when only admins had written the service.
+fn check_legacy_rollback(specs: &[(&str, &ServiceSpec)]) -> Result<(), Refusal> {
+    for (name, spec) in specs {
+        if !has_limited_routes(spec) && read_declarations(name, spec, true).is_some() {
+            return Err(Refusal(format!(
+                "this version of {name} has labels for routes, so only an admin can return to it; apply its file instead"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a user does not rename an admin's container to the host name that a forward-auth middleware
+/// calls. The user may be able to enter the container, and would then decide which requests pass other
+/// routes.
 pub(crate) fn check_rename(state: &State, service: ServiceId, name: &str) -> Result<(), Refusal> {
     if state.service(service).is_some_and(|container| would_be_asked(state, container, name)) {
         Err(Refusal(format!(
@@ -156,16 +167,15 @@ pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result
     Ok(())
 }
 
-/// Returns the host names that a stack may use without a permit. An admin who turns previews on means them to
-/// have their names below the host names of the main stack.
+/// Returns the host names that a stack may use without a permit. Only the preview of a Git branch has any: if
+/// an admin has turned previews on, each preview may use the host names of the main stack with its own
+/// prefix.
 pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
-    let source = state.find_source_of_preview(stack);
-    let source = source.filter(|source| source.author.find_rights(state).is_admin());
-    let Some((source, label)) =
-        source.and_then(|source| Some((source, find_preview_label(&source.name, stack)?)))
-    else {
+    let Some(source) = state.find_source_of_preview(stack) else { return BTreeSet::new() };
+    if !source.author.find_rights(state).is_admin() {
         return BTreeSet::new();
-    };
+    }
+    let Some(label) = find_preview_label(&source.name, stack) else { return BTreeSet::new() };
     // The hosts of a service that a user has written would need that user's permits.
     let services = state.services_of(&source.name).filter(|service| service.spec.author.is_none());
     let routers: Vec<Router> =

@@ -1,4 +1,8 @@
-//! Rights of containers that mount Docker's socket: the rights of their creator, reduced by a label.
+//! Decides what a container may do through the cluster's Docker socket, if it mounts that socket.
+//!
+//! The container acts with the current roles of one account, normally that of its creator, which the spec
+//! stores as `socket_account`. A label can limit the highest role, for example to `view` for a monitoring
+//! tool.
 
 use super::{Refusal, Rights};
 use crate::{
@@ -7,19 +11,22 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Returns the rights of a container; `None` if it does not mount the socket. They last when
-/// the creator's account expires, because deployments outlive the logins that make them. They end when it is
-/// removed.
+/// Returns the rights of a container; `None` if it does not mount the socket. The rights remain when the
+/// creator's account expires, because deployments outlive the logins that make them. They end when the
+/// account is removed.
 #[must_use]
 pub fn find_socket_rights(state: &State, container: &ContainerSpec) -> Option<Rights> {
-    mounts_socket(container).then(|| {
-        let creator = match &container.socket_account {
-            None => Some(Rights::ADMIN),
-            Some(id) => state.account(id).map(|(_, account)| Rights::of_account(state, account)),
-        };
-        let limited = creator.zip(find_highest_role(&container.labels).ok());
-        limited.map(|(rights, highest)| rights.limit_to(highest)).unwrap_or_default()
-    })
+    if !mounts_socket(container) {
+        return None;
+    }
+    let creator = match &container.socket_account {
+        None => Some(Rights::ADMIN),
+        Some(id) => state.account(id).map(|(_, account)| Rights::of_account(state, account)),
+    };
+    match (creator, find_highest_role(&container.labels)) {
+        (Some(rights), Ok(highest)) => Some(rights.limit_to(highest)),
+        _ => Some(Rights::default()),
+    }
 }
 
 fn find_highest_role(labels: &BTreeMap<String, String>) -> Result<AccessRole, Refusal> {
@@ -56,19 +63,21 @@ pub fn assign_socket_account(
     if !mounts_socket(&spec.template.container) {
         return Ok(());
     }
-    // Only the template counts later. Otherwise, running tasks would gain rights when the service loses its
-    // label.
-    let of_service = find_highest_role(&spec.labels)?;
-    if of_service < find_highest_role(&spec.template.container.labels)? {
-        spec.template.container.labels.insert(ROLE_LABEL.to_owned(), of_service.to_string());
+    // Copy a lower limit from the service's labels into the template, which is all that is read later.
+    // Otherwise, running tasks would gain rights when the label is removed from the service.
+    let service_limit = find_highest_role(&spec.labels)?;
+    if service_limit < find_highest_role(&spec.template.container.labels)? {
+        spec.template.container.labels.insert(ROLE_LABEL.to_owned(), service_limit.to_string());
     }
     if let Some(previous) =
         previous.map(|spec| &spec.template.container).filter(|container| mounts_socket(container))
     {
         let is_removed = previous.socket_account.as_ref().is_some_and(|id| state.account(id).is_none());
         spec.template.container.socket_account.clone_from(&previous.socket_account);
-        let kept = find_socket_rights(state, &spec.template.container).unwrap_or_default();
-        if rights.includes(&kept) && !(is_removed && update == SocketUpdate::Whole) {
+        let previous_rights = find_socket_rights(state, &spec.template.container).unwrap_or_default();
+        // A full deployment replaces a removed account, which has no rights any more.
+        let replaces_removed = is_removed && update == SocketUpdate::Whole;
+        if rights.includes(&previous_rights) && !replaces_removed {
             return Ok(());
         }
     }

@@ -1,4 +1,7 @@
-//! Decides when repositories are checked, and whether a missing one may be created.
+//! Decides when backup repositories are checked for damage, and whether a missing repository may be created.
+//!
+//! A repository is checked after its first backup, and then weekly. Volumes that reach the same repository in
+//! the same way share one check.
 
 use super::{Repository, locate_repository};
 use crate::{
@@ -24,35 +27,63 @@ pub struct DueCheck {
     pub volumes: Vec<Arc<str>>,
 }
 
-/// Returns the checks that have to start. The first one of a repository follows its first backup.
+/// What volumes must have in common to share a check.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey<'a> {
+    stack: &'a Arc<str>,
+    location: String,
+    secrets: &'a BTreeMap<String, String>,
+    /// Only set for a repository in a directory, which may be a different directory on each node.
+    node: Option<NodeId>,
+}
+
+/// Volumes that share a check.
+#[derive(Default)]
+struct Group {
+    is_due: bool,
+    volumes: Vec<Arc<str>>,
+}
+
+/// Returns the checks that have to start.
 #[must_use]
 pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
-    let mut checks: BTreeMap<_, (bool, Vec<Arc<str>>)> = BTreeMap::new();
-    for volume in state.volumes().filter(|_| state.level() >= Level::SIXTH) {
-        let policy = state.active_backup_policy(volume).filter(|policy| policy.schedule.is_some());
-        let (Some(policy), Some(stack), Some(node)) = (policy, &volume.stack, find_ready_node(state, volume))
-        else {
-            continue;
-        };
-        let location = locate_repository(state, policy, &volume.name);
-        let Some(location) = location.filter(|location| !volume.removing && volume.had_backup_in(location))
-        else {
-            continue;
-        };
-        let is_due = volume.backups.check.as_ref().is_none_or(|check| {
-            now.duration_since(check.at) >= if check.failure.is_some() { RETRY_DELAY } else { INTERVAL }
-        });
-        let place = is_directory(&location).then_some(node);
-        let (is_any_due, volumes) = checks.entry((stack, location, &policy.secrets, place)).or_default();
-        *is_any_due |= is_due;
-        volumes.push(volume.name.clone());
+    // Results of checks cannot be recorded below feature level 6.
+    if state.level() < Level::SIXTH {
+        return Vec::new();
     }
-    let due = checks.into_iter().filter(|(_, (is_due, _))| *is_due);
-    due.map(|((stack, ..), (_, volumes))| DueCheck { stack: stack.clone(), volumes }).collect()
+    let mut groups: BTreeMap<GroupKey<'_>, Group> = BTreeMap::new();
+    for volume in state.volumes() {
+        let Some(key) = find_group_key(state, volume) else { continue };
+        let group = groups.entry(key).or_default();
+        group.is_due |= volume.backups.check.as_ref().is_none_or(|check| {
+            let delay = if check.failure.is_some() { RETRY_DELAY } else { INTERVAL };
+            now.duration_since(check.at) >= delay
+        });
+        group.volumes.push(volume.name.clone());
+    }
+    let due = groups.into_iter().filter(|(_, group)| group.is_due);
+    due.map(|(key, group)| DueCheck { stack: key.stack.clone(), volumes: group.volumes }).collect()
+}
+
+/// Returns `None` unless the volume has scheduled backups, a ready node, and a backup in its present
+/// repository.
+fn find_group_key<'a>(state: &'a State, volume: &'a Volume) -> Option<GroupKey<'a>> {
+    let policy = state.active_backup_policy(volume).filter(|policy| policy.schedule.is_some())?;
+    let stack = volume.stack.as_ref()?;
+    let node = find_ready_node(state, volume)?;
+    let location = locate_repository(state, policy, &volume.name)?;
+    if volume.removing || !volume.had_backup_in(&location) {
+        return None;
+    }
+    let node = is_directory(&location).then_some(node);
+    Some(GroupKey { stack, location, secrets: &policy.secrets, node })
 }
 
 fn find_ready_node(state: &State, volume: &Volume) -> Option<NodeId> {
-    let node = state.node(*volume.nodes.keys().next().filter(|_| volume.nodes.len() == 1)?)?;
+    if volume.nodes.len() != 1 {
+        return None;
+    }
+    let node = state.node(*volume.nodes.keys().next()?)?;
     (node.status.state == NodeState::Ready).then_some(node.id)
 }
 

@@ -1,4 +1,5 @@
-//! Finds the data that has no backup. That may be intended, so it is not a problem.
+//! Writes the hint that names the volumes, and the cluster's state, if they have no backup. A missing backup
+//! may be intended, so it is a hint and is not reported as a problem.
 
 use super::has_data;
 use crate::{

@@ -106,7 +106,8 @@ fn list_label_values<'a>(service: &'a Service, names: &'a [&str]) -> impl Iterat
     values.filter(|value| !value.is_empty())
 }
 
-/// Returns the treatment of a volume's programs if the user has chosen none.
+/// Returns whether the containers that use a volume are stopped or only paused while it is copied. This is
+/// the default for a user who has chosen no mode.
 #[must_use]
 pub fn choose_copy_mode(state: &State, volume: &str) -> CopyMode {
     let asks_to_stop = |task: &Task| {
@@ -127,7 +128,8 @@ fn find_label<'a>(state: &'a State, task: &Task, label: &str) -> Option<&'a str>
     let of_container = state.template_of(task).and_then(|template| template.container.labels.get(label));
     let of_service = || {
         let service = state.service(task.service)?;
-        service.spec.labels.get(label).filter(|_| may_labels_control(state, service, task))
+        let value = service.spec.labels.get(label)?;
+        may_labels_control(state, service, task).then_some(value)
     };
     let value = of_container.or_else(of_service)?;
     Some(value.as_str()).filter(|value| !value.is_empty())

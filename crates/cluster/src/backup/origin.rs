@@ -56,12 +56,16 @@ impl StoredBackup {
         if !self.stack.is_empty() {
             return rights.allows(action, &self.stack);
         }
-        // Before feature level 6, backups did not name their stack. It may have been any with which the name
-        // begins.
-        let mut stacks = name.match_indices('_').map(|(end, _)| &name[..end]).peekable();
-        match stacks.peek() {
-            Some(_) => stacks.all(|stack| rights.allows(action, stack)),
-            None => rights.allows(action, RUN_STACK),
-        }
+        is_legacy_backup_allowed(rights, action, name)
+    }
+}
+
+/// Before feature level 6, backups did not name their stack. Any prefix of the volume's name may have been
+/// the stack, so the user needs the role in all of them.
+fn is_legacy_backup_allowed(rights: &Rights, action: Action, volume: &str) -> bool {
+    let mut stacks = volume.match_indices('_').map(|(end, _)| &volume[..end]).peekable();
+    match stacks.peek() {
+        Some(_) => stacks.all(|stack| rights.allows(action, stack)),
+        None => rights.allows(action, RUN_STACK),
     }
 }

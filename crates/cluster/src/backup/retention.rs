@@ -1,10 +1,13 @@
 //! Decides which backups of a volume are deleted after a new one.
+//!
+//! The rules are those of `restic forget`: `daily: 7` keeps the newest backup of each of the last seven days
+//! that have a backup. A backup stays if any rule keeps it.
 
 use super::StoredBackup;
 use crate::{ids::Timestamp, model::BackupPolicy};
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-/// Time for which a backup by hand stays, if the rules apply to it.
+/// Time for which a manual backup stays, even if no rule keeps it.
 const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the backups that no rule of `policy` keeps, the oldest first. `own` are the backups that this
@@ -21,7 +24,7 @@ pub fn find_expired<'a>(
     }
     let mut backups: Vec<_> =
         own.into_iter().filter(|backup| !backup.by_hand || policy.schedule.is_none()).collect();
-    // A date in the future is from before the cluster's time was set back.
+    // Newest first. A date in the future is from before the cluster's time was set back, so it sorts last.
     backups.sort_by_key(|backup| (backup.at > now, Reverse(backup.at)));
     let mut kept = BTreeSet::new();
     for (rule, count) in &policy.keep {

@@ -115,10 +115,10 @@ impl TaskReport {
             self.container = None;
             self.ports.iter_mut().for_each(|port| port.binding = PortBinding::default());
         }
-        if let Some(exit) = self.exit.as_mut().filter(|_| level < Level::THIRD) {
-            exit.signal = None;
-        }
         if level < Level::THIRD {
+            if let Some(exit) = &mut self.exit {
+                exit.signal = None;
+            }
             self.paused = false;
             self.addresses = Vec::new();
         }

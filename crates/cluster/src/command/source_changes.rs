@@ -1,4 +1,6 @@
-//! Contents of the commands about sources.
+//! Contents of the commands about sources. A source is a Git repository from which the cluster deploys a main
+//! stack and, optionally, a preview stack for each branch. The leader polls the repository, and takes each
+//! new commit through the steps of a deployment, whose states are in `handlers/sources/deployments.rs`.
 
 use super::Command;
 use crate::model::{Blob, Commit, Revision, Source};
@@ -62,7 +64,8 @@ pub struct Preparation {
     pub changes: Vec<String>,
 }
 
-/// Progress of a deployment. It is rejected unless the deployment is in the state from which it leads on.
+/// Transition of a deployment to its next state. It is rejected if the deployment's present state does not
+/// allow it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of a deployment")]
 pub enum DeploymentStep {
@@ -70,10 +73,10 @@ pub enum DeploymentStep {
     Delay { commit: Commit, message: String },
     /// The commit cannot be applied.
     Refuse { commit: Commit, message: String },
-    /// The commit means the same as the running one.
+    /// The commit gives the same stack as the running commit, so nothing is applied.
     Skip { prepared: Preparation },
-    /// The commit means the same as the running one, but the stack does not run at the moment. (Since feature
-    /// level 7.)
+    /// The commit gives the same stack as the running commit, but the stack does not run at the moment.
+    /// (Since feature level 7.)
     Recheck { prepared: Preparation },
     /// The plan has to be approved.
     Wait { prepared: Preparation, plan: Blob },

@@ -1,4 +1,9 @@
-//! Calls to a driver, and what a volume's record says before and after each of them.
+//! Calls to a CSI driver, and their effects on the replicated record of the volume.
+//!
+//! A call can take effect although its response is lost, or the leader fails. So the record is written twice:
+//!
+//! 1. `record_start`, before the call, notes what may have to be undone, such as `needs_detach`.
+//! 2. `record_result`, after the call, notes what is now certain, or why the call has failed.
 
 use crate::{
     ids::{NodeId, TaskId, Timestamp},
@@ -9,10 +14,10 @@ use std::{
     time::Duration,
 };
 
-/// Time for which tasks avoid a node for which the driver has had no room.
+/// Time for which tasks avoid a node after the driver has reported a lack of capacity there.
 const REFUSAL_TIME: Duration = Duration::from_secs(60);
 
-/// Request to a plugin. It can be repeated any number of times.
+/// Idempotent request to a plugin, that is, to a container of the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// Purpose for users, such as `attach it to a1`. No two calls of a plan have the same one.
@@ -21,9 +26,9 @@ pub struct Call {
     pub node: NodeId,
     /// Task and process id of the plugin. `None` lets the agent confirm that nothing is mounted.
     pub plugin: Option<(TaskId, u32)>,
-    /// Key of the volume or snapshot.
+    /// Name under which the volume or snapshot is requested from the driver.
     pub key: String,
-    /// The driver's id of it; empty if it is to be created.
+    /// Id that the driver has given to the volume or snapshot; empty if it is to be created.
     pub id: String,
     /// Context of the volume, for attaching and mounting.
     pub context: BTreeMap<String, String>,
@@ -84,10 +89,16 @@ impl Call {
                 self.change_object(csi, |object| object.requested = Some(place.clone()));
             }
             Action::Delete { .. } => {}
-            Action::Attach { node, .. } => change_attachment(csi, *node, |own| own.needs_detach = true),
-            Action::Mount { .. } => change_attachment(csi, self.node, |own| own.needs_unmount = true),
-            Action::Unmount => change_attachment(csi, self.node, |own| own.mounted_by = None),
-            Action::Detach { node, .. } => change_attachment(csi, *node, |own| own.is_leaving = true),
+            Action::Attach { node, .. } => {
+                change_attachment(csi, *node, |attachment| attachment.needs_detach = true)
+            }
+            Action::Mount { .. } => {
+                change_attachment(csi, self.node, |attachment| attachment.needs_unmount = true)
+            }
+            Action::Unmount => change_attachment(csi, self.node, |attachment| attachment.mounted_by = None),
+            Action::Detach { node, .. } => {
+                change_attachment(csi, *node, |attachment| attachment.is_leaving = true)
+            }
         }
     }
 
@@ -111,17 +122,27 @@ impl Call {
         match &self.action {
             Action::Create { .. } => self.change_object(csi, |object| object.handle = Some(answer.clone())),
             Action::Delete { .. } => {
-                self.change_object(csi, |object| (object.requested, object.handle) = (None, None));
+                self.change_object(csi, |object| {
+                    object.requested = None;
+                    object.handle = None;
+                });
             }
             Action::Attach { node, .. } => {
-                change_attachment(csi, *node, |own| own.context = Some(answer.context.clone()));
+                change_attachment(csi, *node, |attachment| attachment.context = Some(answer.context.clone()));
             }
-            Action::Mount { tasks, .. } => change_attachment(csi, self.node, |own| {
-                own.mounted_by = self.plugin.filter(|_| own.tasks.is_subset(tasks));
+            Action::Mount { tasks, .. } => change_attachment(csi, self.node, |attachment| {
+                // A task that was admitted during the call needs another call.
+                let covers_all_tasks = attachment.tasks.is_subset(tasks);
+                attachment.mounted_by = if covers_all_tasks { self.plugin } else { None };
             }),
-            Action::Unmount => change_attachment(csi, self.node, |own| own.needs_unmount = false),
+            Action::Unmount => {
+                change_attachment(csi, self.node, |attachment| attachment.needs_unmount = false)
+            }
             Action::Detach { node, .. } => {
-                change_attachment(csi, *node, |own| (own.needs_detach, own.context) = (false, None));
+                change_attachment(csi, *node, |attachment| {
+                    attachment.needs_detach = false;
+                    attachment.context = None;
+                });
             }
         }
     }
@@ -141,7 +162,9 @@ impl Call {
             // data.
             Action::Create { for_node, .. } if error.kind != ErrorKind::Temporary => {
                 self.change_object(csi, |object| {
-                    object.requested.take_if(|_| object.handle.is_none());
+                    if object.handle.is_none() {
+                        object.requested = None;
+                    }
                 });
                 let copy = csi.copies.values_mut().find(|copy| copy.object.key == self.key);
                 if let Some(copy) = copy.filter(|copy| copy.state == CsiCopyState::Pending) {
@@ -152,7 +175,9 @@ impl Call {
             Action::Attach { node, .. } => Some(*node),
             _ => None,
         };
-        if let Some(node) = refused_node.filter(|_| error.kind == ErrorKind::NoRoom) {
+        if let Some(node) = refused_node
+            && error.kind == ErrorKind::NoRoom
+        {
             csi.refusals.insert(node, CsiRefusal { reason: reason(), until: now.plus(REFUSAL_TIME) });
         }
     }

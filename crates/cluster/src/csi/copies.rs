@@ -1,7 +1,10 @@
-//! Changes of a volume's record for snapshots and restores. The volume's plan then has the calls.
+//! Changes the record of a CSI volume for snapshots and restores. These functions call no driver: they add
+//! pending entries to `CsiVolume::copies`, for which `plan` then plans the calls.
 //!
-//! A restore makes a new volume in the driver, which replaces the previous one. That one stays as a snapshot:
-//! some drivers would refuse to delete it while it has snapshots, and others would delete these with it.
+//! A restore creates a new volume in the driver from the snapshot (`start_restore`), and then swaps it with
+//! the present volume (`finish_restore`). The replaced volume stays among the copies, where users see it as a
+//! snapshot. It is not deleted, because some drivers refuse that while it has snapshots, and others delete
+//! the snapshots too.
 
 use super::keys::{create_plain_key, create_volume_key};
 use crate::{
@@ -73,6 +76,7 @@ pub fn start_restore(
     let handle = object.handle.as_ref().filter(|handle| !handle.is_incomplete);
     let handle = handle
         .ok_or_else(|| Obstacle(format!("has no complete snapshot {snapshot} yet; try again later")))?;
+    // A volume that an earlier restore has replaced is complete already, and is only swapped back.
     if !object.origin.is_snapshot() {
         check_name_is_free(csi, previous)?;
         return Ok(snapshot.to_owned());
@@ -101,7 +105,7 @@ pub fn finish_restore(
     csi.copies.remove(source);
     let object = std::mem::replace(&mut csi.storage, restored);
     csi.copies.insert(previous.to_owned(), CsiCopy { object, created: now, state: CsiCopyState::Kept });
-    // The remaining ones belong to the previous data.
+    // The remaining attachments belong to the replaced volume.
     csi.attachments.values_mut().for_each(|attachment| attachment.is_leaving = true);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Settings that drivers need, and that their manifests for Kubernetes supply there.
+//! Default settings for CSI drivers. In Kubernetes, the manifests of a driver supply them.
 
 use crate::{
     level::Level,

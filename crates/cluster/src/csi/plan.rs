@@ -1,8 +1,14 @@
-//! Compares the record of a volume with its tasks, and finds what it needs next. The order is: create,
-//! attach, mount, and after the end of the last task on a node: unmount, detach.
+//! Reconciles a CSI volume: compares its replicated record with its tasks, and finds the next calls to its
+//! driver. The order is: create, attach, mount, and after the end of the last task on a node: unmount,
+//! detach.
 //!
-//! `admission` decides which tasks may use the volume, `attachments` brings it to their nodes and takes it
-//! away again, and `objects` creates and deletes it and its snapshots.
+//! `Planner` works on a copy of the record, in three phases:
+//!
+//! 1. `admission` decides which tasks may use the volume.
+//! 2. `attachments` attaches and mounts the volume on their nodes, and undoes that on other nodes.
+//! 3. `objects` creates and deletes the volume and its snapshots.
+//!
+//! If the copy has changed, the plan has a command that stores it.
 
 mod admission;
 mod attachments;
@@ -97,8 +103,10 @@ pub fn plan_volume(
         Some(Command::SetDesired { tasks })
     } else if is_deleted {
         Some(Command::ForgetCsiVolume { name: name(), identity: csi.identity })
+    } else if csi != *current {
+        Some(Command::UpdateCsiVolume { name: name(), csi: Arc::new(csi) })
     } else {
-        (csi != *current).then(|| Command::UpdateCsiVolume { name: name(), csi: Arc::new(csi) })
+        None
     };
     plan
 }
@@ -107,7 +115,10 @@ pub fn plan_volume(
 #[must_use]
 pub fn explain_task(state: &State, task: &Task) -> Option<String> {
     let is_waiting = task.desired == DesiredState::Running && task.status.state < TaskState::Starting;
-    let node = task.node.filter(|_| is_waiting && task.is_wanted())?;
+    if !is_waiting || !task.is_wanted() {
+        return None;
+    }
+    let node = task.node?;
     state.volumes_of(task).iter().find_map(|name| {
         let volume = state.volume(name)?;
         let csi = volume.csi.as_ref()?;
@@ -116,6 +127,7 @@ pub fn explain_task(state: &State, task: &Task) -> Option<String> {
             return None;
         }
         let users: Vec<_> = state.tasks_using_volume(name).collect();
+        // Whether a snapshot or restore runs is unknown here. Assuming one keeps pending copies in the plan.
         let has_job = true;
         let reason = plan_volume(state, volume, &users, has_job, state.now()).describe(csi);
         Some(format!("waits for volume {name}{}{reason}", if reason.is_empty() { "" } else { ": " }))
@@ -133,15 +145,21 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the places from which the volume can be reached.
+    /// Returns the topologies, such as zones, from which the volume can be reached. The list is empty for
+    /// all.
     fn list_places(&self) -> Vec<Topology> {
         self.csi.storage.handle.as_ref().map(|handle| handle.topology.clone()).unwrap_or_default()
     }
 
     /// Returns a controller for a volume in `places` and its node, or records why there is none.
     fn choose_controller(&mut self, places: &[Topology]) -> Option<(NodeId, &'a CsiPlugin)> {
-        let found = find_controller(self.state, self.driver(), places);
-        found.map(|(node, plugin)| (node.id, plugin)).map_err(|reason| self.add_obstacle(reason.0)).ok()
+        match find_controller(self.state, self.driver(), places) {
+            Ok((node, plugin)) => Some((node.id, plugin)),
+            Err(reason) => {
+                self.add_obstacle(reason.0);
+                None
+            }
+        }
     }
 
     /// Adds a call about the object with this key and id.

@@ -1,5 +1,8 @@
-//! Finds the containers of a driver. An agent's description counts only for a task that the cluster has
-//! placed there as a plugin, so that no other node gets the secrets of volumes.
+//! Finds the plugins of a CSI driver, that is, the containers that answer its calls.
+//!
+//! Agents report the plugins on their nodes. A report is only trusted for a task that the cluster has placed
+//! there with a `csi_driver` in its template. Otherwise any node could claim a plugin, and get the secrets of
+//! volumes.
 
 use crate::{
     error::Obstacle,
@@ -16,7 +19,7 @@ fn list_plugins<'a>(
 ) -> impl Iterator<Item = &'a CsiPlugin> {
     node.description.csi_plugins.iter().filter(move |plugin| {
         let task = state.task(plugin.task).filter(|task| task.node == Some(node.id) && task.is_wanted());
-        // Users of a node's Docker socket can create runs.
+        // Runs are not trusted, because users of a node's Docker socket can create them.
         let task = task.filter(|task| state.service(task.service).is_some_and(|service| !service.is_run()));
         let declared = task.and_then(|task| state.template_of(task)?.container.csi_driver.as_ref());
         declared.is_some_and(|declared| declared.name == driver && declared.role.includes(role))
@@ -61,7 +64,8 @@ pub fn find_controller<'a>(
     Err(Obstacle(reason))
 }
 
-/// Returns whether a node in the place `node` is within one of `places`. No places mean all.
+/// Returns whether a node with the topology `node` has all key-value pairs of one of `places`. An empty list
+/// of places matches every node.
 #[must_use]
 pub fn is_reachable(places: &[Topology], node: &Topology) -> bool {
     let is_within = |place: &Topology| {

@@ -1,5 +1,7 @@
-//! Decides when the calls of one volume are repeated. A new leader starts without this knowledge, and so
-//! repeats each once.
+//! Exponential backoff for the calls to a CSI driver about one volume.
+//!
+//! A call that has failed permanently is only repeated when its inputs change. The delays are only in the
+//! leader's memory, so a new leader repeats each call at once.
 
 use super::{Call, ErrorKind};
 use crate::{

@@ -1,4 +1,5 @@
-//! Finds the changes that people have made by hand to the stack of a source.
+//! Detects drift: the differences between a stack and what its Git source has last applied. Only changes that
+//! people have made by hand are reported. Rollbacks, scaling and image updates by the cluster are ignored.
 
 use super::diff_specs;
 use crate::{
@@ -14,15 +15,16 @@ pub fn list_changes_by_hand(state: &State, name: &str, stack: &SourceStack) -> V
         return vec!["the stack was removed".to_owned()];
     }
     let current: Vec<_> = state.services_of(name).collect();
-    let is_removed = |short: &&String| !current.iter().any(|service| *service.name.service == ***short);
+    let is_removed =
+        |short_name: &&String| !current.iter().any(|service| *service.name.service == ***short_name);
     let mut changes: Vec<String> =
-        applied.keys().filter(is_removed).map(|short| format!("{short} was removed")).collect();
+        applied.keys().filter(is_removed).map(|short_name| format!("{short_name} was removed")).collect();
     for service in current {
-        let short = &service.name.service;
-        match applied.get(&**short).map(|applied| list_changed_settings(service, applied)) {
-            None => changes.push(format!("{short} was added")),
+        let short_name = &service.name.service;
+        match applied.get(&**short_name).map(|applied| list_changed_settings(service, applied)) {
+            None => changes.push(format!("{short_name} was added")),
             Some(settings) if settings.is_empty() => {}
-            Some(settings) => changes.push(format!("{short}: {}", settings.join(", "))),
+            Some(settings) => changes.push(format!("{short_name}: {}", settings.join(", "))),
         }
     }
     changes

@@ -1,5 +1,9 @@
-//! Converts a service's spec to settings with the names and formats of a Compose file, so that two specs can
-//! be compared and their differences shown.
+//! Converts a service's spec to a flat map of settings with the names and formats of a Compose file, such as
+//! `deploy.resources.limits.memory`, so that two specs can be compared and their differences shown.
+//!
+//! Most settings are found generically: the spec is serialized to JSON, each leaf becomes a setting, and the
+//! tables below rename and format it. So a new field appears without a change here. The parts in
+//! `CUSTOM_FORMATS` have their own code.
 
 use crate::model::{
     Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec, SourceRule,
@@ -127,28 +131,45 @@ const CUSTOM_FORMATS: &[&str] = &[
 
 /// Returns the settings of `spec`, a service of `stack`.
 pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
+    let mut settings = Settings::new();
+    add_serialized_settings(spec, &mut settings);
+    add_lists(stack, spec, &mut settings);
+    add_texts(spec, &mut settings);
+    add_files(stack, spec, &mut settings);
+    settings
+}
+
+/// Adds everything that has no custom format, and the command of the health check.
+fn add_serialized_settings(spec: &ServiceSpec, settings: &mut Settings) {
     // This cannot fail, because the model has only string keys and no floats. If it failed, no settings would
     // be shown.
     let mut value = serde_json::to_value(spec).unwrap_or(Value::Null);
-    let mounts = spec.template.container.mounts.iter();
-    let mounts: Vec<_> = mounts
-        .filter(|mount| !matches!(mount.kind, MountKind::Project { .. } | MountKind::Directory(_)))
-        .collect();
-    let mounts = serde_json::to_value(mounts).unwrap_or(Value::Null);
     let health_command =
-        value.pointer("/template/container/healthcheck/test").cloned().unwrap_or(Value::Null);
+        value.pointer("/template/container/healthcheck/test").map(format_value).unwrap_or_default();
     for path in CUSTOM_FORMATS {
         if let Some(part) = value.pointer_mut(path) {
             *part = Value::Null;
         }
     }
-    let mut settings = Settings::new();
-    add_settings("", &value, &mut settings);
+    add_settings("", &value, settings);
+    settings.insert("healthcheck.test".to_owned(), Setting::Text(health_command));
+}
 
-    let short_name = |name: &str| name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
-    let template = &spec.template;
-    let container = &template.container;
-    let placement = &template.placement;
+fn strip_stack(stack: &str, name: &str) -> String {
+    name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned()
+}
+
+/// Adds ports, mounts, networks and placement rules.
+fn add_lists(stack: &str, spec: &ServiceSpec, settings: &mut Settings) {
+    let short_name = |name: &str| strip_stack(stack, name);
+    let container = &spec.template.container;
+    let placement = &spec.template.placement;
+    let mounts: Vec<_> = container
+        .mounts
+        .iter()
+        .filter(|mount| !matches!(mount.kind, MountKind::Project { .. } | MountKind::Directory(_)))
+        .collect();
+    let mounts = serde_json::to_value(mounts).unwrap_or(Value::Null);
     let mut list = |name: &str, values: Vec<String>| settings.insert(name.to_owned(), Setting::List(values));
     list("ports", container.ports.iter().map(format_port).collect());
     list("x-wharf-allow", spec.allowed_sources.rules().iter().flat_map(format_sources).collect());
@@ -163,8 +184,11 @@ pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
     let preferences = placement.preferences.iter().map(|preference| preference.spread.to_string());
     list("deploy.placement.preferences", preferences.collect());
     list("deploy.placement.affinities", placement.affinities.iter().map(ToString::to_string).collect());
+}
+
+/// Adds dependencies, monitor times and the number of replicas.
+fn add_texts(spec: &ServiceSpec, settings: &mut Settings) {
     let mut text = |name: &str, value: String| settings.insert(name.to_owned(), Setting::Text(value));
-    text("healthcheck.test", format_value(&health_command));
     for (name, dependency) in &spec.depends_on {
         text(&format!("depends_on.{name}"), format_condition(*dependency));
     }
@@ -190,6 +214,11 @@ pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
         }
         Mode::Global | Mode::GlobalJob => {}
     }
+}
+
+/// Adds the mounts of the project's files, the secrets and the configs.
+fn add_files(stack: &str, spec: &ServiceSpec, settings: &mut Settings) {
+    let container = &spec.template.container;
     for mount in &container.mounts {
         let (source, version, location) = match &mount.kind {
             MountKind::Project { source, version } => (source, version, mount.target.clone()),
@@ -205,13 +234,12 @@ pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
         settings.insert(name, Setting::File { version: version.clone(), location });
     }
     for file in &container.files {
-        let name = format!("{} {}", file.kind, short_name(&file.source));
+        let name = format!("{} {}", file.kind, strip_stack(stack, &file.source));
         // A file that is used twice is distinguished by its path.
         let name = if settings.contains_key(&name) { format!("{name} at {}", file.target) } else { name };
         settings
             .insert(name, Setting::File { version: file.version.clone(), location: describe_location(file) });
     }
-    settings
 }
 
 /// Adds the part `value` of the spec, which has this path, to `settings`.
@@ -287,10 +315,10 @@ fn format_mount(
     for (variant, inner) in kind {
         let Value::Object(inner) = inner else { continue };
         let source = inner.get("name").or_else(|| inner.get("source")).map(format_value).unwrap_or_default();
-        match source.is_empty() {
-            true if variant == "Tmpfs" => text = format!("tmpfs:{target}"),
-            true => {}
-            false => text = format!("{source}:{target}"),
+        if !source.is_empty() {
+            text = format!("{source}:{target}");
+        } else if variant == "Tmpfs" {
+            text = format!("tmpfs:{target}");
         }
         for (key, value) in inner.iter().filter(|(key, _)| !matches!(key.as_str(), "name" | "source")) {
             let value = format_value(value);

@@ -1,5 +1,6 @@
-//! Volumes whose paths lie within one another. Containers see them as one directory, so they are copied and
-//! moved together.
+//! Finds nested directories. A *directory* is the volume of a writable relative path of a stack (see the
+//! parent module). If one service mounts `./app` and another `./app/uploads`, there can be two volumes, which
+//! the first service sees as one tree. So such volumes are copied and moved together.
 
 use super::{find_inner_path, has_data};
 use crate::{
@@ -14,7 +15,7 @@ pub struct CopiedVolumes {
     pub names: Vec<String>,
     /// Requested directories that have no data apart from the volumes within them.
     pub unwritten: Vec<String>,
-    /// Volumes within them that are used in place, and so cannot be copied.
+    /// Inner volumes that are existing directories of a node, and so cannot be copied.
     pub in_place: Vec<String>,
 }
 
@@ -25,7 +26,7 @@ fn contains(outer: &Volume, inner: &Volume) -> bool {
 
 /// Returns all directories of the stack to which a directory belongs, and nothing for another volume.
 fn list_siblings<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a Volume> {
-    let stack = volume.spec.directory.as_ref().map(|_| find_volume_owner(volume));
+    let stack = volume.spec.directory.is_some().then(|| find_volume_owner(volume));
     let siblings = stack.into_iter().flat_map(move |stack| state.list_directory_volumes(stack));
     siblings.map(|sibling| &**sibling).filter(|sibling| !sibling.removing)
 }
@@ -68,9 +69,8 @@ pub fn select_copied_volumes(state: &State, requested: &[String]) -> CopiedVolum
     for name in requested {
         let volume = state.volume(name);
         let inner = volume.map(|volume| list_inner_volumes(state, volume)).unwrap_or_default();
-        if inner.iter().all(|inner| inner.find_origin().is_some())
-            || volume.is_some_and(|volume| has_data(state, volume))
-        {
+        let has_copyable_inner = inner.iter().any(|inner| inner.find_origin().is_none());
+        if !has_copyable_inner || volume.is_some_and(|volume| has_data(state, volume)) {
             selected.names.push(name.clone());
         } else {
             selected.unwritten.push(name.clone());

@@ -1,5 +1,9 @@
-//! Finds the nodes that may get tasks with CSI volumes. The volume's plan ([`crate::csi`]) then decides when
-//! a task may use the volume there.
+//! The placement filter for CSI volumes. A node may get a task if it runs the volume's driver, is in a
+//! topology from which the volume can be reached, and is below the driver's limit of volumes. If the volume
+//! can be on only one node, no other node may be using it.
+//!
+//! This only chooses nodes. The volume's plan ([`crate::csi`]) later decides when a task may use the volume
+//! there.
 
 use super::{Candidate, check_placement_rules};
 use crate::{
@@ -76,7 +80,9 @@ impl<'a> CsiLocations<'a> {
         if let Some(refusal) = volume.csi.as_ref().and_then(|csi| csi.refusals.get(&node.id)) {
             return Err(Obstacle(format!("the driver has no room for volume {name}: {}", refusal.reason)));
         }
-        if let Some(other) = unreported.first().filter(|_| spec.is_for_one_node()) {
+        if let Some(other) = unreported.first()
+            && spec.is_for_one_node()
+        {
             return Err(Obstacle(format!(
                 "volume {name} may be in use on {0}, not connected since the cluster was restored (if the node is lost: \
                  wharf node rm {0})",
@@ -89,13 +95,14 @@ impl<'a> CsiLocations<'a> {
                 return Err(Obstacle(format!("volume {name} is in use on {}", self.state.node_name(other))));
             }
         } else if handle.is_none() && !plugin.topology.is_empty() && nodes.next().is_some() {
-            // Its places are not known yet.
+            // The topology of the volume is only known once the driver has created it for the first node.
             return Err(Obstacle(format!("volume {name} is being created")));
         }
         self.check_limit(volume, candidate, node, plugin)
     }
 
-    /// Returns whether `task` stops before `candidate` starts, which cannot run on the same node.
+    /// Returns whether `candidate` is the successor of `task`, cannot run on the node of `task`, and only
+    /// starts after `task` has stopped. Then `task` must not tie the volume to its node.
     fn is_replaced_elsewhere(&self, task: &Task, candidate: Candidate<'_>) -> bool {
         let service = self.state.service(task.service).filter(|service| service.id == candidate.service);
         let stops_first = service.is_some_and(|service| {
@@ -138,7 +145,10 @@ impl<'a> CsiLocations<'a> {
     pub(super) fn add_placement(&mut self, volume: &'a Volume, node: NodeId) -> Option<Event> {
         let is_first = volume.csi.is_none() && !self.added_nodes.contains_key(&*volume.name);
         self.added_nodes.entry(&volume.name).or_default().insert(node);
-        let csi = is_first.then(|| Arc::new(create_record(self.state, volume)))?;
+        if !is_first {
+            return None;
+        }
+        let csi = Arc::new(create_record(self.state, volume));
         Some(Event::CsiVolumeChanged { name: volume.name.clone(), csi })
     }
 }

@@ -1,6 +1,13 @@
 //! Checks whether the volumes and networks of a task allow it to run on a node. A volume is usually on one
-//! node, and only tasks on this node can use it. The checks know the nodes in the state, and the nodes that
-//! the placements accepted so far will add.
+//! node, and only tasks on this node can use it.
+//!
+//! The scheduler and the state machine use `Locations` for a batch of placements: they call `check` for a
+//! task and a node, and `add_placement` when they accept the node. Later checks then see the volumes and
+//! subnets that earlier placements of the batch have claimed, although the state does not contain them yet.
+//!
+//! The main danger is to start a task with an empty volume while its data is elsewhere. So a volume gets no
+//! node as long as the place of its data is in doubt, for example after the cluster was restored from a
+//! backup.
 
 use super::{
     Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
@@ -96,8 +103,10 @@ impl<'a> Locations<'a> {
         // A task of a global service uses the volume's data on its own node, whatever other nodes have.
         let is_replica = matches!(candidate.slot, Slot::Replica(_));
         let Some(volume) = self.state.volume(name) else {
+            if !is_replica {
+                return Ok(());
+            }
             return match self.added_nodes.get(name) {
-                _ if !is_replica => Ok(()),
                 Some(nodes) if !nodes.contains(&node.id) => {
                     Err(self.describe_location(name, nodes.iter().copied()))
                 }
@@ -109,7 +118,9 @@ impl<'a> Locations<'a> {
             return Err(Reason::Volume(format!("volume {name} is being removed")));
         }
         // Tests activate this bug to prove that the simulation detects it.
-        if let Some(moving) = volume.moving.filter(|_| !planted_bugs::is_active(Bug::MovingVolumeUsed)) {
+        if let Some(moving) = volume.moving
+            && !planted_bugs::is_active(Bug::MovingVolumeUsed)
+        {
             let to = self.state.node_name(moving.to);
             return Err(Reason::Volume(format!("volume {name} is being moved to {to}")));
         }
@@ -138,6 +149,12 @@ impl<'a> Locations<'a> {
         if !has_one_place || volume.is_shared() || becomes_shared {
             return Ok(());
         }
+        self.check_node_of_volume(volume, node)
+    }
+
+    /// Checks that `node` has, or may get, a volume that can be on only one node.
+    fn check_node_of_volume(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
+        let name = &*volume.name;
         let added = self.added_nodes.get(name);
         if volume.nodes.contains_key(&node.id) && node.volumes.awaits_report {
             return Err(Reason::Volume(format!(
@@ -198,14 +215,17 @@ impl<'a> Locations<'a> {
     /// Rejects a node for a new directory if the other directories of its group are elsewhere.
     fn check_group(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
         let group = volume.spec.directory.as_ref().map_or("", |directory| &directory.group);
-        let Some(stack) = volume.stack.as_deref().filter(|_| !group.is_empty()) else { return Ok(()) };
+        let Some(stack) = volume.stack.as_deref() else { return Ok(()) };
+        if group.is_empty() {
+            return Ok(());
+        }
         let mut elsewhere = None;
         for other in self.state.list_directory_volumes(stack) {
             if other.spec.directory.as_ref().is_none_or(|directory| directory.group != group) {
                 continue;
             }
             let nodes = other.nodes.keys().chain(self.added_nodes.get(&other.name).into_iter().flatten());
-            let origin = other.find_origin().filter(|_| other.nodes.is_empty());
+            let origin = if other.nodes.is_empty() { other.find_origin() } else { None };
             for id in nodes.copied().chain(origin).filter(|id| self.state.node(*id).is_some()) {
                 if id == node.id {
                     return Ok(());
@@ -302,14 +322,8 @@ impl<'a> Locations<'a> {
                 events.extend(self.csi.add_placement(volume, node));
                 continue;
             }
-            // Such a directory gets its node when the node reports a write. Other mounts cannot bring the
-            // project's files.
-            let awaits_write = volume
-                .and_then(|volume| volume.find_binding())
-                .is_some_and(|binding| binding != Binding::AtStart)
-                && candidate.template.container.directory_mounts().any(|mount| mount.volume == name)
-                && !self.state.node(node).is_some_and(|node| node.volumes.holds(name));
-            if awaits_write {
+            let has_data = self.state.node(node).is_some_and(|node| node.volumes.holds(name));
+            if !has_data && volume.is_some_and(|volume| is_placed_on_write(volume, candidate)) {
                 continue;
             }
             let is_on_node = volume.is_some_and(|volume| volume.nodes.contains_key(&node));
@@ -322,9 +336,8 @@ impl<'a> Locations<'a> {
                 events.push(Event::VolumeRecorded { name: name.into(), stack, spec: VolumeSpec::default() });
             }
             events.push(Event::VolumePlaced { name: name.into(), node });
-            // Below this level, some controllers may have a version that does not take the volume from the
-            // node again.
-            let has_data = self.state.node(node).is_some_and(|node| node.volumes.holds(name));
+            // A reservation is undone if the task never starts. Controllers below feature level 5 cannot do
+            // that.
             if self.state.level() >= Level::FIFTH && !has_data {
                 events.push(Event::VolumeReserved { name: name.into(), node });
             }
@@ -334,6 +347,14 @@ impl<'a> Locations<'a> {
         self.node_subnets.add_placement(&candidate.template.container, node, &mut events);
         events
     }
+}
+
+/// Returns whether the volume of a relative path only gets its node when a node reports a write. This needs a
+/// mount of the path, because a mount of the volume by its name does not bring the project's files to the
+/// node.
+fn is_placed_on_write(volume: &Volume, candidate: Candidate<'_>) -> bool {
+    volume.find_binding().is_some_and(|binding| binding != Binding::AtStart)
+        && candidate.template.container.directory_mounts().any(|mount| *mount.volume == *volume.name)
 }
 
 /// Returns the context for expanding the volume names of `candidate` on `node`.

@@ -1,4 +1,7 @@
-//! Decides which tasks a rebalancing may move. The planner and the state machine use the same checks.
+//! Decides which tasks a rebalancing may move. A move starts a successor on another node, and stops the task.
+//! So only stateless replicas can move, and no more at a time than an update of the service would replace.
+//!
+//! The planner (`rebalance`) and the state machine use the same checks.
 
 use super::{Candidate, Locations, compute_allocation};
 use crate::{
@@ -36,8 +39,8 @@ pub(crate) fn check_move<'a>(
     let has_rival = state
         .slot_tasks(task.service, task.slot)
         .any(|other| other.id > step.newest || (other.id != task.id && other.is_wanted()));
-    if has_rival || !task.is_wanted() || task.status.state != TaskState::Running || task.node == Some(step.to)
-    {
+    let is_running = task.is_wanted() && task.status.state == TaskState::Running;
+    if has_rival || !is_running || task.node == Some(step.to) {
         return Err(changed());
     }
     if let Some(reason) =

@@ -1,5 +1,11 @@
-//! Services whose tasks use namespaces of other tasks: finds those tasks, and checks that a node has room for
-//! all of them.
+//! Placement of tasks that share namespaces, as with `network_mode: service:vpn`, or that run their command
+//! in another container (`exec_in`).
+//!
+//! The *owner* is the task that has the namespaces, and a *user* is a task that joins them. Both must be on
+//! one node, and the owner is placed first. So there are two checks:
+//!
+//! * A user may only go to the node of the owner with the same slot (`find_namespace_owners`).
+//! * An owner may only go to a node on which all its future users fit, too (`check_namespace_users`).
 
 use super::{Candidate, Locations, Reason, check_placement_rules};
 use crate::{
@@ -19,18 +25,18 @@ use std::{
 pub(super) type NamespaceUsers<'a> = BTreeMap<ServiceId, Vec<&'a Arc<Service>>>;
 
 impl State {
-    /// Returns the task whose namespaces a new task of the same slot uses: the one that should run now, or
-    /// else the latest one that is only prepared for now.
+    /// Returns the placed task of `service` whose namespaces a new task of the same slot joins. A task that
+    /// should run is preferred to a task that is only prepared, and a newer task to an older one.
     fn find_namespace_owner(&self, service: &ServiceName, slot: Slot) -> Option<&Arc<Task>> {
         let service = self.service_named(service)?;
         let placed = self.slot_tasks(service.id, slot).filter(|task| task.is_wanted() && task.node.is_some());
         placed.max_by_key(|task| (task.desired == DesiredState::Running, task.id))
     }
 
-    /// Returns the task of the service `short` on `node` in whose container `job` runs its command. Tasks
-    /// that run come before tasks that are starting, whatever their nodes.
-    fn find_task_for_command(&self, job: ServiceId, short: &str, node: &Node) -> Result<TaskId, Reason> {
-        let name = ServiceName::new(self.service(job).map_or("", |job| &job.name.stack), short);
+    /// Returns the task of the service `short_name` on `node` in whose container `job` runs its command. A
+    /// task that is still starting is only accepted if no task of the service runs on any node.
+    fn find_task_for_command(&self, job: ServiceId, short_name: &str, node: &Node) -> Result<TaskId, Reason> {
+        let name = ServiceName::new(self.service(job).map_or("", |job| &job.name.stack), short_name);
         let tasks = || {
             let all = self.service_named(&name).into_iter().flat_map(|service| self.tasks_of(service.id));
             all.filter(|task| task.is_wanted() && task.desired == DesiredState::Running)
@@ -52,9 +58,14 @@ impl State {
             let mut owners = BTreeSet::new();
             let mut unexamined = vec![user];
             while let Some(service) = unexamined.pop() {
-                for short in service.spec.template.container.shared_namespaces.services() {
-                    let owner = self.service_named(&ServiceName::new(stack, short));
-                    unexamined.extend(owner.filter(|owner| owner.id != user.id && owners.insert(owner.id)));
+                for short_name in service.spec.template.container.shared_namespaces.services() {
+                    let owner = self.service_named(&ServiceName::new(stack, short_name));
+                    if let Some(owner) = owner
+                        && owner.id != user.id
+                        && owners.insert(owner.id)
+                    {
+                        unexamined.push(owner);
+                    }
                 }
             }
             owners.into_iter().for_each(|owner| users.entry(owner).or_default().push(user));
@@ -74,12 +85,15 @@ impl Locations<'_> {
         node: &Node,
     ) -> Result<BTreeMap<String, TaskId>, Reason> {
         let mut owners = BTreeMap::new();
-        if let Some(short) = &candidate.template.container.exec_in {
-            owners.insert(short.clone(), self.state.find_task_for_command(candidate.service, short, node)?);
+        if let Some(short_name) = &candidate.template.container.exec_in {
+            owners.insert(
+                short_name.clone(),
+                self.state.find_task_for_command(candidate.service, short_name, node)?,
+            );
         }
-        for short in candidate.template.container.shared_namespaces.services() {
+        for short_name in candidate.template.container.shared_namespaces.services() {
             let Some(service) = self.state.service(candidate.service) else { continue };
-            let name = ServiceName::new(&service.name.stack, short);
+            let name = ServiceName::new(&service.name.stack, short_name);
             let owner_name = || match candidate.slot {
                 Slot::Replica(number) => format!("{name}.{number}"),
                 Slot::Node(_) => name.to_string(),
@@ -91,7 +105,9 @@ impl Locations<'_> {
                         owner_name()
                     )));
                 }
-                Some(owner) if owner.node == Some(node.id) => drop(owners.insert(short.to_owned(), owner.id)),
+                Some(owner) if owner.node == Some(node.id) => {
+                    drop(owners.insert(short_name.to_owned(), owner.id))
+                }
                 Some(owner) => {
                     let node_name = owner.node.map(|node| self.state.node_name(node)).unwrap_or_default();
                     let reason = format!("{}, whose namespaces it uses, is on {node_name}", owner_name());

@@ -1,6 +1,10 @@
-//! Assigns a part of a network's subnet to each node in the network. The node gives addresses of this part to
-//! its tasks. While placements are checked, the parts that they need are recorded here and not in the state
-//! yet.
+//! Assigns a part of a network's subnet to each node with tasks in the network, like a pod CIDR in
+//! Kubernetes. The node gives addresses of this part to its tasks. While a batch of placements is checked,
+//! the new parts are recorded here, because they are not in the state yet.
+//!
+//! Normally, all parts of a network have the same size. An overlay network is *small* if these parts are
+//! smaller than a `/24`. From feature level 7 on, a node gets a *wide* part of a small network if one task of
+//! each service would not fit into a normal part.
 
 use super::Reason;
 use crate::{
@@ -16,6 +20,9 @@ use std::{
     net::Ipv4Addr,
     sync::Arc,
 };
+
+/// Addresses of a node's part that tasks cannot get: the first, the node's own, and the last.
+const RESERVED_ADDRESSES: usize = 3;
 
 /// Subnets of nodes in networks.
 #[derive(Clone, Debug)]
@@ -92,29 +99,8 @@ impl<'a> NodeSubnets<'a> {
         }
         let new_nodes = self.new_nodes.get(name);
         let subnet = network.nodes.get(&node.id).or_else(|| new_nodes?.nodes.get(&node.id));
-        let Some(subnet) = subnet else {
-            let added = new_nodes.into_iter().flat_map(|new_nodes| new_nodes.nodes.values());
-            let count = match find_small_prefix(network) {
-                Some(usual) => network
-                    .nodes
-                    .values()
-                    .chain(added)
-                    .map(|part| 1_usize << usual.saturating_sub(part.prefix()))
-                    .sum(),
-                None => network.nodes.len() + new_nodes.map_or(0, |new_nodes| new_nodes.nodes.len()),
-            };
-            let max = network.spec.driver.max_nodes(network.subnet) as usize;
-            // The first comparison is enough for most networks, and saves the count of the second one.
-            if count + network.services.len() < max || count + count_service_parts(network) < max {
-                return Ok(());
-            }
-            return Err(Reason::Network(format!(
-                "network {name} ({}) has no subnet left for another node; it needs a larger one",
-                network.subnet
-            )));
-        };
-        // The network address, the node's address and the last address are not available to tasks.
-        let capacity = (1u64 << (32 - subnet.prefix())) - 3;
+        let Some(subnet) = subnet else { return check_free_part(network, new_nodes) };
+        let capacity = (1u64 << (32 - subnet.prefix())) - RESERVED_ADDRESSES as u64;
         if u64::from(load.count_tasks_in_network(name)) < capacity {
             return Ok(());
         }
@@ -172,6 +158,31 @@ impl<'a> NodeSubnets<'a> {
     }
 }
 
+/// Checks that a network has a part left for another node.
+fn check_free_part(network: &Network, new_nodes: Option<&NewNodes>) -> Result<(), Reason> {
+    let added = new_nodes.into_iter().flat_map(|new_nodes| new_nodes.nodes.values());
+    let used_parts = match find_small_prefix(network) {
+        // A wide part takes the space of several normal parts.
+        Some(usual) => network
+            .nodes
+            .values()
+            .chain(added)
+            .map(|part| 1_usize << usual.saturating_sub(part.prefix()))
+            .sum(),
+        None => network.nodes.len() + new_nodes.map_or(0, |new_nodes| new_nodes.nodes.len()),
+    };
+    let max = network.spec.driver.max_nodes(network.subnet) as usize;
+    // Each service blocks at most one part. This bound is enough for most networks, and saves the exact
+    // count.
+    if used_parts + network.services.len() < max || used_parts + count_service_parts(network) < max {
+        return Ok(());
+    }
+    Err(Reason::Network(format!(
+        "network {} ({}) has no subnet left for another node; it needs a larger one",
+        network.name, network.subnet
+    )))
+}
+
 /// Returns the prefix of the usual node subnet of an overlay network, if that is smaller than a `/24`.
 fn find_small_prefix(network: &Network) -> Option<u8> {
     let driver = network.spec.driver;
@@ -182,7 +193,7 @@ fn find_small_prefix(network: &Network) -> Option<u8> {
 /// Returns larger node subnets for a small network whose services would not fit on one node otherwise, the
 /// largest first. Each of the cluster's nodes can still get a subnet.
 fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
-    let is_crowded = |prefix: &u8| network.services.len() + 3 > 1_usize << (32 - prefix);
+    let is_crowded = |prefix: &u8| network.services.len() + RESERVED_ADDRESSES > 1_usize << (32 - prefix);
     let Some(usual) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
     let for_services = network.spec.driver.service_subnet(network.subnet);
     let is_for_nodes = |part: &Subnet| {
@@ -198,10 +209,10 @@ fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
 /// addresses of services are in a part of the network that nodes never get.
 fn count_service_parts(network: &Network) -> usize {
     let driver = network.spec.driver;
-    let Some(first) = driver.node_subnet(network.subnet, 0).filter(|_| driver == NetworkDriver::Overlay)
-    else {
+    if driver != NetworkDriver::Overlay {
         return 0;
-    };
+    }
+    let Some(first) = driver.node_subnet(network.subnet, 0) else { return 0 };
     let for_services = driver.service_subnet(network.subnet);
     let fixed = network.services.values().filter(|address| !for_services.contains(**address));
     fixed.map(|address| Subnet::new(*address, first.prefix())).collect::<BTreeSet<_>>().len()

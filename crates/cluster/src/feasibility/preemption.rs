@@ -1,4 +1,6 @@
-//! Decides which tasks may preempt which. The scheduler and the state machine use the same rules.
+//! Decides which tasks may preempt which. If a task fits on no node, tasks of services with a lower priority
+//! (victims) can be stopped to free capacity for it. The scheduler chooses the victims, and the state machine
+//! checks that choice with the same rules.
 
 use super::{Candidate, Locations, compute_allocation};
 use crate::{
@@ -43,7 +45,7 @@ pub(crate) fn add_if_feasible(
     true
 }
 
-/// Service that needs room for its tasks.
+/// Service whose unplaced tasks need the capacity of other tasks.
 pub(crate) struct Preemptor<'a> {
     state: &'a State,
     service: &'a Service,
@@ -73,12 +75,9 @@ impl<'a> Preemptor<'a> {
                 && node.is_some_and(|node| !node.must_release_tasks())
                 && (service.is_paused() || (other.template_version == task.template_version && !must_move()))
         });
-        task.is_wanted()
-            && task.node.is_none()
-            && !service.removing
-            && is_current
-            && !is_filled
-            && !state.has_returned_predecessor(task)
+        let needs_node = task.is_wanted() && task.node.is_none() && !service.removing;
+        let is_useful = is_current && !is_filled;
+        needs_node && is_useful && !state.has_returned_predecessor(task)
     }
 
     /// Returns the tasks on a node that the service may preempt.
@@ -92,13 +91,12 @@ impl<'a> Preemptor<'a> {
             let (Some(other), Some(template)) = (state.service(task.service), state.template_of(task)) else {
                 return false;
             };
-            state.find_priority(other) < self.priority
-                && task.is_wanted()
-                && task.moving.is_none()
-                && !other.removing
-                && !is_protected(state, other, template)
-                && !self.needed.contains(&other.id)
-                && !owners.contains(&task.id)
+            if state.find_priority(other) >= self.priority {
+                return false;
+            }
+            let is_leaving = !task.is_wanted() || task.moving.is_some() || other.removing;
+            let is_needed = self.needed.contains(&other.id) || owners.contains(&task.id);
+            !is_leaving && !is_needed && !is_protected(state, other, template)
         };
         state.list_live_tasks(node).filter(is_victim).collect()
     }

@@ -1,5 +1,13 @@
-//! Absolute paths that several services of a stack use. They mean the same data, so these services run where
-//! one of them writes.
+//! Keeps services of a stack on one node if they bind-mount the same absolute path.
+//!
+//! If `app` writes to `/srv/media` and `web` mounts `/srv/media/public`, both mean the same files, so `web`
+//! has to run on the node of `app`. The state records each written path as a *directory* of a slot, with its
+//! node.
+//!
+//! * `SharedPaths` is the placement filter.
+//! * `State::find_split_path` finds services that already run apart from their data.
+//!
+//! Both exist from feature level 7 on.
 
 use super::{Candidate, Reason, check_placement_rules};
 use crate::{
@@ -17,8 +25,10 @@ use std::{
     sync::Arc,
 };
 
-/// Directories with one path: by the name of their service, one for each node.
-type Users = BTreeMap<Arc<str>, BTreeMap<NodeId, Arc<SlotDirectory>>>;
+/// Directories of one service with one path.
+type DirectoriesByNode = BTreeMap<NodeId, Arc<SlotDirectory>>;
+/// Directories with one path, by the name of their service.
+type Users = BTreeMap<Arc<str>, DirectoriesByNode>;
 /// Directories of a stack, by their path.
 type StackPaths = BTreeMap<Arc<str>, Users>;
 
@@ -40,21 +50,8 @@ impl<'a> SharedPaths<'a> {
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
         for key in self.list_new_keys(candidate).into_iter().chain(self.list_read_keys(candidate)) {
-            let elsewhere = self.use_paths(&key, |paths| {
-                let others = || {
-                    list_overlapping(paths, &key.source)
-                        .flatten()
-                        .filter(|(service, _)| **service != key.service.service)
-                        .map(|(_, nodes)| nodes)
-                };
-                if others().any(|nodes| nodes.contains_key(&node.id)) {
-                    return None;
-                }
-                others()
-                    .flat_map(BTreeMap::values)
-                    .find(|other| could_join(state, candidate, other.node))
-                    .cloned()
-            });
+            let elsewhere = self
+                .use_paths(&key, |paths| find_directory_elsewhere(state, paths, &key, candidate, node.id));
             if let Some(directory) = elsewhere {
                 return Err(state.describe_directory(&directory, node));
             }
@@ -74,6 +71,7 @@ impl<'a> SharedPaths<'a> {
         }
     }
 
+    /// Returns the paths that `candidate` writes, and for which its slot has no directory yet.
     fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
         let state = self.state;
         let has_directories = candidate.template.container.data_directories().next().is_some();
@@ -90,15 +88,19 @@ impl<'a> SharedPaths<'a> {
 
     /// Returns the paths that a replica only reads. They never become its directories.
     fn list_read_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
+        let Slot::Replica(slot) = candidate.slot else { return Vec::new() };
+        if self.state.level() < Level::SEVENTH {
+            return Vec::new();
+        }
         let sources = candidate.template.container.list_read_directories();
         let keys = sources.filter(|source| !has_placeholder(source)).filter_map(|source| {
             let service = self.state.service(candidate.service).filter(|service| !service.is_run())?;
-            let Slot::Replica(slot) = candidate.slot else { return None };
             Some(DirectoryKey { service: service.name.clone(), slot, source: source.into() })
         });
-        keys.filter(|_| self.state.level() >= Level::SEVENTH).collect()
+        keys.collect()
     }
 
+    /// Calls `work` with the directories of the stack of `key`, which are read from the state on first use.
     fn use_paths<T>(&self, key: &DirectoryKey, work: impl FnOnce(&mut StackPaths) -> T) -> T {
         let mut stacks = self.stacks.borrow_mut();
         let paths = stacks.entry(key.service.stack.clone()).or_insert_with(|| {
@@ -111,6 +113,33 @@ impl<'a> SharedPaths<'a> {
         });
         work(paths)
     }
+}
+
+/// Returns the directory of another service that overlaps the path of `key`, unless `node` has such a
+/// directory.
+fn find_directory_elsewhere(
+    state: &State,
+    paths: &StackPaths,
+    key: &DirectoryKey,
+    candidate: Candidate<'_>,
+    node: NodeId,
+) -> Option<Arc<SlotDirectory>> {
+    if list_other_services(paths, &key.source, &key.service.service).any(|nodes| nodes.contains_key(&node)) {
+        return None;
+    }
+    let mut directories =
+        list_other_services(paths, &key.source, &key.service.service).flat_map(BTreeMap::values);
+    directories.find(|other| could_join(state, candidate, other.node)).cloned()
+}
+
+/// Returns the directories that overlap `path`, for each service other than `own_service`.
+fn list_other_services<'a>(
+    paths: &'a StackPaths,
+    path: &'a str,
+    own_service: &'a str,
+) -> impl Iterator<Item = &'a DirectoriesByNode> {
+    let users = list_overlapping(paths, path).flatten();
+    users.filter(move |(service, _)| ***service != *own_service).map(|(_, nodes)| nodes)
 }
 
 /// Returns the users of a path, and the users of the paths around and within it.
@@ -129,8 +158,9 @@ fn add_user(users: &mut Users, directory: Arc<SlotDirectory>) {
         .or_insert(directory);
 }
 
-/// Returns whether a task may mean the data on this node. Rules that keep it away show that each node has its
-/// own data, as for two database servers with the same path.
+/// Returns whether the placement rules of a task would let it run on `node`, where another service has the
+/// path. If they keep it away, the user intends separate data, as for two database servers with the same
+/// path.
 fn could_join(state: &State, candidate: Candidate<'_>, node: NodeId) -> bool {
     state.service(candidate.service).is_some_and(|service| !state.has_affinities(service))
         && state.node(node).is_none_or(|node| check_placement_rules(candidate, node).is_ok())
@@ -165,13 +195,11 @@ impl State {
         }
         let paths = self.list_written_paths(&service.name.stack);
         let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
-        // `own` has nodes with one of the service's slots each.
+        // Finds another service that writes the path on none of the nodes in `own`, which maps nodes to
+        // slots.
         let compare = |source: &str, is_writer: bool, own: &BTreeMap<NodeId, u32>| {
             let (node, slot) = own.first_key_value()?;
-            let others =
-                list_overlapping(&paths, source).flatten().filter(|(name, _)| **name != service.name.service);
-            let apart = others
-                .map(|(_, nodes)| nodes)
+            let apart = list_other_services(&paths, source, &service.name.service)
                 .filter(|nodes| !nodes.keys().any(|node| own.contains_key(node)));
             let other =
                 apart.flat_map(BTreeMap::values).find(|other| could_join(self, candidate, other.node))?;

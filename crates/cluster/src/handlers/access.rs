@@ -36,7 +36,7 @@ pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version:
             (None, 0) => {}
             (None, _) => return Err(create_missing_error(kind, name)),
             (Some(_), 0) => return Err(Rejection::Conflict(format!("{kind} {name} exists already"))),
-            (Some(known), expected) if known.version != expected => {
+            (Some(stored), expected) if stored.version != expected => {
                 return Err(Rejection::Conflict(format!(
                     "{kind} {name} has changed in the meantime: try again"
                 )));
@@ -67,12 +67,12 @@ pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version:
 
 /// Removes the logins that the new settings of a provider may no longer admit.
 fn end_logins(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
-    let known = state.access_record(value.kind(), name).map(|record| &record.value);
-    let (Some(AccessValue::Provider(known)), AccessValue::Provider(next)) = (known, value) else {
+    let stored = state.access_record(value.kind(), name).map(|record| &record.value);
+    let (Some(AccessValue::Provider(stored)), AccessValue::Provider(next)) = (stored, value) else {
         return Vec::new();
     };
     let ended = state.access_records(AccessKind::Account).filter(|record| {
-        matches!(&record.value, AccessValue::Account(login) if login.provider == name && known.ends_login(next, login))
+        matches!(&record.value, AccessValue::Account(login) if login.provider == name && stored.ends_login(next, login))
     });
     ended
         .map(|record| Event::AccessRemoved {
@@ -83,7 +83,8 @@ fn end_logins(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
         .collect()
 }
 
-/// Removes a record, and what would give rights to a later one of the same name.
+/// Removes a record. The accounts of a provider are removed with it, and accounts leave a removed group, so
+/// that a later record of the same name does not give them rights.
 pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
     let audit = move |_: &State| AuditEntry::new(&format!("{kind}.remove"), name);
     Rules::for_admins(Level::FIFTH, audit).with_effects(move |state| {
@@ -117,10 +118,11 @@ pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
 }
 
 fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
-    // A rotation of the authority waits for the tokens that were created before it.
-    let is_reset = |known: &AccessValue| state.level() >= Level::SIXTH && has_new_token_text(known, &value);
-    let known = state.access_record(value.kind(), name).filter(|known| !is_reset(&known.value));
-    let created = known.map_or(state.now(), |known| known.created);
+    // A CA rotation waits for the tokens that were created before it. So a token with a new secret gets a new
+    // time of creation.
+    let is_reset = |stored: &AccessValue| state.level() >= Level::SIXTH && has_new_token_text(stored, &value);
+    let stored = state.access_record(value.kind(), name).filter(|stored| !is_reset(&stored.value));
+    let created = stored.map_or(state.now(), |stored| stored.created);
     // The first id is 0, which stands for a missing record.
     let version = state.next_id().max(1);
     Event::AccessStored {
@@ -128,9 +130,9 @@ fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
     }
 }
 
-fn has_new_token_text(known: &AccessValue, next: &AccessValue) -> bool {
-    let (AccessValue::Account(known), AccessValue::Account(next)) = (known, next) else { return false };
-    next.kind == AccountKind::Token && known.secret != next.secret
+fn has_new_token_text(stored: &AccessValue, next: &AccessValue) -> bool {
+    let (AccessValue::Account(stored), AccessValue::Account(next)) = (stored, next) else { return false };
+    next.kind == AccountKind::Token && stored.secret != next.secret
 }
 
 /// Returns the groups that a record refers to.
@@ -151,13 +153,13 @@ fn describe_access(value: &AccessValue) -> String {
     match value {
         AccessValue::Account(account) => {
             let groups = account.groups.iter().map(|group| format!("group {group}"));
-            let secret = account.secret.iter().map(|_| "with a secret".to_owned());
-            let parts = [account.kind.to_string()]
-                .into_iter()
-                .chain(roles(&account.grants))
-                .chain(groups)
-                .chain(secret);
-            parts.collect::<Vec<_>>().join(", ")
+            let mut parts = vec![account.kind.to_string()];
+            parts.extend(roles(&account.grants));
+            parts.extend(groups);
+            if account.secret.is_some() {
+                parts.push("with a secret".to_owned());
+            }
+            parts.join(", ")
         }
         AccessValue::Group(group) => roles(&group.grants).join(", "),
         AccessValue::Permit(permit) => {

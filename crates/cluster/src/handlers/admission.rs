@@ -10,7 +10,8 @@ use crate::{
     state::{State, change::choose_rollback_version},
 };
 
-/// Checks that the author of a failed update could have returned to a version by hand.
+/// Checks that the author of a failed update could have rolled back by hand. Otherwise, a user could restore
+/// an admin's privileged template by making an update fail. Specs of admins have no author, and always pass.
 pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64) -> Result<(), Refusal> {
     let Some(author) = &service.spec.author else { return Ok(()) };
     let to = choose_rollback_version(state, service, to);

@@ -16,7 +16,8 @@ pub(crate) fn record(entries: &[AuditEntry]) -> Handler<'_> {
     })
 }
 
-/// A new URL gets all stored entries. The same URL continues, for example with a new password.
+/// Sets the server that receives the audit log. A new URL receives all stored entries. With the same URL, for
+/// example after a change of the password, the delivery continues where it was.
 pub(crate) fn set_server(server: Option<&AuditServer>) -> Handler<'_> {
     // The controller adds the origin of the URL. The path and the query can contain a key.
     let audit = move |_: &State| AuditEntry::new("audit.set-server", "");
@@ -45,10 +46,11 @@ pub(crate) fn confirm_delivery(url: &str, sequence: u64) -> Handler<'_> {
         }
     };
     let rules = Rules::for_controllers(Level::FIFTH).with_secrets(redact);
-    rules.with_events(move |state| {
-        let server = state.audit_server().filter(|server| server.url == url && server.delivered < sequence);
-        let advanced =
-            server.map(|server| Arc::new(AuditServer { delivered: sequence, ..(**server).clone() }));
-        advanced.map(|server| Event::AuditServerSet { server: Some(server) }).into_iter().collect()
+    rules.with_events(move |state| match state.audit_server() {
+        Some(server) if server.url == url && server.delivered < sequence => {
+            let advanced = AuditServer { delivered: sequence, ..(**server).clone() };
+            vec![Event::AuditServerSet { server: Some(Arc::new(advanced)) }]
+        }
+        _ => Vec::new(),
     })
 }

@@ -1,4 +1,7 @@
-//! Commands that record and revoke certificates, and rotate the CA.
+//! Commands that record and revoke certificates, and rotate the CA (the "authority").
+//!
+//! A *holder* is an identity with a certificate: a node, a controller, an admin or a registry. During a
+//! rotation, both CAs are trusted. The rotation can finish when all holders have stored the new CA.
 
 use super::{
     cluster::rotate_token,
@@ -28,6 +31,8 @@ fn find_or_create(state: &State, role: HolderRole, id: &str) -> CertificateHolde
     state.certificate_holder(role, id).map_or_else(create, |holder| (**holder).clone())
 }
 
+/// Records the use of a certificate. `authority` is the hash of the newest CA that the holder has stored.
+/// Holders that cannot be revoked are only recorded to track a rotation.
 pub(crate) fn record<'a>(
     role: HolderRole,
     id: &'a str,
@@ -35,12 +40,13 @@ pub(crate) fn record<'a>(
     authority: Option<&'a str>,
 ) -> Handler<'a> {
     Rules::for_controllers(Level::FIFTH).with_events(move |state| {
-        let is_new = state.rotation().is_some_and(|rotation| Some(&*rotation.authority.hash) == authority);
-        if !role.is_revocable() && !is_new {
+        let knows_new_authority =
+            state.rotation().is_some_and(|rotation| Some(&*rotation.authority.hash) == authority);
+        if !role.is_revocable() && !knows_new_authority {
             return Vec::new();
         }
         let mut holder = find_or_create(state, role, id);
-        holder.has_new_authority |= is_new;
+        holder.has_new_authority |= knows_new_authority;
         if let Some(address) = address {
             holder.used = Some((state.now(), address.to_owned()));
         }
@@ -108,8 +114,8 @@ pub(crate) fn finish_rotation(force: bool) -> Handler<'static> {
         let identities = state.list_identities();
         let waiting: Vec<String> = identities
             .iter()
-            .filter(|known| known.needs_new_authority)
-            .map(|known| format!("{} {}", known.role, known.name))
+            .filter(|identity| identity.needs_new_authority)
+            .map(|identity| format!("{} {}", identity.role, identity.name))
             .collect();
         if !waiting.is_empty() && !force {
             let more = if waiting.len() > MAX_NAMED_HOLDERS { " and others" } else { "" };

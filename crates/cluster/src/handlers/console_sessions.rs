@@ -1,4 +1,5 @@
-//! Commands that log browsers in to the console, and out.
+//! Commands that log browsers in to the web console, and out. A session is either the login of a browser, or
+//! a one-time link that a browser exchanges for a login. Sessions are identified by hashes.
 
 use super::rules::{Handler, Rules};
 use crate::{
@@ -27,19 +28,22 @@ pub(crate) fn open<'a>(session: &'a ConsoleSession, link: Option<&'a str>) -> Ha
                     .to_owned(),
             ));
         }
-        if link
-            .is_some_and(|link| !state.console_session(link, state.now()).is_some_and(|known| known.is_link))
+        let is_valid_link =
+            |hash| state.console_session(hash, state.now()).is_some_and(|stored| stored.is_link);
+        if let Some(link) = link
+            && !is_valid_link(link)
         {
             return Err(Rejection::not_found("the link was used or has expired"));
         }
+        // End all expired sessions, the holder's oldest sessions beyond the limit, and the used link.
         let (expired, mut own): (Vec<_>, Vec<_>) =
-            state.console_sessions().values().partition(|known| known.expires <= state.now());
-        own.retain(|known| {
-            (known.role, &known.holder, known.is_link) == (session.role, &session.holder, session.is_link)
+            state.console_sessions().values().partition(|stored| stored.expires <= state.now());
+        own.retain(|stored| {
+            (stored.role, &stored.holder, stored.is_link) == (session.role, &session.holder, session.is_link)
         });
-        own.sort_by_key(|known| Reverse(known.expires));
+        own.sort_by_key(|stored| Reverse(stored.expires));
         let ended = expired.into_iter().chain(own.into_iter().skip(MAX_PER_HOLDER - 1));
-        let ended = ended.map(|known| known.hash.as_str()).chain(link);
+        let ended = ended.map(|stored| stored.hash.as_str()).chain(link);
         let opened = Event::ConsoleSessionOpened { session: Arc::new(session.clone()) };
         Ok(ended.map(derive_end).chain([opened]).collect())
     })

@@ -1,5 +1,8 @@
-//! Commands about the bind-mounted directories that belong to slots: reports of nodes, and the choice of
-//! another node.
+//! Commands about the directories that bind mounts write to.
+//!
+//! Such data is on one node, so the state ties the directory of a slot to that node when a task is placed.
+//! The node's report then confirms the tie, or releases it if the path is not on a local disk. A user who has
+//! copied the data can choose another node.
 
 use super::{
     nodes::find_node,
@@ -41,15 +44,15 @@ fn derive_report(state: &State, node: NodeId, reports: &[DirectoryReport]) -> Ve
 fn handle_report(state: &State, node: NodeId, report: &DirectoryReport) -> Option<Event> {
     let task = state.task(report.task).filter(|task| task.node == Some(node))?;
     let key = find_directory(state, task, &report.path)?;
-    let known = state.directory(&key);
-    // A directory on another node is the one that a user has chosen, or the directory of a newer task.
-    if known.is_some_and(|known| known.node != node) {
+    let directory = state.directory(&key);
+    // The report is outdated if a user has chosen another node, or a newer task has its directory there.
+    if directory.is_some_and(|directory| directory.node != node) {
         return None;
     }
-    let evidence = known.map(|known| known.evidence);
+    let evidence = directory.map(|directory| directory.evidence);
     let is_confirmed = evidence == Some(DirectoryEvidence::Confirmed);
     if report.is_local {
-        // An ended task may have been the last one before its directory was released.
+        // An ended task confirms nothing, because the directory may have been released on purpose since.
         let is_new = !is_confirmed && !task.is_final();
         return is_new.then_some(Event::DirectoryAssigned {
             key,
@@ -57,7 +60,7 @@ fn handle_report(state: &State, node: NodeId, report: &DirectoryReport) -> Optio
             evidence: DirectoryEvidence::Confirmed,
         });
     }
-    // A newer task may have reported another file system than an ended one.
+    // An ended task does not undo a confirmation, which may come from a newer task on another file system.
     let is_released = evidence.is_some() && (!is_confirmed || !task.is_final());
     is_released.then_some(Event::DirectoryReleased { key })
 }

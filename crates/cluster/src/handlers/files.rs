@@ -1,4 +1,8 @@
-//! Commands about secrets and configs, and the effects of applying a stack on them.
+//! Commands about secrets and configs (both are "files"), and the effects of applying a stack on them.
+//!
+//! A file has several versions of its content. Each template names the version that it uses, so a version is
+//! only deleted when no template needs it, not even for a rollback. A file that a stack declares can only be
+//! changed by applying that stack.
 
 use super::{
     rules::{EventsResult, Handler, Rules, join_service_names},
@@ -40,13 +44,13 @@ pub(crate) fn store<'a>(
     };
     let rules = Rules::for_users(Level::THIRD, check, audit).with_secrets(redact);
     rules.with_effects(move |state| {
-        let known = state.file(kind, name);
-        if known.is_some() && !replace {
+        let stored_file = state.file(kind, name);
+        if stored_file.is_some() && !replace {
             return Err(Rejection::Conflict(format!(
                 "there is already a {kind} {name}: choose another name, or replace its content with --replace"
             )));
         }
-        known.map_or(Ok(()), |known| check_undeclared(known))?;
+        stored_file.map_or(Ok(()), |stored_file| check_undeclared(stored_file))?;
         let mut events = vec![Event::FileStored {
             kind,
             name: name.into(),
@@ -77,10 +81,10 @@ pub(crate) fn label<'a>(kind: FileKind, name: &'a str, labels: &'a BTreeMap<Stri
         AuditEntry::for_object(state, &format!("{kind}.label"), name, Subject::File(kind, name))
     };
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
-        let known = state.file(kind, name);
-        let known = known.ok_or_else(|| Rejection::missing(kind, name))?;
-        check_undeclared(known)?;
-        Ok(vec![derive_undeclared_file(state, known, labels)])
+        let stored_file = state.file(kind, name);
+        let stored_file = stored_file.ok_or_else(|| Rejection::missing(kind, name))?;
+        check_undeclared(stored_file)?;
+        Ok(vec![derive_undeclared_file(state, stored_file, labels)])
     })
 }
 
@@ -123,7 +127,7 @@ pub(crate) fn remove(kind: FileKind, name: &str) -> Handler<'_> {
 pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<StackSpec, Rejection> {
     let mut spec = spec.clone();
     let StackSpec { services, secrets, configs, .. } = &mut spec;
-    for (short, service) in services {
+    for (service_name, service) in services {
         for file in &mut service.template.container.files {
             let declared = match file.kind {
                 FileKind::Secret => secrets.get(&file.source),
@@ -134,7 +138,7 @@ pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<Stack
             let version = match declared {
                 Some(FileSpec { external: false, version, .. }) => version.clone(),
                 Some(_) => match state.file(kind, name) {
-                    Some(known) => known.current.to_string(),
+                    Some(stored_file) => stored_file.current.to_string(),
                     None => {
                         // `wharf config` is another command: it prints the Compose model.
                         let noun = if kind == FileKind::Secret { "secret" } else { "config-object" };
@@ -145,7 +149,7 @@ pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<Stack
                 },
                 None => {
                     return Err(Rejection::Invalid(format!(
-                        "service {short} uses {kind} {name}, which the stack does not declare"
+                        "service {service_name} uses {kind} {name}, which the stack does not declare"
                     )));
                 }
             };
@@ -162,9 +166,11 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
     let mut events = Vec::new();
     for kind in KINDS {
         for (name, file) in spec.files(kind).iter().filter(|(_, file)| !file.external) {
-            let known = state.file(kind, name);
-            if let Some(known) = known.filter(|known| known.stack.as_ref() != Some(&stack)) {
-                let owner = match &known.stack {
+            let stored_file = state.file(kind, name);
+            if let Some(stored_file) =
+                stored_file.filter(|stored_file| stored_file.stack.as_ref() != Some(&stack))
+            {
+                let owner = match &stored_file.stack {
                     Some(other) => format!("stack {other} declares"),
                     None => "no stack declares".to_owned(),
                 };
@@ -180,8 +186,9 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
                     "{kind} {name} has changed in the meantime: apply the stack again"
                 )));
             }
-            let is_unchanged =
-                known.is_some_and(|known| *known.current == *file.version && known.labels == file.labels);
+            let is_unchanged = stored_file.is_some_and(|stored_file| {
+                *stored_file.current == *file.version && stored_file.labels == file.labels
+            });
             if is_stored && is_unchanged {
                 continue;
             }
@@ -191,21 +198,28 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
                 stack: Some(stack.clone()),
                 labels: file.labels.clone(),
                 version: file.version.as_str().into(),
-                data: file.data.clone().filter(|_| !is_stored),
+                data: if is_stored { None } else { file.data.clone() },
                 size: file.size,
             });
             events.extend(derive_version_pruning(state, kind, name, &file.version, Some(spec)));
         }
     }
+    events.extend(derive_undeclared_files(state, spec, &stack));
+    Ok(events)
+}
+
+/// Returns the events for the secrets and configs that a stack has declared so far, and no longer declares.
+fn derive_undeclared_files(state: &State, spec: &StackSpec, stack: &Arc<str>) -> Vec<Event> {
+    let mut events = Vec::new();
     let undeclared = state.files().filter(|file| {
-        file.stack.as_ref() == Some(&stack)
+        file.stack.as_ref() == Some(stack)
             && spec.files(file.kind).get(&*file.name).is_none_or(|file| file.external)
     });
     for file in undeclared {
         // A file that the stack now declares as external stays, and belongs to no stack any more. Below
         // feature level 4, some controllers may have a version that treats all of these files as undeclared.
         if spec.files(file.kind).contains_key(&*file.name) && state.level() >= Level::FOURTH {
-            events.push(derive_undeclared_file(state, file, &state.label_released(&file.labels, &stack)));
+            events.push(derive_undeclared_file(state, file, &state.label_released(&file.labels, stack)));
             continue;
         }
         // A rollback to an older template may need the file.
@@ -216,7 +230,7 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         }
         events.push(Event::FileRemoved { kind: file.kind, name: file.name.clone() });
     }
-    Ok(events)
+    events
 }
 
 /// Returns whether a file is a secret that has to stay as long as a CSI volume, which outlives its stack.

@@ -125,16 +125,17 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
         if labels != successor.labels {
             events.push(Event::NodeLabelled { node: new, labels });
         }
-        let moved = state.volumes().filter(|volume| volumes && volume.nodes.contains_key(&old));
-        for volume in moved {
+        if !volumes {
+            return Ok(events);
+        }
+        for volume in state.volumes().filter(|volume| volume.nodes.contains_key(&old)) {
             if !successor.volumes.holds(&volume.name) {
                 events.extend(backups::pause(state, volume));
             }
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: new });
             events.push(Event::VolumeDeletedOnNode { name: volume.name.clone(), node: old });
         }
-        let moved = state.directories_on(old).filter(|_| volumes);
-        events.extend(moved.map(|directory| Event::DirectoryAssigned {
+        events.extend(state.directories_on(old).map(|directory| Event::DirectoryAssigned {
             key: directory.key.clone(),
             node: new,
             evidence: directory.evidence,

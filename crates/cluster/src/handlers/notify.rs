@@ -1,4 +1,8 @@
-//! Commands about notification targets, their queues, and silences.
+//! Commands about notifications.
+//!
+//! A *target* is a channel to which the leader sends messages about problems and deployments. Its queue of
+//! waiting messages, and what it has already been told, are replicated, so that a new leader continues the
+//! delivery. A *silence* suppresses the messages about some problems until a time.
 
 use super::rules::{EventsResult, Handler, Rules};
 use crate::{
@@ -68,10 +72,10 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
     let level = if spec.added_by.is_empty() { Level::SIXTH } else { Level::SEVENTH };
     Rules::for_users(level, check, audit).with_secrets(redact).with_effects(move |state| {
         let name = &spec.name;
-        let known = state.target(name);
-        match known {
+        let stored = state.target(name);
+        match stored {
             None => check_target_limits(state, spec)?,
-            Some(known) if spec.owner.is_some() && known.spec.owner != spec.owner => {
+            Some(stored) if spec.owner.is_some() && stored.spec.owner != spec.owner => {
                 return Err(Rejection::Conflict(format!(
                     "somebody else has a target {name}; choose another name"
                 )));
@@ -83,9 +87,11 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
             }
             Some(_) => {}
         }
-        // A call at intervals has no messages.
-        let kept = known.filter(|_| !spec.is_heartbeat());
-        let mut target = kept.map(|known| NotifyTarget::clone(known)).unwrap_or_default();
+        // A replaced target keeps its queue, unless it becomes a heartbeat, which sends no messages.
+        let mut target = match stored {
+            Some(stored) if !spec.is_heartbeat() => NotifyTarget::clone(stored),
+            _ => NotifyTarget::default(),
+        };
         if !spec.reports_deployments {
             target.deployed = OrdMap::new();
         } else if !target.spec.reports_deployments || target.spec.stacks != spec.stacks {
@@ -119,14 +125,16 @@ fn remove<'a>(name: &'a str, owner: Option<&'a str>) -> Handler<'a> {
     let audit = move |_: &State| AuditEntry::new("target.remove", name);
     Rules::for_users(Level::SIXTH, move |user: User| check_owner(user, owner), audit).with_effects(
         move |state| {
-            let known =
-                state.target(name).filter(|known| owner.is_none() || known.spec.owner.as_deref() == owner);
-            let known = known.ok_or_else(|| Rejection::missing("target", name))?;
-            Ok(vec![Event::TargetRemoved { name: known.spec.name.clone() }])
+            let stored =
+                state.target(name).filter(|stored| owner.is_none() || stored.spec.owner.as_deref() == owner);
+            let stored = stored.ok_or_else(|| Rejection::missing("target", name))?;
+            Ok(vec![Event::TargetRemoved { name: stored.spec.name.clone() }])
         },
     )
 }
 
+/// Records what the leader has newly reported to a target, and queues the message about it. A full queue
+/// drops its oldest message.
 fn record_update(state: &State, name: &str, revision: u64, update: &TargetUpdate) -> EventsResult {
     let mut target = copy_target(state, name)?;
     if target.revision != revision {
@@ -154,7 +162,8 @@ fn change_entries<K: Ord + Clone, T: Clone>(entries: &mut OrdMap<K, T>, changes:
     }
 }
 
-/// `done` is the number of the message that needs no repetition.
+/// Records an attempt to deliver the oldest waiting message. `done` is the number of the message if it needs
+/// no retry, and `failure` is the error, if any. A partial delivery has both.
 fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<&str>) -> EventsResult {
     let mut target = copy_target(state, name)?;
     if let Some(oldest) = target.waiting.front().filter(|oldest| Some(oldest.number) == done).cloned() {
@@ -174,14 +183,18 @@ fn record_attempt(state: &State, name: &str, done: Option<u64>, failure: Option<
         }
     }
     failure.unwrap_or_default().clone_into(&mut target.failure);
-    target.failing_since = failure.map(|_| target.failing_since.unwrap_or(state.now()));
+    if failure.is_some() {
+        target.failing_since.get_or_insert(state.now());
+    } else {
+        target.failing_since = None;
+    }
     Ok(record(target))
 }
 
 fn copy_target(state: &State, name: &str) -> Result<NotifyTarget, Rejection> {
     state
         .target(name)
-        .map(|known| NotifyTarget::clone(known))
+        .map(|stored| NotifyTarget::clone(stored))
         .ok_or_else(|| Rejection::missing("target", name))
 }
 
@@ -194,6 +207,7 @@ fn record(target: NotifyTarget) -> Vec<Event> {
     vec![Event::TargetRecorded { target: Arc::new(target) }]
 }
 
+/// Sets or replaces a silence. A silence that ends in the past removes the existing one.
 fn set_silence(silence: &Silence) -> Handler<'_> {
     let check = move |user: User| match silence.stack.as_str() {
         "" => user.rights.check_anywhere(Action::Manage).map_err(|Refusal(reason)| {
@@ -206,13 +220,13 @@ fn set_silence(silence: &Silence) -> Handler<'_> {
         AuditEntry::new(action, &*silence.problem).in_stack(&silence.stack).with_detail(&*silence.node)
     };
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
-        let is_same = |known: &Arc<Silence>| {
-            known.problem == silence.problem && known.stack == silence.stack && known.node == silence.node
+        let is_same = |stored: &Arc<Silence>| {
+            stored.problem == silence.problem && stored.stack == silence.stack && stored.node == silence.node
         };
-        let active = state.silences().filter(|known| known.until > state.now()).cloned();
+        let active = state.silences().filter(|stored| stored.until > state.now()).cloned();
         let (replaced, mut silences): (Vec<_>, Vec<_>) = active.partition(is_same);
         if silence.until > state.now() {
-            let own = silences.iter().filter(|known| known.stack == silence.stack).count();
+            let own = silences.iter().filter(|stored| stored.stack == silence.stack).count();
             if own >= MAX_OWN_SILENCES || (!silence.stack.is_empty() && silences.len() >= MAX_STACK_SILENCES)
             {
                 return Err(Rejection::Precondition(

@@ -1,4 +1,8 @@
 //! Command that uploads the files of a stack's project, and the limits of uploads.
+//!
+//! The project is the directory of the Compose file. Containers can mount its files, so a client uploads them
+//! before it applies the stack. They are stored as *contents*: chunks and listings, which refer to each other
+//! by id.
 
 use super::rules::{Handler, Rules};
 use crate::{

@@ -11,31 +11,13 @@ use crate::{
     feasibility::NodeSubnets,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{AuditEntry, Issuer, IssuerKey, ProxyRecord, SiteCertificate},
+    model::{AuditEntry, Issuer, IssuerKey, ProxyRecord, ProxySettings, SiteCertificate},
     state::{Rejection, State, proxy::redact_proxy_record},
 };
 use std::sync::Arc;
 
 pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
-    let level = match record {
-        ProxyRecord::Addresses { .. } => Level::SEVENTH,
-        ProxyRecord::Settings(settings)
-            if !settings.record_domains.is_empty() || !settings.takeovers.is_empty() =>
-        {
-            Level::SEVENTH
-        }
-        ProxyRecord::Settings(settings)
-            if settings.acme.needs_sixth_level()
-                || settings.prefers_https
-                || settings.floating_address.is_some()
-                || !settings.console_host.is_empty()
-                || !settings.traefik_file.is_empty() =>
-        {
-            Level::SIXTH
-        }
-        ProxyRecord::Certificate(known) if known.postponements > 0 => Level::SIXTH,
-        _ => Level::FIFTH,
-    };
+    let level = find_level(record);
     let audit = move |_: &State| match record {
         ProxyRecord::Settings(_) => AuditEntry::new("proxy.set", ""),
         ProxyRecord::Certificate(new) if new.issuer == Issuer::User => {
@@ -57,12 +39,13 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
     let rules = Rules::for_admins(level, audit).with_guard(guard).with_secrets(redact);
     rules.with_effects(move |state| {
         let mut events = vec![Event::ProxyRecordStored { record: record.clone() }];
-        // Browsers would send their cookies to the next owner of the old name.
+        // When the console gets another host name, browsers would send their cookies to the next owner of the
+        // old name.
         if matches!(record, ProxyRecord::Settings(new) if new.console_host != state.proxy_settings().console_host) {
             events.extend(console_sessions::end_all(state));
         }
         match record {
-            // The new settings may be the cure, so failed requests do not wait any longer.
+            // New ACME settings may fix the failed certificate requests, so their backoff is reset.
             ProxyRecord::Settings(settings) if settings.acme != state.proxy_settings().acme => {
                 let failed = state.site_certificates().filter(|certificate| certificate.failures > 0);
                 events.extend(failed.map(|failed| {
@@ -76,7 +59,7 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
                     Event::ProxyRecordStored { record: ProxyRecord::Certificate(Arc::new(certificate)) }
                 }));
             }
-            // Clients may already trust the existing one.
+            // The CA for host names is never replaced, because clients may already trust it.
             ProxyRecord::Key(key)
                 if *key.name == *IssuerKey::AUTHORITY && state.issuer_key(&key.name).is_some() =>
             {
@@ -88,6 +71,30 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
         }
         Ok(events)
     })
+}
+
+/// Returns the feature level that a controller needs to read a record.
+fn find_level(record: &ProxyRecord) -> Level {
+    match record {
+        ProxyRecord::Addresses { .. } => Level::SEVENTH,
+        ProxyRecord::Settings(settings) => find_settings_level(settings),
+        ProxyRecord::Certificate(certificate) if certificate.postponements > 0 => Level::SIXTH,
+        _ => Level::FIFTH,
+    }
+}
+
+fn find_settings_level(settings: &ProxySettings) -> Level {
+    if !settings.record_domains.is_empty() || !settings.takeovers.is_empty() {
+        return Level::SEVENTH;
+    }
+    let sixth_level_features = [
+        settings.acme.needs_sixth_level(),
+        settings.prefers_https,
+        settings.floating_address.is_some(),
+        !settings.console_host.is_empty(),
+        !settings.traefik_file.is_empty(),
+    ];
+    if sixth_level_features.contains(&true) { Level::SIXTH } else { Level::FIFTH }
 }
 
 pub(crate) fn remove_certificate(issuer: Issuer, name: &str) -> Handler<'_> {

@@ -71,7 +71,7 @@ impl<'a> Rules<'a> {
         Rules::for_admins(level, |_| AuditEntry::new("cluster.change", ""))
     }
 
-    /// Adds a check that keeps also admins from giving something away by accident.
+    /// Adds a check that applies to admins, too. It protects them from exposing data or traffic by accident.
     pub(super) fn with_guard(self, guard: impl Fn(User) -> Result<(), Refusal> + 'a) -> Self {
         Rules { guard: Box::new(guard), ..self }
     }

@@ -1,10 +1,16 @@
-//! Commands about Git sources: their settings, and the commits that their stacks should run. `deployments`
-//! has the steps that follow.
+//! Commands about Git sources: their settings, and the commits that their stacks should run.
+//!
+//! A source is a Git repository from which the cluster deploys a main stack, which has the source's name, and
+//! optionally a *preview* stack for each branch. The leader polls the repository. For each stack with a new
+//! commit, `record_poll` begins a deployment, whose further steps are in `deployments`. If a branch
+//! disappears, its preview is removed and becomes a *former preview*, whose volumes `clean_up` deletes later.
+//!
+//! Each handler edits a `Draft` of the source, and stores the whole source in one event.
 
 mod deployments;
 
 use super::{
-    rules::{Handler, Rules},
+    rules::{EventsResult, Handler, Rules},
     services::stacks,
     volumes,
 };
@@ -22,7 +28,7 @@ use crate::{
         sources::redact_source,
     },
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Largest number of sources. The leader polls all of them.
 const MAX_SOURCES: usize = 500;
@@ -40,15 +46,16 @@ struct Draft<'a> {
     state: &'a State,
     source: Source,
     /// Events about the deployments whose states have changed.
-    news: Vec<Event>,
+    deployment_events: Vec<Event>,
 }
 
 impl<'a> Draft<'a> {
     fn new(state: &'a State, source: &Source) -> Self {
-        Draft { state, source: source.clone(), news: Vec::new() }
+        Draft { state, source: source.clone(), deployment_events: Vec::new() }
     }
 
-    /// Gives the source a new version, and returns it as a number that nothing else has.
+    /// Increases the version of the source, and returns it. It also serves as the unique number of a
+    /// deployment.
     fn take_number(&mut self) -> u64 {
         self.source.version = self.state.next_id().max(self.source.version + 1);
         self.source.version
@@ -62,9 +69,9 @@ impl<'a> Draft<'a> {
     fn store(&mut self, name: &str, number: u64, mut deployment: Deployment) -> Arc<Deployment> {
         let now = self.state.now();
         let deployments = &mut self.edit_stack(name).deployments;
-        let position = deployments.iter().position(|known| known.number == number);
-        let is_news = position.is_none_or(|position| deployments[position].state != deployment.state);
-        if is_news {
+        let position = deployments.iter().position(|stored| stored.number == number);
+        let has_new_state = position.is_none_or(|position| deployments[position].state != deployment.state);
+        if has_new_state {
             deployment.since = now;
         }
         if deployment.state == DeploymentState::Deploying || deployment.state.is_final() {
@@ -83,10 +90,10 @@ impl<'a> Draft<'a> {
             let dropped = dropped.or_else(|| older.iter().position(|old| old.state.is_final()));
             deployments.remove(dropped.unwrap_or(0));
         }
-        if is_news {
+        if has_new_state {
             let source = self.source.name.clone();
             let deployment = deployment.clone();
-            self.news.push(Event::DeploymentChanged { source, stack: name.into(), deployment });
+            self.deployment_events.push(Event::DeploymentChanged { source, stack: name.into(), deployment });
         }
         deployment
     }
@@ -105,9 +112,11 @@ impl<'a> Draft<'a> {
 
     /// Begins the deployment of a commit, in place of the deployments that have not changed the stack yet.
     fn begin(&mut self, name: &str, revision: &Revision, is_requested: bool) {
-        let known = &self.edit_stack(name).deployments;
-        let commit =
-            known.iter().rfind(|known| known.commit.id == revision.commit).map(|known| known.commit.clone());
+        let stored = &self.edit_stack(name).deployments;
+        let commit = stored
+            .iter()
+            .rfind(|stored| stored.commit.id == revision.commit)
+            .map(|stored| stored.commit.clone());
         let commit = commit.unwrap_or_else(|| Commit { id: revision.commit.clone(), ..Commit::default() });
         self.supersede(name, &[DeploymentState::Preparing, DeploymentState::Waiting]);
         let number = self.take_number();
@@ -134,7 +143,9 @@ impl<'a> Draft<'a> {
     }
 
     fn finish(self) -> Vec<Event> {
-        std::iter::once(Event::SourceRecorded { source: Arc::new(self.source) }).chain(self.news).collect()
+        std::iter::once(Event::SourceRecorded { source: Arc::new(self.source) })
+            .chain(self.deployment_events)
+            .collect()
     }
 }
 
@@ -147,7 +158,7 @@ pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
     match change {
         SourceChange::Set { source } => set(source),
         SourceChange::Remove { name } => remove(name),
-        SourceChange::RecordLook { name, version, look } => record_poll(name, *version, look),
+        SourceChange::RecordLook { name, version, look: poll } => record_poll(name, *version, poll),
         SourceChange::TrustHosts { name, keys } => trust_hosts(name, keys),
         SourceChange::Request { stack } => deployments::request(stack),
         SourceChange::Approve { stack, number } => deployments::approve(stack, *number),
@@ -171,36 +182,38 @@ fn set(wanted: &Source) -> Handler<'_> {
         AuditEntry::new(action, name).in_stack(name).with_detail(&*wanted.spec.url)
     };
     Rules::for_users(level, check, audit).with_secrets(redact_command).with_effects(move |state| {
-        let known = state.source(name);
-        if known.map_or(0, |known| known.version) != wanted.version {
+        let stored = state.source(name);
+        if stored.map_or(0, |stored| stored.version) != wanted.version {
             return Err(Rejection::Conflict(match wanted.version {
                 0 => format!("there is already a source {name}; to change it: wharf source set {name}"),
                 _ => format!("source {name} has changed in the meantime; try again"),
             }));
         }
-        if let Some(other) = state.find_source_of(name).filter(|_| known.is_none()) {
+        if let Some(other) = state.find_source_of(name)
+            && stored.is_none()
+        {
             return Err(Rejection::Conflict(format!("stack {name} is a preview of source {}", other.name)));
         }
-        if known.is_none() && state.sources().count() >= MAX_SOURCES {
+        if stored.is_none() && state.sources().count() >= MAX_SOURCES {
             return Err(Rejection::Precondition(format!(
                 "there are already {MAX_SOURCES} sources, the largest number; to remove one: wharf source rm"
             )));
         }
-        let stacks = known.map(|known| known.stacks.clone()).unwrap_or_default();
-        let created = known.map_or(state.now(), |known| known.created);
-        let former_previews = known.map(|known| known.former_previews.clone()).unwrap_or_default();
+        let stacks = stored.map(|stored| stored.stacks.clone()).unwrap_or_default();
+        let created = stored.map_or(state.now(), |stored| stored.created);
+        let former_previews = stored.map(|stored| stored.former_previews.clone()).unwrap_or_default();
         let mut draft =
             Draft::new(state, &Source { stacks, created, former_previews, error: None, ..wanted.clone() });
         draft.take_number();
-        if let Some(known) = known.filter(|known| known.keep_preview_data.is_none())
+        if let Some(stored) = stored.filter(|stored| stored.keep_preview_data.is_none())
             && wanted.keep_preview_data.is_some()
         {
-            list_unrecorded_previews(state, known)
+            list_unrecorded_previews(state, stored)
                 .into_iter()
                 .for_each(|stack| draft.record_former_preview(stack));
         }
         // The same commit can mean something else now, and the repository may be another repository.
-        for stack in known.into_iter().flat_map(|known| known.stacks.keys()) {
+        for stack in stored.into_iter().flat_map(|stored| stored.stacks.keys()) {
             draft.supersede(stack, &[DeploymentState::Preparing, DeploymentState::Waiting]);
             draft.edit_stack(stack).wanted = None;
         }
@@ -208,7 +221,7 @@ fn set(wanted: &Source) -> Handler<'_> {
     })
 }
 
-/// Checks that a user leaves some of the cluster's sources to others. One who has more may still change them.
+/// Checks the limit of sources for one user. A user at the limit may still change existing sources.
 fn check_share(state: &State, wanted: &Source) -> Result<(), Refusal> {
     let own: Vec<_> =
         state.sources().filter(|source| source.author.account == wanted.author.account).collect();
@@ -223,10 +236,10 @@ fn check_share(state: &State, wanted: &Source) -> Result<(), Refusal> {
 /// Deletes the volumes of a former preview, or forgets the preview.
 fn clean_up<'a>(name: &'a str, stack: &'a str) -> Handler<'a> {
     Rules::for_controllers(Level::SEVENTH).with_effects(move |state| {
-        let known = find_source(state, name)?;
-        let mut draft = Draft::new(state, known);
+        let stored = find_source(state, name)?;
+        let mut draft = Draft::new(state, stored);
         let mut events = Vec::new();
-        match find_cleanup(state, known, stack, state.now()) {
+        match find_cleanup(state, stored, stack, state.now()) {
             None => return Err(Rejection::Conflict(format!("source {name} has changed in the meantime"))),
             Some(Cleanup::Forget) => {
                 draft.source.former_previews.remove(stack);
@@ -254,17 +267,17 @@ fn remove(name: &str) -> Handler<'_> {
 
 /// Records a poll of a repository, unless the source has changed meanwhile. So a slow poll cannot bring an
 /// old commit back.
-fn record_poll<'a>(name: &'a str, version: u64, look: &'a PollResult) -> Handler<'a> {
+fn record_poll<'a>(name: &'a str, version: u64, poll: &'a PollResult) -> Handler<'a> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
-        let known = find_source(state, name)?;
-        if known.version != version {
+        let stored = find_source(state, name)?;
+        if stored.version != version {
             return Err(Rejection::Conflict(format!("source {name} has changed in the meantime")));
         }
-        let mut draft = Draft::new(state, known);
-        let (wanted, skipped_branches) = match look {
+        let mut draft = Draft::new(state, stored);
+        let (wanted, skipped_branches) = match poll {
             PollResult::Found { stacks, skipped_branches } => (stacks, skipped_branches),
             PollResult::Failed(message) => {
-                let since = known.error.as_ref().map_or(state.now(), |error| error.since);
+                let since = stored.error.as_ref().map_or(state.now(), |error| error.since);
                 draft.source.error = Some(SourceError { message: message.clone(), since });
                 return Ok(draft.finish());
             }
@@ -273,45 +286,61 @@ fn record_poll<'a>(name: &'a str, version: u64, look: &'a PollResult) -> Handler
         draft.source.error = None;
         draft.source.skipped_branches.clone_from(skipped_branches);
         for (stack, revision) in wanted {
-            let is_known =
-                known.stacks.get(stack.as_str()).is_some_and(|known| known.wanted.as_ref() == Some(revision));
-            if !is_known && (stack == name || state.is_free_for_preview(known, stack)) {
+            let is_known = stored
+                .stacks
+                .get(stack.as_str())
+                .is_some_and(|stored| stored.wanted.as_ref() == Some(revision));
+            if !is_known && (stack == name || state.is_free_for_preview(stored, stack)) {
                 draft.begin(stack, revision, false);
             }
         }
-        // Each removal sees the earlier ones, because the stacks may share objects.
-        let mut events = Vec::new();
-        let mut after = state.clone();
-        for (stack, preview) in
-            known.stacks.iter().filter(|(stack, _)| ***stack != *name && !wanted.contains_key(&***stack))
-        {
-            draft.supersede(
-                stack,
-                &[DeploymentState::Preparing, DeploymentState::Waiting, DeploymentState::Deploying],
-            );
-            draft.source.stacks.remove(stack);
-            if state.stack(stack).is_some_and(|found| Some(found.created) == preview.stack_created) {
-                let removal = stacks::remove(stack).derive_events(&after)?;
-                removal.iter().for_each(|event| crate::state::apply(&mut after, event));
-                events.extend(removal);
-            }
-            if after.stack(stack).is_none() {
-                draft.record_former_preview(stack.clone());
-            }
-        }
+        let mut events = remove_obsolete_previews(&mut draft, stored, wanted)?;
         events.extend(draft.finish());
         Ok(events)
     })
 }
 
+/// Removes the previews that are not in `wanted` from the draft, and returns the events that remove their
+/// stacks.
+fn remove_obsolete_previews(
+    draft: &mut Draft<'_>,
+    source: &Source,
+    wanted: &BTreeMap<String, Revision>,
+) -> EventsResult {
+    let state = draft.state;
+    let mut events = Vec::new();
+    // Each removal sees the earlier ones, because the stacks may share objects.
+    let mut after = state.clone();
+    for (stack, preview) in &source.stacks {
+        if *stack == source.name || wanted.contains_key(&**stack) {
+            continue;
+        }
+        draft.supersede(
+            stack,
+            &[DeploymentState::Preparing, DeploymentState::Waiting, DeploymentState::Deploying],
+        );
+        draft.source.stacks.remove(stack);
+        // A stack of this name that somebody else has created stays.
+        if state.stack(stack).is_some_and(|found| Some(found.created) == preview.stack_created) {
+            let removal = stacks::remove(stack).derive_events(&after)?;
+            removal.iter().for_each(|event| crate::state::apply(&mut after, event));
+            events.extend(removal);
+        }
+        if after.stack(stack).is_none() {
+            draft.record_former_preview(stack.clone());
+        }
+    }
+    Ok(events)
+}
+
 /// Stores the keys of SSH servers that the source has met for the first time.
 fn trust_hosts<'a>(name: &'a str, keys: &'a [String]) -> Handler<'a> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
-        let known = find_source(state, name)?;
+        let stored = find_source(state, name)?;
         let is_new = |key: &&String| {
-            known.host_keys.iter().all(|other| other.split(' ').next() != key.split(' ').next())
+            stored.host_keys.iter().all(|other| other.split(' ').next() != key.split(' ').next())
         };
-        let mut draft = Draft::new(state, known);
+        let mut draft = Draft::new(state, stored);
         draft.source.host_keys.extend(keys.iter().filter(is_new).cloned());
         if draft.source.host_keys.len() > MAX_HOST_KEYS {
             return Err(Rejection::Precondition(format!(

@@ -1,6 +1,8 @@
-//! Commands about tasks: batches of independent parts. Parts that no longer apply are omitted, because the
-//! state may change between the decision of a leader's loop and the command. The planted bugs are
-//! deliberate: with them, tests prove that the simulation finds such bugs. Released programs have none.
+//! Commands that create, place, stop and delete tasks, and that record the reports of agents.
+//!
+//! Each command is a batch of independent parts. The state may change between the leader's decision and the
+//! command, so each part is checked again, and omitted if it no longer applies. The calls of `planted_bugs`
+//! let tests switch a check off, to prove that the simulation notices. They do nothing in released programs.
 //!
 //! A task that has started can become lost when its node goes down: it loses its slot to a successor, but may
 //! still run. It stays recoverable until it ends or is asked to stop: if the node returns, an orchestrator
@@ -58,12 +60,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
         }
         // The command was created for an older state. If the slot has another task by now, the new one must
         // not run beside it.
-        // Below feature level 4, some controllers may have a version that knows only the older rule,
-        // `is_occupied`: every task of the slot counts that has not ended, unless its node is down. For
-        // `find_blocking_task`, tasks that are only prepared do not count, but a task on a node that is down
-        // does if both tasks may write to the same data. With start-first updates, both rules let a task run
-        // beside the one that it replaces.
-        let is_occupied = if state.level() < Level::FOURTH {
+        let is_occupied = if uses_legacy_slot_rule(state) {
             state.is_occupied(task.service, task.slot, None)
         } else {
             state.find_blocking_task(task.into()).is_some() || running.contains(&(task.service, task.slot))
@@ -85,11 +82,25 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
     events
 }
 
+/// Returns whether `State::is_occupied` decides if a task has to wait for another task of its slot.
+/// Controllers below feature level 4 know only this rule: every task that has not ended blocks the slot,
+/// unless its node is down.
+///
+/// With the newer `find_blocking_task`, a task that is only prepared does not block, but a task on a node
+/// that is down does if both tasks may write to the same data. With start-first updates, both rules let a
+/// task run beside the task that it replaces.
+fn uses_legacy_slot_rule(state: &State) -> bool {
+    state.level() < Level::FOURTH
+}
+
 /// Returns whether a task has to leave its node, so that another task of the same template may be created
 /// before this one is stopping: the node no longer meets the rules of the template (since feature level 4),
 /// or is drained or shuts down (since feature level 5).
 fn is_leaving_node(state: &State, task: &Task) -> bool {
-    let node = task.node.filter(|_| state.level() >= Level::FOURTH).and_then(|node| state.node(node));
+    if state.level() < Level::FOURTH {
+        return false;
+    }
+    let node = task.node.and_then(|node| state.node(node));
     let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
     if (state.level() >= Level::FIFTH && node.must_release_tasks()) || state.breaks_affinity(task) {
         return true;
@@ -108,13 +119,10 @@ pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
         let mut events = Vec::with_capacity(placements.len());
         for (id, node_id) in placements {
             let (Some(task), Some(node)) = (state.task(*id), state.node(*node_id)) else { continue };
+            let needs_node = task.node.is_none() && task.is_wanted() && !placed.contains(id);
             // If a lost task of the slot has returned with its node, an orchestrator first chooses one of the
             // two.
-            if task.node.is_some()
-                || !task.is_wanted()
-                || placed.contains(id)
-                || state.has_returned_predecessor(task)
-            {
+            if !needs_node || state.has_returned_predecessor(task) {
                 continue;
             }
             let Some(template) = state.template_of(task) else { continue };
@@ -184,10 +192,10 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
             let repeats_earlier_report = state.level() >= Level::FOURTH
                 && !from.is_final()
                 && reached.get(&report.task) == Some(&report.state);
-            let is_forward = from.may_become(report.state)
+            let is_new = from.may_become(report.state)
                 || repeats_earlier_report
-                || has_status_changes(state, task, report)
-                || planted_bugs::is_active(Bug::ReportsGoBack);
+                || has_status_changes(state, task, report);
+            let is_forward = is_new || planted_bugs::is_active(Bug::ReportsGoBack);
             if task.node == Some(report.node) && is_agent_state && is_forward {
                 reached.insert(report.task, report.state);
                 events.push(Event::TaskReported { report: report.clone() });
@@ -227,11 +235,9 @@ fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
             // The first report after a move has the process id on the new node.
             let has_arrived =
                 state.level() >= Level::FIFTH && task.status.pid.is_none() && report.pid.is_some();
-            has_new_addresses
-                || has_arrived
-                || task.status.paused != report.paused
-                || task.status.message != report.message
-                || has_container_changes(task, report)
+            let has_new_status = task.status.paused != report.paused || task.status.message != report.message;
+            let has_new_location = has_new_addresses || has_arrived;
+            has_new_location || has_new_status || has_container_changes(task, report)
         }
         _ => false,
     };
@@ -241,12 +247,13 @@ fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
 /// Returns whether a report differs from the last one about a standalone container.
 fn has_container_changes(task: &Task, report: &TaskReport) -> bool {
     let status = &task.status;
-    report.container.is_some()
-        && (status.container != report.container
-            || (status.exit, status.pid) != (report.exit, report.pid)
-            || status.ports != report.ports
-            || status.addresses != report.addresses
-            || status.started.is_some_and(|started| started != report.at))
+    if report.container.is_none() {
+        return false;
+    }
+    let has_same_process = (status.exit, status.pid) == (report.exit, report.pid)
+        && status.started.is_none_or(|started| started == report.at);
+    let has_same_network = status.ports == report.ports && status.addresses == report.addresses;
+    status.container != report.container || !has_same_process || !has_same_network
 }
 
 /// Sets desired states that go forward. A task without a node has no agent to stop it, and ends at once.
@@ -286,8 +293,7 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
 /// Returns whether a task may run: no task has to end first, and the same command lets no other task of the
 /// slot run. `running` contains the slots in which it does. The slot of `task` is added.
 fn may_run(state: &State, task: &Task, running: &mut BTreeSet<(ServiceId, Slot)>) -> bool {
-    // `create` explains the two rules.
-    if state.level() < Level::FOURTH {
+    if uses_legacy_slot_rule(state) {
         return !state.is_occupied(task.service, task.slot, Some(task.id));
     }
     let is_removed = state.service(task.service).is_none_or(|service| service.removing);

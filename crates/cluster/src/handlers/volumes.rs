@@ -1,5 +1,10 @@
-//! Commands about volumes, and the effects of applying a stack on them. `volume_data` handles the data that
-//! nodes have of volumes.
+//! Commands that create and remove volumes, and the effects of applying a stack on its volumes.
+//!
+//! The state has a *record* of each volume, and nodes have its *data*. A removal usually marks the record as
+//! `removing`, and deletes it once all nodes have confirmed that the data is gone. A volume is *lost* if all
+//! its nodes have left the cluster. It is *found* if it is known only from a node's report of its data.
+//!
+//! The submodules have the commands about reports of data, moves, holds, backups, standbys and CSI drivers.
 
 pub(super) mod backups;
 pub(super) mod csi;
@@ -16,7 +21,7 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, CsiRole, Service, StackSpec, Volume, VolumeSpec},
+    model::{AuditEntry, CsiRole, Service, ServiceName, StackSpec, Volume, VolumeSpec},
     state::{Rejection, State, volumes::redact_volume},
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -105,34 +110,45 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let services = state.services_using_volume(name);
-        // Below feature level 4, the state does not contain the data that nodes have of volumes.
-        let removes_all_data = state.level() >= Level::FOURTH;
-        if removes_all_data {
-            volume_data::check_not_copied(state, volume)?;
+        if state.level() < Level::FOURTH {
+            return legacy_remove(state, volume, &services, force);
         }
-        // Services that use a lost volume wait for it until a user gives it up.
-        let can_remove_used = removes_all_data && state.is_volume_lost(volume);
-        if !services.is_empty() && !can_remove_used {
-            let services = join_service_names(&services);
-            return Err(Rejection::Precondition(format!("volume {name} is in use by {services}")));
-        }
-        if removes_all_data {
-            let record = match (services.is_empty(), force) {
-                (false, _) => VolumeRecord::Keep,
-                (true, true) => VolumeRecord::DeleteNow,
-                (true, false) => VolumeRecord::DeleteWithData,
-            };
-            let mut events = remove_everywhere(state, volume, record);
-            events.extend(standbys::delete_on_former_nodes(state, volume));
-            return Ok(events);
-        }
-        let name = volume.name.clone();
-        // A node that has left will never report the deletion.
-        if force || volume.nodes.keys().all(|node| state.node(*node).is_none()) {
-            return Ok(vec![Event::VolumeRemoved { name }]);
-        }
-        Ok(if volume.removing { Vec::new() } else { vec![Event::VolumeRemoving { name }] })
+        volume_data::check_not_copied(state, volume)?;
+        let record = if services.is_empty() {
+            if force { VolumeRecord::DeleteNow } else { VolumeRecord::DeleteWithData }
+        } else if state.is_volume_lost(volume) {
+            // Services that use a lost volume wait for it until a user gives it up.
+            VolumeRecord::Keep
+        } else {
+            return Err(create_in_use_error(name, &services));
+        };
+        let mut events = remove_everywhere(state, volume, record);
+        events.extend(standbys::delete_on_former_nodes(state, volume));
+        Ok(events)
     })
+}
+
+/// Removes a volume below feature level 4, where the state does not contain the data that nodes have of
+/// volumes.
+fn legacy_remove(
+    state: &State,
+    volume: &Volume,
+    services: &BTreeSet<ServiceName>,
+    force: bool,
+) -> EventsResult {
+    if !services.is_empty() {
+        return Err(create_in_use_error(&volume.name, services));
+    }
+    let name = volume.name.clone();
+    // A node that has left will never report the deletion.
+    if force || volume.nodes.keys().all(|node| state.node(*node).is_none()) {
+        return Ok(vec![Event::VolumeRemoved { name }]);
+    }
+    Ok(if volume.removing { Vec::new() } else { vec![Event::VolumeRemoving { name }] })
+}
+
+fn create_in_use_error(name: &str, services: &BTreeSet<ServiceName>) -> Rejection {
+    Rejection::Precondition(format!("volume {name} is in use by {}", join_service_names(services)))
 }
 
 /// Treatment of the record of a volume whose data is deleted.
@@ -288,11 +304,12 @@ fn is_changeable(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
 /// determines its settings. A stack with backups takes over a volume that no other one declares, such as one
 /// that a user has restored. So does a stack whose directory was uploaded before it was applied.
 fn keeps_settings(volume: &Volume, wanted: &VolumeSpec, stack: &Arc<str>) -> bool {
-    let is_own = volume.stack.as_ref() == Some(stack);
-    !volume.found
-        && if is_own {
-            volume.spec == *wanted
-        } else {
-            wanted.backup.is_none() && (wanted.directory.is_none() || volume.stack.is_some())
-        }
+    if volume.found {
+        return false;
+    }
+    if volume.stack.as_ref() == Some(stack) {
+        return volume.spec == *wanted;
+    }
+    let adopts_directory = wanted.directory.is_some() && volume.stack.is_none();
+    wanted.backup.is_none() && !adopts_directory
 }

@@ -1,8 +1,12 @@
-//! Chooses the candidates of a service among the images of its registry. A tag and a digest do not tell
-//! whether an image is new: an index changes with each of its platforms, and old images can have high
-//! numbers.
+//! Chooses the images in a registry that are candidates for the automatic update of a service.
 //!
-//! The choice does no I/O. It returns the next question for the registry, and is repeated with the answer.
+//! A higher tag or another digest does not prove that an image is an update. The digest of a multi-platform
+//! index changes when any platform changes, a new tag may still lack the service's platform, and an abandoned
+//! line of versions can have high numbers. So the images of the service's platforms (*variants*) are
+//! compared. If the highest tag is excluded, the next round tries a lower tag.
+//!
+//! The choice does no I/O. If it lacks information, it returns a `Question` as its error. The caller asks the
+//! registry, adds the result to `RegistryAnswers`, and calls it again.
 
 use super::{is_new_image, list_names_to_check, policy::find_restraining_label};
 use crate::{
@@ -135,15 +139,9 @@ pub fn choose_images(
                 continue;
             };
             let current = answers.find_variants(running)?;
-            // If the registry no longer has the running image, the present image of its tag comes closest.
-            let mut reference = current;
-            if reference.is_none()
-                && let Some(image) = answers.find_image(&format!("{}:{}", own.repository, own.tag))?
-            {
-                reference = answers.find_variants(&image)?;
-            }
-            // Without both, only a higher major version is suspect: a registry can have an abandoned line
-            // with high numbers.
+            let reference = find_reference(answers, current, own.repository, own.tag)?;
+            // Without a reference, only a higher major version is suspect: a registry can have an abandoned
+            // line with high numbers.
             let find_build_time = |platform: &str| match reference {
                 Some(variants) => Some(variants.get(platform)?.created),
                 None => (find_major(tag) != find_major(own.tag)).then_some(service.created),
@@ -156,27 +154,54 @@ pub fn choose_images(
                         && find_major(tag) != find_major(own.tag)
                 };
                 tags.retain(|other| other != tag && !is_old_line(other));
+                // Users see one excluded image: the most informative among those above the best candidate.
                 let is_relevant = findings.images.is_empty()
                     && excluded.as_ref().is_none_or(|known| rank(&reason) > rank(&known.reason));
                 if is_relevant {
                     excluded = Some(ExcludedImage { image, reason });
                 }
             } else if !current.is_some_and(|current| is_same(current, next)) {
-                let mut variants = current.into_iter().chain([next]).flat_map(BTreeMap::values);
-                if let Some(label) =
-                    variants.find_map(|found| find_restraining_label(&service.spec, &found.labels))
-                {
-                    findings.restraining_label =
-                        label.chars().filter(|c| !c.is_control()).take(MAX_LABEL_LENGTH).collect();
-                }
+                note_restraining_label(&mut findings, service, current, next);
                 add_candidate(&mut findings, service, answers, image, next)?;
             }
         }
+        // If no tag was dropped, another round would give the same result.
         if tags.len() == tag_count {
             break;
         }
     }
     Ok(ImageFindings { excluded, ..findings })
+}
+
+/// Returns the variants with whose build times a new image is compared: those of the running image. If the
+/// registry no longer has that image, the present image of its tag comes closest.
+fn find_reference<'a>(
+    answers: &'a RegistryAnswers,
+    current: Option<&'a Variants>,
+    repository: &str,
+    tag: &str,
+) -> Result<Option<&'a Variants>, Question> {
+    if current.is_some() {
+        return Ok(current);
+    }
+    match answers.find_image(&format!("{repository}:{tag}"))? {
+        Some(image) => answers.find_variants(&image),
+        None => Ok(None),
+    }
+}
+
+/// Records a label in the running or the new image that forbids automatic updates.
+fn note_restraining_label(
+    findings: &mut ImageFindings,
+    service: &Service,
+    current: Option<&Variants>,
+    next: &Variants,
+) {
+    let mut variants = [current, Some(next)].into_iter().flatten().flat_map(BTreeMap::values);
+    if let Some(label) = variants.find_map(|variant| find_restraining_label(&service.spec, &variant.labels)) {
+        findings.restraining_label =
+            label.chars().filter(|c| !c.is_control()).take(MAX_LABEL_LENGTH).collect();
+    }
 }
 
 /// Adds an image. If an earlier candidate differs only in other platforms, the image gets its age, or is
@@ -204,6 +229,7 @@ fn add_candidate(
     Ok(())
 }
 
+/// Returns why the image `next` is no update: it lacks a platform, or is much older than the running image.
 /// `find_build_time` returns when the running image of a platform was built.
 fn find_exclusion(
     platforms: &[String],
@@ -245,9 +271,12 @@ fn is_same(first: &Variants, second: &Variants) -> bool {
 /// Returns the findings in a form that all controllers of the cluster can store.
 #[must_use]
 pub fn create_check_result(state: &State, findings: ImageFindings) -> ImageCheckResult {
-    match state.level() >= Level::SEVENTH {
-        true => ImageCheckResult::Examined(Box::new(findings)),
-        false if findings.restraining_label.is_empty() => ImageCheckResult::Found(findings.images),
-        false => ImageCheckResult::Found(Vec::new()),
+    if state.level() >= Level::SEVENTH {
+        ImageCheckResult::Examined(Box::new(findings))
+    } else if findings.restraining_label.is_empty() {
+        ImageCheckResult::Found(findings.images)
+    } else {
+        // The older form cannot store the label, so it must not offer the images.
+        ImageCheckResult::Found(Vec::new())
     }
 }

@@ -1,8 +1,8 @@
-//! Keeps a file that is applied again from undoing the updates of the cluster, and from getting around their
-//! conditions.
+//! Keeps `wharf apply` from undoing automatic image updates, and from bypassing their conditions.
 //!
-//! Clients pin each tag to its present digest. So the same file can name an older version than the service
-//! has, an image that has failed, or one that still waits for its age.
+//! Clients pin each tag to its present digest. So an unchanged Compose file can name an older version than
+//! the service runs, an image that has failed, or an image that still waits for its minimum age. In these
+//! cases, the file's image is replaced with the running image before the stack is planned.
 
 use super::{companions::list_companions, find_policy, list_volumes_to_back_up};
 use crate::{
@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(ServiceName, String)> {
     let mut notes = Vec::new();
     let jobs = list_following_jobs(state, spec);
-    // Services that keep their image, by this image and by the image of the file.
-    let mut wake_reasons: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
+    // First pass: services with their own reason to keep their image, by the running image and the file's
+    // image.
+    let mut keepers: BTreeMap<(String, String), Vec<&Service>> = BTreeMap::new();
     for (name, wanted) in &mut spec.services {
         let Some(policy) = find_policy(state, wanted) else { continue };
         let unset =
@@ -26,7 +27,10 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
             ImageParts::split(&wanted.template.container.image).tag.clone_into(&mut own.file_tag);
         }
         let found = state.service_named(&ServiceName::new(&spec.name, name));
-        let Some(service) = found.filter(|_| !jobs.contains_key(name)) else { continue };
+        let Some(service) = found else { continue };
+        if jobs.contains_key(name) {
+            continue;
+        }
         let current = &service.spec.template.container.image;
         let image = &mut wanted.template.container.image;
         let Some(reason) = find_reason(state, service, &policy, image) else { continue };
@@ -35,25 +39,29 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
             "it keeps its image, because {reason}; to take that of the file: wharf update {name} --image {image}"
         );
         notes.push((name.clone(), note));
-        wake_reasons.entry((current.clone(), image.clone())).or_default().push(service);
+        keepers.entry((current.clone(), image.clone())).or_default().push(service);
         image.clone_from(current);
     }
+    // Second pass: the companions of these services keep their image, too.
     for (name, wanted) in spec.services.iter_mut().filter(|(name, _)| !jobs.contains_key(*name)) {
         let found = state.service_named(&ServiceName::new(&spec.name, name));
-        let Some(service) = found.filter(|_| find_policy(state, wanted).is_some()) else { continue };
+        let Some(service) = found else { continue };
+        if find_policy(state, wanted).is_none() {
+            continue;
+        }
         let current = &service.spec.template.container.image;
         let image = &mut wanted.template.container.image;
-        let Some(wake_reasons) = wake_reasons.get(&(current.clone(), image.clone())) else { continue };
-        let is_leader = |wake_reason: &&&Service| {
-            list_companions(state, wake_reason).iter().any(|other| other.id == service.id)
-        };
-        let Some(wake_reason) = wake_reasons.iter().find(is_leader) else { continue };
+        let Some(keepers) = keepers.get(&(current.clone(), image.clone())) else { continue };
+        let has_as_companion =
+            |keeper: &&&Service| list_companions(state, keeper).iter().any(|other| other.id == service.id);
+        let Some(keeper) = keepers.iter().find(has_as_companion) else { continue };
         notes.push((
             service.name.clone(),
-            format!("it keeps its image, because it changes together with {}", wake_reason.name),
+            format!("it keeps its image, because it changes together with {}", keeper.name),
         ));
         image.clone_from(current);
     }
+    // Third pass: each job gets the image of the service that waits for it.
     for (job, server) in jobs {
         let image = spec.services.get(&server).map(|server| server.template.container.image.clone());
         if let Some((wanted, image)) = spec.services.get_mut(&job).zip(image) {

@@ -1,4 +1,7 @@
-//! Finds, checks and evaluates the settings with which a service follows new images.
+//! Finds, checks and evaluates the `ImagePolicy` with which a service is updated to new images automatically.
+//!
+//! The policy comes from `x-wharf-update` in the Compose file. If an admin has enabled that, it can also come
+//! from the labels of Watchtower, a tool that updates Docker containers.
 
 use crate::{
     error::InvalidValue,
@@ -34,6 +37,7 @@ pub fn find_policy(state: &State, spec: &ServiceSpec) -> Option<ImagePolicy> {
     Some(policy)
 }
 
+/// Returns the policy of a service that the admin's label filter, or Watchtower's labels, select.
 fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy> {
     let all = [&spec.labels, &spec.template.container.labels];
     let find = |name: &str| all.into_iter().find_map(|labels| labels.get(name));
@@ -54,6 +58,7 @@ fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy
         .any(|name| name.strip_prefix(WATCHTOWER_PREFIX).is_some_and(|rest| rest.starts_with("lifecycle.")));
     let cooldown = find(&format!("{WATCHTOWER_PREFIX}cooldown-delay"));
     let min_age = cooldown.map_or(Some(settings.policy.min_age), |text| parse_cooldown(text));
+    // `min_age` is `None` if the label is invalid.
     let report_only = settings.policy.report_only || is_monitored || has_hooks || min_age.is_none();
     Some(ImagePolicy { report_only, min_age: min_age.unwrap_or_default(), ..settings.policy.clone() })
 }
@@ -64,17 +69,21 @@ pub(super) fn find_restraining_label<'a>(
     spec: &ServiceSpec,
     of_image: &'a BTreeMap<String, String>,
 ) -> Option<&'a String> {
+    if spec.image_policy.is_some() {
+        return None;
+    }
     let is_restraining = |(label, value): &(&String, &String)| {
-        let is_replaced =
-            spec.labels.contains_key(*label) || spec.template.container.labels.contains_key(*label);
-        match label.strip_prefix(WATCHTOWER_PREFIX).filter(|_| !is_replaced) {
+        if spec.labels.contains_key(*label) || spec.template.container.labels.contains_key(*label) {
+            return false;
+        }
+        match label.strip_prefix(WATCHTOWER_PREFIX) {
             Some("enable") => !is_true(value),
             Some("monitor-only" | "no-pull") => is_true(value),
             Some(name) => name.starts_with("lifecycle."),
             None => false,
         }
     };
-    of_image.iter().find(is_restraining).map(|(label, _)| label).filter(|_| spec.image_policy.is_none())
+    of_image.iter().find(is_restraining).map(|(label, _)| label)
 }
 
 /// Watchtower reads its flags as Go does.

@@ -1,5 +1,9 @@
-//! Decides which tasks may use a volume. An agent starts only tasks that were admitted here, so this is what
-//! prevents a second writer.
+//! Decides which tasks may use a CSI volume.
+//!
+//! The scheduler has already placed these tasks. A task is *admitted* when it is added to the volume's
+//! attachment for its node. An agent starts only admitted tasks, so this is the fencing that prevents a
+//! second writer. A task waits while another node has the volume, and is replaced if its node cannot get the
+//! volume at all.
 
 use super::Planner;
 use crate::{
@@ -54,8 +58,8 @@ impl<'a> Planner<'a> {
         waiting
     }
 
-    /// Returns the plugin of a task's node, or why the node cannot get the volume. Marks the task if another
-    /// node is better.
+    /// Returns the plugin of a task's node, or why the node cannot get the volume. Adds the task to
+    /// `misplaced` if it has to be replaced on another node.
     fn check_node(&mut self, task: &Task, node: &'a Node) -> Result<&'a CsiPlugin, Obstacle> {
         let name = &node.name;
         let plugin = find_node_plugin(self.state, node, self.driver())
@@ -65,7 +69,7 @@ impl<'a> Planner<'a> {
             None if !is_reachable(&self.list_places(), &plugin.topology) => {
                 format!("it cannot be reached from {name}")
             }
-            None => match self.find_lasting_node().filter(|other| other.id != node.id) {
+            None => match self.find_keeping_node().filter(|other| other.id != node.id) {
                 Some(other) => format!("it is in use on {}", other.name),
                 None => return Ok(plugin),
             },
@@ -77,10 +81,13 @@ impl<'a> Planner<'a> {
         Err(Obstacle(reason))
     }
 
-    /// Returns the node that is going to keep a volume for one node. Tasks were placed elsewhere while that
-    /// node was down.
-    fn find_lasting_node(&self) -> Option<&'a Node> {
-        let attachments = self.csi.attachments.values().filter(|_| self.spec.is_for_one_node());
+    /// If the volume can be on only one node, returns the ready node whose admitted task will keep using it.
+    /// Other tasks may have been placed elsewhere while that node was down.
+    fn find_keeping_node(&self) -> Option<&'a Node> {
+        if !self.spec.is_for_one_node() {
+            return None;
+        }
+        let attachments = self.csi.attachments.values();
         let tasks =
             attachments.flat_map(|attachment| &attachment.tasks).filter_map(|id| self.state.task(*id));
         let mut nodes = tasks.filter(|task| task.is_wanted()).filter_map(|task| self.state.node(task.node?));
@@ -107,6 +114,7 @@ impl<'a> Planner<'a> {
             ..CsiAttachment::default()
         });
         attachment.tasks.insert(task.id);
+        // This requests a new `Mount` call, which tells the agent about the task.
         attachment.mounted_by = None;
         true
     }
@@ -144,10 +152,14 @@ impl<'a> Planner<'a> {
     }
 
     fn may_write(&self, task: &Task) -> bool {
-        let mounts = self.state.template_of(task).into_iter().flat_map(|template| &template.container.mounts);
+        let Some(template) = self.state.template_of(task) else { return false };
         // The names of the task's volumes have the order of their mounts.
-        let mut mounts =
-            mounts.filter(|mount| mount.volume_name().is_some()).zip(self.state.volumes_of(task));
+        let mut mounts = template
+            .container
+            .mounts
+            .iter()
+            .filter(|mount| mount.volume_name().is_some())
+            .zip(self.state.volumes_of(task));
         mounts.any(|(mount, name)| *name == *self.volume.name && !mount.read_only)
     }
 }

@@ -1,4 +1,5 @@
-//! Brings a volume to the nodes with admitted tasks, and takes it from the others.
+//! Attaches and mounts a CSI volume on the nodes whose tasks may use it (see `admission`), and unmounts and
+//! detaches it on the other nodes. An attachment is the record of the volume's state on one node.
 //!
 //! # States of an attachment
 //!
@@ -32,14 +33,16 @@ impl Planner<'_> {
     pub(super) fn plan_attachments(&mut self, waiting: &[(&Node, &CsiPlugin)]) {
         for (node, attachment) in self.csi.attachments.clone() {
             if !attachment.tasks.is_empty() {
-                self.bring(node, &attachment);
+                self.plan_setup(node, &attachment);
             } else if !self.may_stay(node, &attachment, waiting) {
-                self.take_away(node, &attachment);
+                self.plan_teardown(node, &attachment);
             }
         }
     }
 
-    fn bring(&mut self, id: NodeId, attachment: &CsiAttachment) {
+    /// Plans the attach call, or the mount call once the volume is attached. A restarted plugin has to mount
+    /// again.
+    fn plan_setup(&mut self, id: NodeId, attachment: &CsiAttachment) {
         let name = &attachment.node_name;
         let object = (&*attachment.key, &*attachment.volume_id);
         let Some(context) = attachment.context.clone() else { return self.attach(id, attachment) };
@@ -73,6 +76,7 @@ impl Planner<'_> {
                 return self.add_call(purpose, (agent, Some(plugin)), object, action);
             }
         }
+        // The driver needs no attach call. An empty context marks the volume as attached.
         self.csi.attachments.entry(node).and_modify(|own| own.context = Some(BTreeMap::new()));
     }
 
@@ -91,11 +95,14 @@ impl Planner<'_> {
         !must_go && (self.now < attachment.last_used.plus(LINGER_TIME) || has_next_task())
     }
 
-    fn take_away(&mut self, id: NodeId, attachment: &CsiAttachment) {
+    /// Plans the unmount call, then the detach call, and finally removes the attachment.
+    fn plan_teardown(&mut self, id: NodeId, attachment: &CsiAttachment) {
         let name = &attachment.node_name;
         let object = (&*attachment.key, &*attachment.volume_id);
         let ready_node = self.state.node(id).filter(|node| node.status.state == NodeState::Ready);
-        if let Some(node) = ready_node.filter(|_| attachment.needs_unmount) {
+        if let Some(node) = ready_node
+            && attachment.needs_unmount
+        {
             let plugin = find_node_plugin(self.state, node, self.driver()).ok();
             self.add_call(format!("unmount it on {name}"), (id, plugin), object, Action::Unmount);
         } else if attachment.needs_unmount && !attachment.is_given_up {

@@ -1,4 +1,8 @@
-//! Creates and deletes a volume and its snapshots in their driver.
+//! Plans the calls that create and delete the objects of a CSI volume in its driver: the volume itself
+//! (`storage`) and its snapshots (`copies`).
+//!
+//! The volume is created lazily, in the topology ("place") of the first node with a waiting task. An object's
+//! `requested` is set before its creation is requested, and its `handle` when the driver has answered.
 
 use super::Planner;
 use crate::{
@@ -18,12 +22,19 @@ impl Planner<'_> {
         self.plan_copies(has_job);
         let storage = self.csi.storage.clone();
         if self.volume.removing {
-            // Snapshots come first. But a volume may depend on one, so a failure does not keep it waiting.
-            let mut calls = self.plan.calls.iter();
-            let is_due = calls.all(|call| self.csi.failures.contains_key(&call.purpose));
-            return is_due && self.delete(&storage, "it") && self.csi.copies.is_empty();
+            // Snapshots are deleted first. But a driver may refuse that while the volume depends on a
+            // snapshot, so failed deletions do not block the deletion of the volume.
+            let has_pending_call =
+                self.plan.calls.iter().any(|call| !self.csi.failures.contains_key(&call.purpose));
+            if has_pending_call {
+                return false;
+            }
+            let is_deleted = self.delete(&storage, "it");
+            return is_deleted && self.csi.copies.is_empty();
         }
-        if let Some((node, plugin)) = waiting.first().filter(|_| storage.handle.is_none()) {
+        if let Some((node, plugin)) = waiting.first()
+            && storage.handle.is_none()
+        {
             // A request that may have had its effect is repeated unchanged.
             let place = storage.requested.clone().unwrap_or_else(|| plugin.topology.clone());
             let for_node = (!place.is_empty() && place == plugin.topology).then_some(node.id);
@@ -32,6 +43,8 @@ impl Planner<'_> {
         false
     }
 
+    /// Creates pending copies and deletes removed copies. Without a running snapshot or restore (`has_job`),
+    /// nobody waits for an unfinished copy, so it is deleted.
     fn plan_copies(&mut self, has_job: bool) {
         for (name, mut copy) in self.csi.copies.clone() {
             let is_abandoned = !has_job && copy.state != CsiCopyState::Kept;
@@ -90,11 +103,12 @@ impl Planner<'_> {
     /// Plans the deletion of an object, which users know as `noun`. Returns true if there is nothing to
     /// delete.
     fn delete(&mut self, object: &CsiObject, noun: &str) -> bool {
+        if object.origin == CsiOrigin::Existing || self.is_directory_needed(object) {
+            return true;
+        }
         match (&object.handle, &object.requested) {
-            _ if object.origin == CsiOrigin::Existing => return true,
-            _ if self.is_directory_needed(object) => return true,
             (None, None) => return true,
-            // The driver may have created it, and only the same call tells its id.
+            // The driver may have created the object. Only repeating the creation reveals the id to delete.
             (None, Some(place)) => self.create(object, noun, place.clone(), None),
             (Some(handle), _) => {
                 // A snapshot has only the place for which its volume was requested.

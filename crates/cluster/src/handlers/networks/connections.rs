@@ -72,10 +72,10 @@ pub(crate) fn connect<'a>(
                 "task {name} has network_mode host or none, and cannot join networks"
             )));
         }
-        // In a bridge network, the node itself assigns the addresses of the range for tasks. Only others are
-        // reserved here.
+        // In a bridge network, the node itself assigns the addresses of the range for tasks. Only addresses
+        // outside of that range are reserved in the state.
         let reserved_address = address.filter(|address| !is_task_address(existing, *address));
-        if let Some(address) = reserved_address.filter(|_| !service.is_standalone()) {
+        if let Some(address) = reserved_address && !service.is_standalone() {
             return Err(Rejection::Invalid(format!(
                 "task {name} cannot have {address} in network {network} ({}): only bridge networks support fixed addresses of \
                  single tasks, in the first half of their subnet",
@@ -153,9 +153,9 @@ fn find_connectable_task(state: &State, id: TaskId) -> Result<ConnectableTask<'_
     let can_join =
         service.is_standalone() || matches!(task.status.state, TaskState::Starting | TaskState::Running);
     let is_connectable = can_join && task.is_wanted() && !service.removing;
-    match task.node.filter(|_| is_connectable).and_then(|node| state.node(node)) {
-        Some(node) => Ok(ConnectableTask { task, name, node, service, template }),
-        None => Err(Rejection::Precondition(format!(
+    match task.node.and_then(|node| state.node(node)) {
+        Some(node) if is_connectable => Ok(ConnectableTask { task, name, node, service, template }),
+        _ => Err(Rejection::Precondition(format!(
             "task {name} is not running ({}); only running tasks can join and leave networks",
             task.status.state
         ))),

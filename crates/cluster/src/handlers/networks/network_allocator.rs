@@ -1,4 +1,13 @@
-//! Allocates the subnets of networks, and the addresses of services.
+//! IP address management for one command: gives new networks a subnet and a VXLAN identifier, and gives
+//! services a virtual IP in each of their networks.
+//!
+//! The subnet of a network has a range for the virtual IPs of services, and *parts* from which nodes assign
+//! addresses to their tasks (see `feasibility/node_subnets.rs`). In an overlay network, each node has its own
+//! part. In a bridge network, all nodes have the same part. Users can also choose a fixed address
+//! (`ipv4_address`).
+//!
+//! The handlers of stacks, services and networks create a `NetworkAllocator`, call its methods, and take its
+//! `events`.
 
 use super::{check_attachable, check_name, derive_network_removal, derive_undeclared_network};
 use crate::{
@@ -70,25 +79,14 @@ impl<'a> NetworkAllocator<'a> {
             is_own(network) && spec.networks.get(&*network.name).is_none_or(|wanted| wanted.external)
         });
         for network in undeclared {
-            // Below feature level 4, some controllers may have a version that treats all of these networks as
-            // undeclared.
+            // Controllers below feature level 4 also remove a network that has become external.
             if spec.networks.contains_key(&*network.name) && self.state.level() >= Level::FOURTH {
-                let Network { name, spec, vni, subnet, .. } = &**network;
-                let name = name.clone();
-                let spec =
-                    NetworkSpec { labels: self.state.label_released(&spec.labels, &stack), ..spec.clone() };
-                self.add_event(Event::NetworkRecorded {
-                    name,
-                    stack: None,
-                    spec,
-                    vni: *vni,
-                    subnet: *subnet,
-                });
-                continue;
+                self.release_from_stack(network, &stack);
+            } else {
+                for event in derive_undeclared_network(self.state, network) {
+                    self.add_event(event);
+                }
             }
-            derive_undeclared_network(self.state, network)
-                .into_iter()
-                .for_each(|event| self.add_event(event));
         }
         for (name, wanted) in &spec.networks {
             check_name(name)?;
@@ -117,6 +115,19 @@ impl<'a> NetworkAllocator<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Keeps a network, but makes it belong to no stack.
+    fn release_from_stack(&mut self, network: &Network, stack: &Arc<str>) {
+        let Network { name, spec, vni, subnet, .. } = network;
+        let spec = NetworkSpec { labels: self.state.label_released(&spec.labels, stack), ..spec.clone() };
+        self.add_event(Event::NetworkRecorded {
+            name: name.clone(),
+            stack: None,
+            spec,
+            vni: *vni,
+            subnet: *subnet,
+        });
     }
 
     /// Changes a network, or replaces it if the change is not possible in place.
@@ -193,8 +204,8 @@ impl<'a> NetworkAllocator<'a> {
                  least a /{MAX_NETWORK_PREFIX}"
             )));
         }
-        // No node is in the networks of several nodes' users. Below feature level 4, some controllers may
-        // have a version that rejects equal subnets.
+        // Networks that were created at the Docker sockets of different nodes never meet on one node, so they
+        // may overlap. Controllers below feature level 4 reject that.
         let is_separate = |other: &Network| match (creating_node(name), creating_node(&other.name)) {
             (Some(node), Some(other)) => node != other && self.state.level() >= Level::FOURTH,
             _ => false,
@@ -316,9 +327,11 @@ impl<'a> NetworkAllocator<'a> {
             return Ok(());
         };
         let may_overflow = self.state.level() >= Level::SEVENTH && name != INGRESS_NETWORK;
-        let address = find_free_address(network, &self.fixed_addresses)
-            .or_else(|| may_overflow.then(|| find_spare_address(network, &self.fixed_addresses))?)
-            .ok_or_else(|| {
+        let mut address = find_free_address(network, &self.fixed_addresses);
+        if address.is_none() && may_overflow {
+            address = find_spare_address(network, &self.fixed_addresses);
+        }
+        let address = address.ok_or_else(|| {
                 Rejection::Precondition(format!(
                     "network {name} ({}) has no free address for service {service}: give it a larger subnet, or none",
                     network.subnet

@@ -1,4 +1,5 @@
-//! Command that promotes or aborts the canary of an update.
+//! Commands that end the canary phase of an update: a user's promotion, or the leader's verdict (see
+//! [`crate::canary`]). A promotion lets the rollout continue to all slots.
 
 use super::{derive_rollout_state, find_service};
 use crate::{
@@ -17,20 +18,25 @@ pub(crate) fn promote(name: &ServiceName) -> Handler<'_> {
     let audit = move |state: &State| AuditEntry::for_service(state, "service.promote", name);
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let service = find_service(state, name)?;
-        let Some(rollout) = service.rollout.as_ref().filter(|_| service.runs_canary()) else {
-            return Err(Rejection::Precondition(format!(
+        match &service.rollout {
+            Some(rollout) if service.runs_canary() => {
+                Ok(vec![derive_promotion(state, service, rollout, "the canary was promoted by hand".into())])
+            }
+            _ => Err(Rejection::Precondition(format!(
                 "service {name} has no canary to promote; see: wharf rollout status {name}"
-            )));
-        };
-        Ok(vec![derive_promotion(state, service, rollout, "the canary was promoted by hand".into())])
+            ))),
+        }
     })
 }
 
 pub(crate) fn judge(id: ServiceId, version: u64, verdict: CanaryVerdict, message: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_events(move |state| {
         let Some(service) = state.service(id) else { return Vec::new() };
-        let is_meant = service.version == version && service.runs_canary() && !service.is_paused();
-        let Some(rollout) = service.rollout.as_ref().filter(|_| is_meant) else { return Vec::new() };
+        let is_outdated = service.version != version || !service.runs_canary() || service.is_paused();
+        if is_outdated {
+            return Vec::new();
+        }
+        let Some(rollout) = &service.rollout else { return Vec::new() };
         let change_state = |next| derive_rollout_state(state, service, rollout, next, message);
         match verdict {
             CanaryVerdict::Open => {

@@ -1,4 +1,11 @@
-//! Extends a rollback to all services of its change. [`crate::change`] makes the decisions.
+//! Rolls back all services that were updated together, such as an application and its worker.
+//!
+//! A *change* is such a set of updates, usually from one `wharf apply`. If one service is rolled back, the
+//! others (its companions) return too, and services that the change has created are removed.
+//! [`crate::change`] decides which services these are. This file derives the events.
+//!
+//! A restored job must not run again: the data may have a newer schema now, so an earlier migration could
+//! fail or destroy it. `Event::RunSkipped` prevents that run.
 
 use super::{derive_automatic_rollback, restore_template};
 use crate::{
@@ -26,9 +33,11 @@ pub(super) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]
             |event| matches!(event, Event::ServiceUpdated { id, rollout: Some(_), .. } if *id == service.id),
         )
     };
+    if state.level() < Level::SEVENTH {
+        return Vec::new();
+    }
     let accepted = state.services_of(&spec.name).filter(|service| {
-        state.level() >= Level::SEVENTH
-            && service.rollout.as_ref().is_some_and(|rollout| rollout.is_automatic && !rollout.is_accepted)
+        service.rollout.as_ref().is_some_and(|rollout| rollout.is_automatic && !rollout.is_accepted)
             && spec.services.contains_key(&*service.name.service)
             && !has_new_rollout(service)
     });
@@ -88,8 +97,8 @@ fn restore_companion(
     })
 }
 
-/// Returns the events that keep jobs from running if `events`, which apply a stack, take an unfinished change
-/// back. Users also roll back by applying the previous file.
+/// Users also roll back by applying the previous file. If `events` revert an unfinished change in this way,
+/// returns the events that skip the run of each reverted job.
 pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> {
     let reverted = events.iter().filter_map(|event| {
         let Event::ServiceUpdated { id, spec, template_version, rollout: Some(_) } = event else {
@@ -123,13 +132,13 @@ pub(crate) fn convert_to_rollback(state: &State, mut events: Vec<Event>) -> Vec<
     events.into_iter().chain(skips).collect()
 }
 
-/// Returns the events that keep the jobs from running which a rollback has restored. `after` is the state
-/// after its `events`. The data has the schema of a later version now, so an earlier migration could fail, or
-/// destroy it.
+/// Returns the events that skip the run of each job which a rollback has restored. `after` is the state after
+/// the rollback's `events`.
 fn list_skipped_runs(after: &State, events: &[Event]) -> Vec<Event> {
     let has_run_before = |service: &Service| match service.change.baseline {
-        _ if service.spec.has_runs() => false,
-        Baseline::Completed(version) => version == service.template_version || is_one_shot(after, service),
+        Baseline::Completed(version) => {
+            !service.spec.has_runs() && (version == service.template_version || is_one_shot(after, service))
+        }
         Baseline::Unknown | Baseline::Absent | Baseline::Running(_) => false,
     };
     let jobs = events.iter().filter_map(|event| match event {

@@ -27,23 +27,25 @@ pub(crate) fn rename(id: ServiceId, name: &str) -> Handler<'_> {
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let missing = || Rejection::missing("container", id);
         let service = state.service(id).filter(|service| !service.removing).ok_or_else(missing)?;
-        let before = &service.name;
+        let old_name = &service.name;
         if !service.is_standalone() {
             return Err(Rejection::Precondition(format!(
-                "{before} cannot be renamed: only containers that were created without starting them can"
+                "{old_name} cannot be renamed: only containers that were created without starting them can"
             )));
         }
-        let now = ServiceName::new(RUN_STACK, name);
-        if now == *before {
-            return Err(Rejection::Invalid(format!("{before} has this name already")));
+        let new_name = ServiceName::new(RUN_STACK, name);
+        if new_name == *old_name {
+            return Err(Rejection::Invalid(format!("{old_name} has this name already")));
         }
-        if state.service_named(&now).is_some() {
-            return Err(Rejection::Conflict(format!("there is already a run {now}: choose another name")));
+        if state.service_named(&new_name).is_some() {
+            return Err(Rejection::Conflict(format!(
+                "there is already a run {new_name}: choose another name"
+            )));
         }
         let mut spec = (*service.spec).clone();
         let networks = spec.template.container.networks.values_mut();
         let aliases = networks.flat_map(|network| &mut network.aliases);
-        replace_alias(aliases, local_name(&before.service), local_name(name));
-        Ok(vec![Event::ServiceRenamed { id, name: now, spec: Arc::new(spec) }])
+        replace_alias(aliases, local_name(&old_name.service), local_name(name));
+        Ok(vec![Event::ServiceRenamed { id, name: new_name, spec: Arc::new(spec) }])
     })
 }

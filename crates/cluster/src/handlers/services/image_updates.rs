@@ -1,4 +1,8 @@
-//! Commands about services that follow new images. [`crate::image_updates`] makes the decisions.
+//! Commands of automatic image updates. The leader asks the registry for newer images of a service, records
+//! its findings in the service's `ImageHistory`, and later installs one. [`crate::image_updates`] makes the
+//! decisions.
+//!
+//! Each command names the version of the service on which it is based, so a user's change in between wins.
 
 use super::{replace_spec, restart_dependents, update_stack_versions};
 use crate::{
@@ -31,13 +35,14 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
     let level = if matches!(news, ImageCheckResult::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
     Rules::for_controllers(level).with_events(move |state| {
         let Ok(service) = find_unchanged(state, id, version) else { return Vec::new() };
-        let known = &*service.image_history;
+        let previous = &*service.image_history;
         let now = state.now();
+        // A repeated failure keeps the time of the first one.
         let repeat = |earlier: &Option<ImageSetback>, reason: &String| {
             let since = earlier.as_ref().map_or(now, |earlier| earlier.since);
             Some(ImageSetback { since, at: now, reason: reason.clone() })
         };
-        let mut history = known.clone();
+        let mut history = previous.clone();
         match news {
             ImageCheckResult::Found(images) => {
                 note_findings(
@@ -49,14 +54,15 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
             ImageCheckResult::Examined(findings) => note_findings(&mut history, findings, now),
             ImageCheckResult::Unanswered(reason) => {
                 history.checked = now;
-                history.unanswered = repeat(&known.unanswered, reason);
+                history.unanswered = repeat(&previous.unanswered, reason);
             }
-            ImageCheckResult::Postponed(reason) => history.postponed = repeat(&known.postponed, reason),
+            ImageCheckResult::Postponed(reason) => history.postponed = repeat(&previous.postponed, reason),
         }
         vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]
     })
 }
 
+/// Stores the result of a successful check. An image that was a candidate before keeps its age.
 fn note_findings(history: &mut ImageHistory, findings: &ImageFindings, now: Timestamp) {
     let describe = |image: &String| {
         let known_as = findings.predecessors.get(image).unwrap_or(image);
@@ -68,11 +74,13 @@ fn note_findings(history: &mut ImageHistory, findings: &ImageFindings, now: Time
     history.restraining_label.clone_from(&findings.restraining_label);
     history.checked = now;
     history.unanswered = None;
-    history.postponed.take_if(|_| findings.images.is_empty());
+    if findings.images.is_empty() {
+        history.postponed = None;
+    }
 }
 
-/// Gives a service and its companions a new image, unless one of them has changed since the decision. Each is
-/// named by its id and its version.
+/// Gives a new image to the service that follows it, and to its companions: the services that have to change
+/// at the same time, such as its migration job. Each service is given as its id and its expected version.
 pub(crate) fn update<'a>(
     follower: (ServiceId, u64),
     companions: &'a [(ServiceId, u64)],
@@ -116,7 +124,8 @@ pub(crate) fn update<'a>(
     })
 }
 
-/// Returns the event that replaces what `note_change` records for an update, which is no user's.
+/// Returns the event that records an automatic update. It has to follow `ServiceUpdated`, which is applied as
+/// a user's change, and overwrites the history that this leaves.
 fn record_installation(state: &State, service: &Service, image: &str, template_version: u64) -> Event {
     let mut history = (*service.image_history).clone();
     let replaced = &service.spec.template.container.image;

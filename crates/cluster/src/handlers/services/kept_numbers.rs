@@ -1,7 +1,7 @@
-//! Keeps a file that is applied again from resetting the number of tasks that the cluster has chosen.
+//! Keeps the number of replicas that autoscaling has chosen when a Compose file is applied again. Otherwise
+//! each `apply` would reset a service to the number in the file.
 //!
-//! The state machine does this itself, so a change by the load between a plan and its `apply` is not undone
-//! either.
+//! The state machine does this itself, so a scaling between a plan and its `apply` is not undone either.
 
 use crate::{
     model::{Mode, ServiceName, ServiceSpec, StackSpec, TaskTemplate, count_replicas},

@@ -109,12 +109,13 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
     networks.add_run(service, &name, &spec)?;
     // A removed run with this name may still write to the same data. Standalone containers may share data, as
     // in Docker.
-    let has_to_wait = state.level() >= Level::FOURTH
-        && !is_standalone
-        && spec.template.container.writes_data()
-        && state
+    let has_live_predecessor = || {
+        state
             .removing_services_named(&name)
-            .any(|previous| state.tasks_of(previous.id).any(|task| !task.is_final()));
+            .any(|previous| state.tasks_of(previous.id).any(|task| !task.is_final()))
+    };
+    let needs_exclusive_data = !is_standalone && spec.template.container.writes_data();
+    let has_to_wait = state.level() >= Level::FOURTH && needs_exclusive_data && has_live_predecessor();
     let desired = if has_to_wait { DesiredState::Ready } else { DesiredState::Running };
     let mut events = networks.events;
     events.extend([

@@ -15,14 +15,17 @@ use std::sync::Arc;
 /// stays, because a plan that was made with the old number is still right.
 pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_events(move |state| {
-        let is_possible = state.service(id).is_some_and(|service| {
-            service.version == version
-                && !service.removing
-                && service.spec.active_scale().is_some_and(|policy| policy.limit(replicas) == replicas)
-                && count_replicas(&service.spec) != replicas
-                && (replicas > 0 || !has_become_needed(state, service))
-        });
-        Vec::from_iter(is_possible.then(|| Event::ServiceScaled { id, replicas, reason: reason.clone() }))
+        let Some(service) = state.service(id) else { return Vec::new() };
+        let is_outdated = service.version != version || service.removing;
+        let is_within_limits =
+            service.spec.active_scale().is_some_and(|policy| policy.limit(replicas) == replicas);
+        if is_outdated || !is_within_limits || count_replicas(&service.spec) == replicas {
+            return Vec::new();
+        }
+        if replicas == 0 && has_become_needed(state, service) {
+            return Vec::new();
+        }
+        vec![Event::ServiceScaled { id, replicas, reason: reason.clone() }]
     })
 }
 
@@ -34,14 +37,15 @@ fn has_become_needed(state: &State, service: &Service) -> bool {
         && find_needed(state).contains_key(&service.id)
 }
 
+/// Stores why the number of replicas does not follow the load, and why a service that could sleep is awake.
 pub(crate) fn explain(id: ServiceId, obstacle: Option<ScalingObstacle>, awake_reason: &str) -> Handler<'_> {
-    let is_old = awake_reason.is_empty() && obstacle != Some(ScalingObstacle::Canary);
-    let level = if is_old { Level::SIXTH } else { Level::SEVENTH };
+    let fits_sixth_level = awake_reason.is_empty() && obstacle != Some(ScalingObstacle::Canary);
+    let level = if fits_sixth_level { Level::SIXTH } else { Level::SEVENTH };
     Rules::for_controllers(level).with_events(move |state| {
         let is_new = state.service(id).is_some_and(|service| {
-            let known = &service.scaling;
+            let stored = &service.scaling;
             service.spec.active_scale().is_some()
-                && (known.obstacle != obstacle || known.awake_reason != awake_reason)
+                && (stored.obstacle != obstacle || stored.awake_reason != awake_reason)
         });
         Vec::from_iter(is_new.then(|| Event::ScalingExplained {
             id,

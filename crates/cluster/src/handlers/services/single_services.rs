@@ -20,7 +20,8 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Creates a service or changes its spec. `expected_version` is 0 for a new service.
 pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_version: u64) -> Handler<'a> {
     let check = move |user: User| {
-        // The comparison would confirm guessed values to those who may not read them.
+        // Scaling or restarting needs a weaker role than deploying. That role is checked first, because
+        // comparing the specs would confirm guessed values to a user who may not read them.
         let may_operate = user.check_service(Action::Scale, name).is_ok();
         if may_operate && find_operation(user.state, name, spec).is_some_and(|operation| operation == *spec) {
             return Ok(());
@@ -30,22 +31,22 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
     };
     let audit = move |_: &State| AuditEntry::for_spec("service.apply", name, spec);
     Rules::for_users(spec.level().max(Level::FOURTH), check, audit).with_effects(move |state| {
-        let known = state.service_named(name);
-        check_version(name, known.map(|service| &**service), expected_version)?;
+        let existing = state.service_named(name);
+        check_version(name, existing.map(|service| &**service), expected_version)?;
         projects::check_files(state, &name.stack, &spec.template.container)?;
         let mut spec = spec.clone();
         spec.template.container.files.iter_mut().try_for_each(|file| set_file_version(state, file))?;
-        match known.map(|service| &*service.spec) {
+        match existing.map(|service| &*service.spec) {
             // The version shows that the client has read the present number, and wants another number.
             Some(current) if current.mode != spec.mode => services::scaling::accept_number(name, &mut spec)?,
             current => crate::handlers::keep_number(current, &mut spec),
         }
         ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
-        let id = known.map_or(ServiceId(state.next_id()), |service| service.id);
+        let id = existing.map_or(ServiceId(state.next_id()), |service| service.id);
         let wanted = [(name, &spec.template.container)];
         let keeps_ports = |other: &Service| other.id != id;
         crate::state::networks::ports::check_conflicts(state, wanted.into_iter(), keeps_ports)?;
-        let changed = match known {
+        let changed = match existing {
             None => Event::ServiceCreated { id, name: name.clone(), spec: Arc::new(spec.clone()) },
             Some(service) => match services::replace_spec(service, spec.clone())? {
                 Some(event) => event,
@@ -64,8 +65,8 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
     })
 }
 
-fn check_version(name: &ServiceName, known: Option<&Service>, expected: u64) -> Result<(), Rejection> {
-    match known {
+fn check_version(name: &ServiceName, existing: Option<&Service>, expected: u64) -> Result<(), Rejection> {
+    match existing {
         None if expected > 0 => Err(Rejection::missing("service", name)),
         None if *name.stack == *RUN_STACK => Err(Rejection::Invalid(format!(
             "stack {RUN_STACK} is reserved for the tasks of `wharf run`: choose another name"
@@ -85,9 +86,10 @@ fn check_version(name: &ServiceName, known: Option<&Service>, expected: u64) -> 
 fn set_file_version(state: &State, file: &mut FileUse) -> Result<(), Rejection> {
     let kind = file.kind;
     let name = &file.source;
-    let known = state.file(kind, name);
-    let known = known.ok_or_else(|| Rejection::Precondition(format!("{kind} {name} does not exist")))?;
-    file.version = known.current.to_string();
+    let existing = state.file(kind, name);
+    let existing =
+        existing.ok_or_else(|| Rejection::Precondition(format!("{kind} {name} does not exist")))?;
+    file.version = existing.current.to_string();
     Ok(())
 }
 
@@ -95,11 +97,16 @@ fn set_file_version(state: &State, file: &mut FileUse) -> Result<(), Rejection> 
 /// manage the service, and the stack contains nothing else. These clients create and remove only services.
 pub(super) fn removes_stack(state: &State, service: &Service) -> bool {
     let name = &*service.name.stack;
-    !service.spec.docker_settings.is_empty()
-        && state.stack(name).is_some_and(|stack| stack.volumes.is_empty())
-        && !state
-            .services_of(name)
-            .any(|other| other.id != service.id && !other.removing && !other.is_declared_by(service))
-        && !state.networks().any(|network| network.stack.as_deref() == Some(name))
-        && !state.files().any(|file| file.stack.as_deref() == Some(name))
+    if service.spec.docker_settings.is_empty() {
+        return false;
+    }
+    let stays =
+        |other: &Arc<Service>| other.id != service.id && !other.removing && !other.is_declared_by(service);
+    let has_networks_or_files = || {
+        state.networks().any(|network| network.stack.as_deref() == Some(name))
+            || state.files().any(|file| file.stack.as_deref() == Some(name))
+    };
+    state.stack(name).is_some_and(|stack| stack.volumes.is_empty())
+        && !state.services_of(name).any(stays)
+        && !has_networks_or_files()
 }

@@ -49,24 +49,26 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
                 spec.name
             )));
         }
+        // Complete the spec with what the cluster decides: versions of files, numbers of replicas, and ports.
         let mut spec = files::set_file_versions(state, spec)?;
         crate::handlers::keep_scaled_numbers(state, &mut spec);
-        let full_name = |short: &str| ServiceName::new(&spec.name, short);
+        let full_name = |short_name: &str| ServiceName::new(&spec.name, short_name);
         // Choose published ports where the user did not. The created services store them as part of their
         // spec.
         ports::assign_numbers(
             state,
-            spec.services.iter_mut().map(|(short, wanted)| (full_name(short), &mut wanted.template.container)),
+            spec.services.iter_mut().map(|(short_name, wanted)| (full_name(short_name), &mut wanted.template.container)),
         )?;
         let spec = &spec;
         check_ports(state, spec)?;
+        // Create and change the objects that services use, and then the services.
         let mut events = files::apply_stack(state, spec)?;
         events.extend(crate::handlers::volumes::apply_stack(state, spec)?);
         let mut networks = NetworkAllocator::new(state);
         networks.apply_stack(spec)?;
         let mut next_id = state.next_id();
-        for (short, wanted) in &spec.services {
-            let name = ServiceName::new(&spec.name, short);
+        for (short_name, wanted) in &spec.services {
+            let name = ServiceName::new(&spec.name, short_name);
             match state.service_named(&name) {
                 None => {
                     networks.add_service(ServiceId(next_id), &name, wanted)?;
@@ -85,6 +87,8 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
             }
         }
         events.append(&mut networks.events);
+
+        // Remove the services that the spec no longer declares.
         let undeclared = find_declared_services(state, &spec.name)
             .filter(|service| !spec.services.contains_key(&*service.name.service));
         events.extend(undeclared.map(derive_service_removal));
@@ -125,7 +129,7 @@ fn check_ports(state: &State, spec: &StackSpec) -> Result<(), Rejection> {
     let wanted: Vec<(ServiceName, &ContainerSpec)> = spec
         .services
         .iter()
-        .map(|(short, wanted)| (ServiceName::new(&spec.name, short), &wanted.template.container))
+        .map(|(short_name, wanted)| (ServiceName::new(&spec.name, short_name), &wanted.template.container))
         .collect();
     // The stack's declared services get the new spec or are removed, so their present ports do not matter.
     let keeps_ports = |other: &Service| *other.name.stack != *spec.name || other.is_run();

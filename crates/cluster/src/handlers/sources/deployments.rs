@@ -1,5 +1,8 @@
-//! Steps of deployments. A step that changes a stack records that in the same command, so no leader repeats
-//! or loses it.
+//! The state machine of a deployment, which brings one Git commit to the stack of a source.
+//!
+//! Once the commit is applied, the stack is on *trial*: the leader watches whether the new tasks work, and
+//! the source keeps the previous spec as the *fallback* for a rollback. A step that changes a stack records
+//! that in the same command, so a new leader neither repeats nor loses it.
 //!
 //! # States
 //!
@@ -48,13 +51,16 @@ impl State {
     /// Returns the command with which a stack returns to an earlier spec.
     pub(crate) fn plan_return(&self, fallback: &StackSpec) -> Command {
         let mut spec = fallback.clone();
-        // Contents that none of its services has used may be gone.
+        // A version of a secret or config that no service has used may be deleted by now. The current version
+        // replaces it.
         for kind in [FileKind::Secret, FileKind::Config] {
             spec.files_mut(kind).retain(|name, file| {
                 if file.external || self.file_version(kind, name, &file.version).is_some() {
                     return true;
                 }
-                self.file(kind, name).map(|stored| file.version = stored.current.to_string()).is_some()
+                let Some(stored) = self.file(kind, name) else { return false };
+                file.version = stored.current.to_string();
+                true
             });
         }
         Command::ApplyStack { spec, expected_version: None }
@@ -86,9 +92,9 @@ pub(super) fn request(name: &str) -> Handler<'_> {
     let audit = move |state: &State| describe(state, "source.deploy", name);
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let (source, stack) = find_stack(state, name)?;
-        let wanted = stack.wanted.as_ref().filter(|_| source.error.is_none());
+        let (Some(wanted), None) = (&stack.wanted, &source.error) else { return Err(refuse_unread(source)) };
         let mut draft = Draft::new(state, source);
-        draft.begin(name, wanted.ok_or_else(|| refuse_unread(source))?, true);
+        draft.begin(name, wanted, true);
         Ok(draft.finish())
     })
 }
@@ -123,17 +129,17 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
     Rules::for_controllers(level).with_secrets(redact_command).with_effects(move |state| {
         let (source, stack) = find_stack(state, name)?;
         let phase = stack.trial.as_ref().map(|trial| trial.phase).unwrap_or_default();
-        let found = match step {
+        let current = match step {
             DeploymentStep::Succeed | DeploymentStep::Fail { .. } if phase != TrialPhase::Applied => None,
             DeploymentStep::Succeed | DeploymentStep::Fail { .. } | DeploymentStep::Conclude { .. } => {
                 stack.find_in_state(DeploymentState::Deploying)
             }
             _ => stack.find_preparation(),
         };
-        let found =
-            found.filter(|deployment| deployment.number == number).ok_or_else(|| refuse_late(name))?;
+        let current =
+            current.filter(|deployment| deployment.number == number).ok_or_else(|| refuse_late(name))?;
         let mut draft = Draft::new(state, source);
-        let mut next = (**found).clone();
+        let mut next = (**current).clone();
         let mut events = Vec::new();
         next.message.clear();
         match step {
@@ -147,7 +153,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
                 next.message = message.clone();
             }
             DeploymentStep::Skip { prepared } | DeploymentStep::Recheck { prepared }
-                if !stack.is_unchanged_by(found, &prepared.fingerprint) =>
+                if !stack.is_unchanged_by(current, &prepared.fingerprint) =>
             {
                 return Err(refuse_late(name));
             }
@@ -180,7 +186,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
                 events = end_failed_trial(&mut draft, name, &mut next, *returns_from)?;
             }
             DeploymentStep::Conclude { outage } => {
-                (next.state, next.message) = conclude(name, phase, &found.message, outage.as_deref());
+                (next.state, next.message) = conclude(name, phase, &current.message, outage.as_deref());
                 draft.edit_stack(name).trial = None;
             }
         }
@@ -237,26 +243,16 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
         return Err(Rejection::Invalid(format!("a deployment of stack {name} can only apply this stack")));
     }
     let is_preview = *draft.source.name != *name;
-    if is_preview && state.stack(name).is_some_and(|found| Some(found.created) != stack.stack_created) {
+    if is_preview && state.stack(name).is_some_and(|current| Some(current.created) != stack.stack_created) {
         return Err(Rejection::Precondition(format!(
             "somebody else has created a stack {name}; rename the branch"
         )));
     }
-    let trial = stack.trial.clone().filter(|trial| trial.phase == TrialPhase::Applied).unwrap_or_else(|| {
-        // What a failed commit has left is no better than the next one.
-        let is_broken = stack.running.is_none()
-            && stack.services.is_some()
-            && list_changes_by_hand(state, name, stack).is_empty();
-        let current = state.stack(name).filter(|_| !is_broken);
-        let fallback =
-            current.map(|current| Arc::new(state.complete_spec(current, state.list_declared_specs(name))));
-        Trial {
-            since: state.now(),
-            fallback,
-            earlier_services: stack.services.clone(),
-            phase: TrialPhase::Applied,
-        }
-    });
+    // If the previous commit is still on trial, its fallback remains the last spec that is known to work.
+    let trial = match &stack.trial {
+        Some(trial) if trial.phase == TrialPhase::Applied => trial.clone(),
+        _ => create_trial(state, name, stack),
+    };
     draft.supersede(name, &[DeploymentState::Deploying]);
     draft.edit_stack(name).trial = Some(trial);
     // The command must delete no content that the fallback needs.
@@ -269,8 +265,28 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
         .collect();
     let changed = draft.edit_stack(name);
     changed.services = Some(services);
-    changed.stack_created = after.stack(name).map(|found| found.created);
+    changed.stack_created = after.stack(name).map(|current| current.created);
     Ok(events)
+}
+
+/// Returns a new trial, with the present stack as its fallback.
+fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Trial {
+    // The unchanged remains of a failed commit are no useful fallback.
+    let is_broken = stack.running.is_none()
+        && stack.services.is_some()
+        && list_changes_by_hand(state, name, stack).is_empty();
+    let fallback = match state.stack(name) {
+        Some(current) if !is_broken => {
+            Some(Arc::new(state.complete_spec(current, state.list_declared_specs(name))))
+        }
+        _ => None,
+    };
+    Trial {
+        since: state.now(),
+        fallback,
+        earlier_services: stack.services.clone(),
+        phase: TrialPhase::Applied,
+    }
 }
 
 /// Returns the events with which a stack returns to what it was before its trial. From feature level 7 on,

@@ -1,6 +1,10 @@
-//! Decides what belongs to a node after the first reports about a task. The placement of a task assigns its
-//! new volumes and directories to the node, so that other tasks follow them. If the task ends before it has
-//! started, they contain no data, and the next task may run on another node.
+//! Confirms or undoes the tie between a new volume or directory and its node, after the first reports about a
+//! task.
+//!
+//! The placement of a task reserves its new volumes and bind-mounted directories on the node, so that other
+//! tasks follow them. If the task starts, the reservation becomes permanent. If it ends before it has
+//! started, for example because its image cannot be pulled, there is no data. The reservation is then undone,
+//! and the next task may run on another node.
 
 use crate::{
     event::Event,
@@ -14,53 +18,64 @@ use std::{
     sync::Arc,
 };
 
-/// Returns the effects of accepted reports, which are among `events`, on the volumes and directories of their
-/// tasks.
-pub(super) fn settle(state: &State, events: &[Event]) -> Vec<Event> {
-    // After a failure of its machine, a node may not know whether a task has started. Such a task counts as
-    // started, as does one that an earlier report describes as started.
-    let mut tasks: BTreeMap<TaskId, (&Arc<Task>, bool)> = BTreeMap::new();
+/// Whether a task may have written data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    /// The task has started, or its node does not know that for certain, as after a crash of the machine.
+    Possible,
+    /// The task has ended before it started.
+    Never,
+}
+
+/// Returns the tasks with mounts whose start the reports among `events` decide.
+fn classify_reports<'a>(state: &'a State, events: &[Event]) -> BTreeMap<TaskId, (&'a Arc<Task>, Start)> {
+    let mut tasks = BTreeMap::new();
     for event in events {
         let Event::TaskReported { report } = event else { continue };
         let Some(task) = state.task(report.task) else { continue };
-        // Most tasks have neither.
         if state.template_of(task).is_none_or(|template| template.container.mounts.is_empty()) {
             continue;
         }
         let may_have_started = !report.never_started || task.status.has_started();
         if may_have_started && report.state >= TaskState::Starting {
-            tasks.insert(task.id, (task, true));
+            tasks.insert(task.id, (task, Start::Possible));
         } else if report.never_started {
-            tasks.entry(task.id).or_insert((task, false));
+            tasks.entry(task.id).or_insert((task, Start::Never));
         }
     }
+    tasks
+}
+
+/// Returns the effects of accepted reports, which are among `events`, on the volumes and directories of their
+/// tasks.
+pub(super) fn settle(state: &State, events: &[Event]) -> Vec<Event> {
     let (started, unstarted): (Vec<_>, Vec<_>) =
-        tasks.into_values().partition(|(_, has_started)| *has_started);
+        classify_reports(state, events).into_values().partition(|(_, start)| *start == Start::Possible);
     let mut settled = Vec::new();
-    let mut used: BTreeSet<(Arc<str>, NodeId)> = BTreeSet::new();
+    // Each volume gets one event for each node. Started tasks come first, so their use wins.
+    let mut decided: BTreeSet<(Arc<str>, NodeId)> = BTreeSet::new();
     for (task, _) in started {
         let Some(node) = task.node else { continue };
         for name in find_unused_volumes(state, task, node) {
-            if used.insert((name.clone(), node)) {
+            if decided.insert((name.clone(), node)) {
                 settled.push(Event::VolumeUsed { name, node });
             }
         }
-        settled.extend(settle_directories(state, task, node, true));
+        settled.extend(settle_directories(state, task, node, Start::Possible));
     }
     let ended: BTreeSet<TaskId> = unstarted.iter().map(|(task, _)| task.id).collect();
     for (task, _) in unstarted {
         let Some(node) = task.node else { continue };
         for name in find_unused_volumes(state, task, node) {
             let has_other_user = has_other_user(state, &name, node, &ended);
-            // After the first of several tasks, the volume is no longer in use.
-            if !has_other_user && used.insert((name.clone(), node)) {
+            if !has_other_user && decided.insert((name.clone(), node)) {
                 settled.push(Event::VolumeUnplaced { name, node });
             }
         }
         let is_other =
             |other: &Arc<Task>| other.node == Some(node) && !other.is_final() && !ended.contains(&other.id);
         if !state.slot_tasks(task.service, task.slot).any(is_other) {
-            settled.extend(settle_directories(state, task, node, false));
+            settled.extend(settle_directories(state, task, node, Start::Never));
         }
     }
     settled
@@ -83,7 +98,7 @@ fn find_unused_volumes(state: &State, task: &Task, node: NodeId) -> Vec<Arc<str>
 
 /// Returns the effects on the directories that `node` got with a task of this slot. They are released unless
 /// the task has started.
-fn settle_directories(state: &State, task: &Task, node: NodeId, has_started: bool) -> Vec<Event> {
+fn settle_directories(state: &State, task: &Task, node: NodeId, start: Start) -> Vec<Event> {
     let Some(template) = state.template_of(task) else { return Vec::new() };
     let keys = state.data_directories(Candidate { template, service: task.service, slot: task.slot });
     let is_new = |key: &_| {
@@ -91,7 +106,7 @@ fn settle_directories(state: &State, task: &Task, node: NodeId, has_started: boo
         directory.is_some_and(|found| found.node == node && found.evidence == DirectoryEvidence::Placed)
     };
     let settle = |key| {
-        if has_started {
+        if start == Start::Possible {
             Event::DirectoryAssigned { key, node, evidence: DirectoryEvidence::Started }
         } else {
             Event::DirectoryReleased { key }

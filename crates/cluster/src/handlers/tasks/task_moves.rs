@@ -1,6 +1,12 @@
-//! Commands that move a running task to another node. The task belongs to its old node until `EndTaskMove`
-//! completes the move. This one step decides which of the two nodes lets the container run, so there are
-//! never two (`controller/src/features/volume_jobs/task_moves.rs`).
+//! Commands that move a running task to another node.
+//!
+//! A live move checkpoints the container, and restores it with its memory and volumes on the new node.
+//! `start` marks the task and its volumes as moving, the leader copies them
+//! (`controller/src/features/volume_jobs/task_moves.rs`), and `finish` ends the move. The task belongs to its
+//! old node until then. This one command decides which of the two nodes lets the container run, so it never
+//! runs on both.
+//!
+//! `restart_on` is the simple alternative: it stops the task, and starts a successor on the chosen node.
 
 use crate::{
     access::{Action, User},
@@ -105,7 +111,8 @@ pub(crate) fn restart_on(id: TaskId, node: NodeId) -> Handler<'static> {
         if state.slot_tasks(service, slot).any(|other| other.id != id && other.is_wanted()) {
             return Err(running.reject("is being replaced; try again when its update has ended"));
         }
-        // A task that is to run keeps its CSI volumes on its node.
+        // The placement is checked as if the task were stopped already, because a wanted task ties its CSI
+        // volumes to its node.
         let stop = Event::TaskDesired { id, desired: DesiredState::Shutdown };
         let (placement, allocation) = running.place(&state.with_events(std::slice::from_ref(&stop)), to)?;
         let successor = TaskId(state.next_id());
@@ -129,9 +136,11 @@ impl<'a> RunningTask<'a> {
         let has_program =
             task.status.container.as_ref().is_none_or(|container| container.phase == ContainerPhase::Running);
         let is_running = task.is_wanted() && task.status.state == TaskState::Running && has_program;
-        match task.node.and_then(|node| state.node(node)).filter(|_| is_running && !service.removing) {
-            Some(node) => Ok(RunningTask { state, task, service, template, node }),
-            None => Err(Rejection::Precondition(format!("task {} is not running", state.task_name(task)))),
+        match task.node.and_then(|node| state.node(node)) {
+            Some(node) if is_running && !service.removing => {
+                Ok(RunningTask { state, task, service, template, node })
+            }
+            _ => Err(Rejection::Precondition(format!("task {} is not running", state.task_name(task)))),
         }
     }
 

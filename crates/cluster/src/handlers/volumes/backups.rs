@@ -20,9 +20,12 @@ pub(crate) fn record<'a>(
     let level = if repository.is_empty() { Level::FIFTH } else { Level::SIXTH };
     Rules::for_controllers(level).with_effects(move |state| {
         let name = find_volume(state, name)?.name.clone();
-        let used = (!repository.is_empty())
-            .then(|| Event::RepositoryUsed { name: name.clone(), location: repository.to_owned() });
-        Ok(used.into_iter().chain([Event::BackupRecorded { name, due, result: result.clone() }]).collect())
+        let mut events = Vec::new();
+        if !repository.is_empty() {
+            events.push(Event::RepositoryUsed { name: name.clone(), location: repository.to_owned() });
+        }
+        events.push(Event::BackupRecorded { name, due, result: result.clone() });
+        Ok(events)
     })
 }
 
@@ -35,7 +38,8 @@ pub(crate) fn record_check<'a>(names: &'a [String], check: &'a RepositoryCheck) 
     })
 }
 
-/// Returns the event that protects the backups of a volume which gets other data, or none.
+/// Returns the event that pauses the backups of a volume whose data is replaced or lost. Otherwise, new
+/// backups of the wrong data would make the good backups expire.
 pub(crate) fn pause(state: &State, volume: &Volume) -> Option<Event> {
     let is_needed = volume.backups.last_good.is_some() && !volume.backups.paused && !volume.removing;
     (is_needed && state.level() >= Level::SIXTH)

@@ -1,5 +1,7 @@
-//! Commands about the volumes of CSI drivers. The leader decides on their records ([`crate::csi`]), and a
-//! change counts only if the record is still the one that the leader has read.
+//! Commands about the volumes of CSI drivers, and the checks of their declarations in a stack.
+//!
+//! The leader computes each new record of a volume ([`crate::csi`]). Storing it is a compare-and-swap: the
+//! command is rejected unless the record still has the identity and the revision that the leader has read.
 
 use super::find_volume;
 use crate::{
@@ -54,9 +56,11 @@ fn derive_deletion(state: &State, volume: &Volume) -> Vec<Event> {
     let is_own =
         |name: &str| volume.spec.csi.iter().any(|spec| spec.secrets.values().any(|used| used == name));
     let unused = state.files().filter(|file| {
-        file.kind == kind
-            && is_own(&file.name)
-            && file.stack.as_ref().is_some_and(|stack| state.stack(stack).is_none())
+        if file.kind != kind || !is_own(&file.name) {
+            return false;
+        }
+        let has_lost_stack = file.stack.as_ref().is_some_and(|stack| state.stack(stack).is_none());
+        has_lost_stack
             && state.csi_volumes_with_secret(&file.name).all(|other| other.name == volume.name)
             && state.services_using_file(kind, &file.name).is_empty()
     });
@@ -89,6 +93,7 @@ pub(super) fn check_declaration(
         Some(csi) => csi.storage.handle.is_some(),
         None => !volume.nodes.is_empty(),
     };
+    // Only the secrets and the options of snapshots can change once the volume exists.
     let select_fixed = |spec: &VolumeSpec| CsiSpec {
         secrets: BTreeMap::new(),
         snapshot_options: BTreeMap::new(),
@@ -96,10 +101,11 @@ pub(super) fn check_declaration(
     };
     let old = select_fixed(&volume.spec);
     let new = select_fixed(wanted);
-    // The record is made for one of the two kinds of volumes, before the driver has answered.
+    // A record is for either a new or an existing volume of the driver, even before the driver has answered.
     let changes_id = volume.csi.is_some() && old.existing_id != new.existing_id;
     let leaves_plugin = volume.csi.is_none() && volume.spec.csi.is_none() && wanted.csi.is_some();
-    if !wanted.external && (changes_id || (is_in_use && (old != new || leaves_plugin))) {
+    let changes_used_volume = is_in_use && (old != new || leaves_plugin);
+    if !wanted.external && (changes_id || changes_used_volume) {
         return reject(format!(
             "exists with another x-cluster-spec: choose another name, or delete it with its data (wharf volume rm {name})"
         ));

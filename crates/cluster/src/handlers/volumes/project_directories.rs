@@ -1,4 +1,7 @@
-//! Records the files that both a project and a container have changed.
+//! Reports of nodes about the volumes of relative paths, such as `./data` (see [`crate::directories`]).
+//!
+//! Such a volume starts with the files of the user's project. A *conflict* is a file that a container has
+//! changed on the node, and that a newer version of the project has changed too.
 
 use crate::{
     event::Event,
@@ -34,18 +37,18 @@ pub(crate) fn report_conflicts(node: NodeId, conflicts: &BTreeMap<String, Vec<St
 }
 
 fn derive_conflicts(state: &State, node: NodeId, conflicts: &BTreeMap<String, Vec<String>>) -> Vec<Event> {
-    let Some(known) = state.node(node).map(|node| &node.volumes.conflicts) else { return Vec::new() };
+    let Some(stored) = state.node(node).map(|node| &node.volumes.conflicts) else { return Vec::new() };
     let reported = conflicts.iter().filter(|(name, paths)| !paths.is_empty() && state.volume(name).is_some());
     let reported: BTreeMap<&str, &Vec<String>> =
         reported.map(|(name, paths)| (name.as_str(), paths)).collect();
-    let ended = known.keys().filter(|name| !reported.contains_key(&***name));
-    let ended =
-        ended.map(|name| Event::VolumeConflictsChanged { name: name.clone(), node, paths: Vec::new() });
-    let changed = reported.iter().filter(|(name, paths)| known.get(**name) != Some(**paths));
+    let resolved = stored.keys().filter(|name| !reported.contains_key(&***name));
+    let resolved =
+        resolved.map(|name| Event::VolumeConflictsChanged { name: name.clone(), node, paths: Vec::new() });
+    let changed = reported.iter().filter(|(name, paths)| stored.get(**name) != Some(**paths));
     let changed = changed.map(|(name, paths)| Event::VolumeConflictsChanged {
         name: (*name).into(),
         node,
         paths: (*paths).clone(),
     });
-    ended.chain(changed).collect()
+    resolved.chain(changed).collect()
 }

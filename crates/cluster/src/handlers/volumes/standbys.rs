@@ -1,4 +1,17 @@
 //! Commands about the standbys of volumes. [`crate::standby::Planner`] decides on them.
+//!
+//! The *writer* is the node with a volume's data, and regularly sends snapshots to the *standby* node.
+//! Volumes that have to fail over together form a *unit*, and all have the same `Standby` record. A unit is
+//! in one of three phases:
+//!
+//! ```text
+//!  Steady -- HandOver --> Handover (planned, loses nothing) ---+-- Promote --> Steady, with the standby as
+//!  writer
+//!         -- TakeOver --> Takeover (failover, may lose data) --+-- Resume ---> Steady, with the same writer
+//! ```
+//!
+//! A new writer or standby begins a new *epoch*. Each new phase or epoch gets a new `version`, and a step
+//! that was decided for an older version is rejected.
 
 use super::{find_volume, volume_data::check_not_busy, volume_holds::find_tasks_to_stop};
 use crate::{
@@ -45,6 +58,8 @@ fn check_steady(state: &State, volume: &Volume) -> Result<(), Rejection> {
     check_not_busy(state, volume)
 }
 
+/// Joins volumes with the same writer into one unit. If one of them is in a unit already, that unit is
+/// continued.
 fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
     let volumes = names.iter().map(|name| find_volume(state, name).map(|volume| &**volume));
     let mut volumes: Vec<&Volume> = volumes.collect::<Result<_, _>>()?;
@@ -64,11 +79,11 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
     }
     let continued =
         volumes.iter().find_map(|volume| state.find_standby_unit(&volume.standby.as_ref()?.order.unit));
-    // The time keeps the id apart from those that a node has from another cluster.
-    let new_unit = || (format!("{}-{}", state.next_id(), state.now().0).into(), None);
-    let (unit, standby) = continued
-        .as_ref()
-        .map_or_else(new_unit, |unit| (unit.record.order.unit.clone(), unit.record.order.standby));
+    let (unit, standby) = match &continued {
+        Some(existing) => (existing.record.order.unit.clone(), existing.record.order.standby),
+        // The time keeps the id apart from the ids that a node has from another cluster.
+        None => (format!("{}-{}", state.next_id(), state.now().0).into(), None),
+    };
     // Volumes that are about to leave the unit need the same record until then.
     volumes.extend(
         continued.into_iter().flat_map(|unit| unit.volumes).filter(|volume| !names.contains(&volume.name)),
@@ -141,6 +156,8 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
     Ok(record_all(&unit.volumes, next))
 }
 
+/// Makes the standby the writer of all volumes of a unit, and stops their tasks, so that they start again
+/// there.
 fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: u64) -> EventsResult {
     let order = &unit.record.order;
     let from = unit.record.order.writer;

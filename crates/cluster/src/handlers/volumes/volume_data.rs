@@ -1,6 +1,12 @@
-//! Commands about the data that nodes have of volumes: reports of nodes, the deletion of data that is not in
-//! use, and the choice between nodes that have data of the same volume. A node that awaits a report
-//! (`awaits_report`) has not reported its volumes since the cluster was restored from a backup.
+//! Reconciles the records of volumes with the data that nodes actually have.
+//!
+//! Agents report the volumes that they have data of (`held`). The two can differ: a node may have data of an
+//! unknown volume, or a stale copy of a volume that is on another node now. After the cluster was restored
+//! from a backup, the records are outdated, and each node is marked with `awaits_report` until it has
+//! reported.
+//!
+//! The commands here record the reports, delete stale copies, and let a user choose the node whose data is
+//! used.
 
 use super::{backups, find_volume, project_directories};
 use crate::{
@@ -28,8 +34,7 @@ pub(super) fn derive_report(state: &State, id: NodeId, held: Option<&[String]>) 
     let Some(node) = state.node(id) else { return Vec::new() };
     let held: Option<BTreeSet<Arc<str>>> =
         held.map(|names| names.iter().map(|name| name.as_str().into()).collect());
-    let last_report = node.volumes.held.as_deref();
-    if last_report == held.as_ref() && !node.volumes.awaits_report {
+    if node.volumes.held.as_deref() == held.as_ref() && !node.volumes.awaits_report {
         return Vec::new();
     }
     let mut events = vec![Event::VolumesReported { node: id, held: held.clone().map(Arc::new) }];
@@ -37,6 +42,15 @@ pub(super) fn derive_report(state: &State, id: NodeId, held: Option<&[String]>) 
     if node.volumes.awaits_report {
         events.extend(handle_missing_volumes(state, id, &held));
     }
+    events.extend(handle_held_volumes(state, node, &held));
+    events.extend(handle_vanished_volumes(state, node, &held));
+    events
+}
+
+/// Records unknown volumes, and assigns volumes to the node if its data is the data to use or to delete.
+fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) -> Vec<Event> {
+    let id = node.id;
+    let mut events = Vec::new();
     for name in held.iter().filter(|name| !node.volumes.to_delete.contains_key(*name)) {
         let Some(volume) = state.volume(name) else {
             events.push(Event::VolumeFound { name: name.clone(), node: id });
@@ -61,12 +75,20 @@ pub(super) fn derive_report(state: &State, id: NodeId, held: Option<&[String]>) 
             events.push(Event::VolumePlaced { name: name.clone(), node: id });
         }
     }
-    // Volumes that are known only from reports are deleted when no node has data of them.
+    events
+}
+
+/// Handles the volumes that were in the node's previous report, and are not in `held`.
+fn handle_vanished_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) -> Vec<Event> {
+    let id = node.id;
+    let last_report = node.volumes.held.as_deref();
+    let mut events = Vec::new();
     for name in last_report.into_iter().flatten().filter(|name| !held.contains(*name)) {
         // The data was deleted on the node, so the next task starts with an empty volume.
         let emptied =
             state.volume(name).filter(|volume| volume.nodes.contains_key(&id) && !node.volumes.awaits_report);
         events.extend(emptied.and_then(|volume| backups::pause(state, volume)));
+        // A volume that is known only from reports is deleted when no node has data of it.
         let is_elsewhere = || state.nodes_with_volume_data(name).any(|node| node.id != id);
         let is_unused = |volume: &&Arc<Volume>| volume.found && volume.nodes.is_empty();
         if state.volume(name).filter(is_unused).is_some()
@@ -161,7 +183,9 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         if volume.is_shared() || state.is_csi_volume(volume) {
             return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
         }
-        // A recovered state can have tasks on a former writer. They wait for a lease, and would never end.
+        // In a restored state, tasks can be on a former writer of a volume with a standby. They wait for a
+        // lease and would never end, so they are stopped here. Any other task on another node prevents the
+        // change.
         let is_recovered = volume.standby_history.expects_data;
         let can_stop = |task: &Task| {
             let home = task.node.and_then(|home| state.node(home));
@@ -234,6 +258,7 @@ pub(super) fn check_not_busy(state: &State, volume: &Volume) -> Result<(), Rejec
     check_not_copied(state, volume)
 }
 
+/// Rejects a volume that is being moved, held, or handed over to its standby.
 pub(super) fn check_not_copied(state: &State, volume: &Volume) -> Result<(), Rejection> {
     if volume.standby.as_ref().is_some_and(|standby| standby.order.phase == StandbyPhase::Handover) {
         return Err(Rejection::Precondition(format!(
