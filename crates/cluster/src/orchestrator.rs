@@ -131,8 +131,8 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         if let Some(successor) = context.state.service_named(&context.service.name) {
             changes.reconcile_at(successor.id, context.now);
         }
-        // So may the tasks of a service with its directories, which can be the same service with another
-        // name.
+        // Tasks of other services may wait for it too, if they mount the same writable path of the project.
+        // That is the case after a service was renamed in the Compose file.
         if context.service.has_directories() {
             let others = context.state.services_of(&context.service.name.stack);
             for other in others.filter(|other| !other.removing && other.shares_directory(context.service)) {
@@ -149,16 +149,22 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
     if job_rollback::roll_back_failed_image(context, changes) {
         return;
     }
-    match context.service.spec.mode {
-        _ if context.service.skips_run() => job_rollback::reconcile_skipped(context, changes),
-        _ if context.service.spec.schedule.is_some() => scheduled_job::reconcile(context, changes),
-        _ if !context.service.spec.parameters.is_empty() => queued_job::reconcile(context, changes),
-        Mode::Replicated { replicas } => replicated::reconcile(context, replicas, changes),
-        Mode::Global => global::reconcile(context, changes),
-        Mode::ReplicatedJob { completions, concurrent } => {
-            job::reconcile_replicated(context, completions, concurrent, changes);
+    let spec = &context.service.spec;
+    if context.service.skips_run() {
+        job_rollback::reconcile_skipped(context, changes);
+    } else if spec.schedule.is_some() {
+        scheduled_job::reconcile(context, changes);
+    } else if !spec.parameters.is_empty() {
+        queued_job::reconcile(context, changes);
+    } else {
+        match spec.mode {
+            Mode::Replicated { replicas } => replicated::reconcile(context, replicas, changes),
+            Mode::Global => global::reconcile(context, changes),
+            Mode::ReplicatedJob { completions, concurrent } => {
+                job::reconcile_replicated(context, completions, concurrent, changes);
+            }
+            Mode::GlobalJob => job::reconcile_global(context, changes),
         }
-        Mode::GlobalJob => job::reconcile_global(context, changes),
     }
     reaper::delete_ended_tasks(context, changes);
 }

@@ -1,5 +1,9 @@
-//! Decides how the packets of containers travel between two nodes: plainly within a site, and otherwise
-//! encrypted, through NAT or through a third node (docs/adr/0031-nodes-of-different-sites-use-wireguard.md).
+//! Decides how the packets of containers travel between two nodes
+//! (docs/adr/0031-nodes-of-different-sites-use-wireguard.md).
+//!
+//! A *site* is a private network. Nodes of one site exchange plain packets. Between sites, packets go through
+//! WireGuard, and the node that is harder to reach, for example behind NAT, opens the path. If neither node
+//! can reach the other, both are *clients* of a *relay*, a third node that forwards their packets.
 
 pub use crate::model::PeerPath;
 
@@ -32,10 +36,12 @@ fn find_reach(node: &Node) -> Option<Reach> {
     // Carriers and VPNs use 100.64.0.0/10 (RFC 6598), and laboratories 198.18.0.0/15 (RFC 2544).
     let is_reserved = matches!(address.octets(), [100, 64..=127, ..] | [198, 18..=19, ..]);
     let is_private = address.is_private() || address.is_loopback() || address.is_link_local() || is_reserved;
-    Some(match is_private {
-        false => Reach::Public,
-        true if node.description.translated_address.is_empty() => Reach::Private,
-        true => Reach::Translated,
+    Some(if !is_private {
+        Reach::Public
+    } else if node.description.translated_address.is_empty() {
+        Reach::Private
+    } else {
+        Reach::Translated
     })
 }
 
@@ -104,7 +110,8 @@ impl Relays {
         let Some(best) = candidates().map(|(_, reach)| reach).max() else { return Relays::default() };
         let mut clients: Vec<&Node> =
             nodes().filter(|(_, reach)| *reach < best).map(|(node, _)| node).collect();
-        // Nodes of one site become neighbours, so that a pass over them finds a border between sites.
+        // Sorting puts the nodes of one site next to each other. If all adjacent clients share a site, no
+        // relay is needed.
         clients.sort_by_key(|&node| {
             (node.labels.get(SITE_LABEL), &node.description.translated_address, &node.description.address)
         });
@@ -145,8 +152,12 @@ impl Relays {
 
     /// Returns the relays of a client, or the clients of a relay.
     pub fn list_partners(&self, node: NodeId) -> impl Iterator<Item = (NodeId, PeerPath)> {
-        let relays = self.clients.contains(&node).then_some(&self.nodes).into_iter().flatten();
-        let clients = self.nodes.contains(&node).then_some(&self.clients).into_iter().flatten();
-        relays.map(|relay| (*relay, PeerPath::Relay)).chain(clients.map(|client| (*client, PeerPath::Client)))
+        static NO_NODES: BTreeSet<NodeId> = BTreeSet::new();
+        let relays = if self.clients.contains(&node) { &self.nodes } else { &NO_NODES };
+        let clients = if self.nodes.contains(&node) { &self.clients } else { &NO_NODES };
+        relays
+            .iter()
+            .map(|relay| (*relay, PeerPath::Relay))
+            .chain(clients.iter().map(|client| (*client, PeerPath::Client)))
     }
 }

@@ -1,4 +1,9 @@
-//! Decides which images a registry needs that replaces a lost one, and which of them get their tags.
+//! Plans how a new registry is filled after the previous registry was lost with its data.
+//!
+//! Nodes still have the images of their services, and push them to the replacement. Several versions of a
+//! service may have pinned the same tag to different digests (`web:latest@sha256:…`). Only one of them can
+//! get the tag: the image of a current template, and among equals the newest. The others are pushed by
+//! digest.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +27,14 @@ pub struct RefilledImage {
     pub is_current: bool,
 }
 
+/// Claim of an image to a tag. The highest claim wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TagClaim<'a> {
+    is_current: bool,
+    created: Timestamp,
+    name: &'a str,
+}
+
 /// Returns the images of all versions of all services that came from `lost`, those in use first. They include
 /// the images of a registry that `lost` has replaced earlier, and of which it is therefore a mirror.
 #[must_use]
@@ -33,7 +46,7 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
     };
     let mut images = BTreeMap::<&str, RefilledImage>::new();
     // By the name with the tag in the new registry.
-    let mut tags = BTreeMap::<String, (bool, Timestamp, &str)>::new();
+    let mut tags = BTreeMap::<String, TagClaim<'_>>::new();
     for service in
         state.services().filter(|service| !service.spec.run.is_some_and(|run| run.created_by_node_user))
     {
@@ -43,8 +56,8 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             let ImageParts { repository, tag, digest } = ImageParts::split(name);
             let path = repository.strip_prefix(host).unwrap_or(repository);
             let is_current = *version == service.template_version;
-            // Anybody can write any digest after a tag. So a tag counts only if its writer could have moved
-            // it.
+            // Anybody can write any digest after a tag. So a pinned image only claims its tag if its author
+            // could have pushed it.
             let may_move_tag = template.author.as_ref().is_none_or(|author| {
                 let write = ImageWrite::Repository(path.trim_start_matches('/'));
                 check_image_write(state, &author.to_rights(), write).is_ok()
@@ -53,7 +66,7 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             let target =
                 digest.map_or_else(|| tagged.clone(), |digest| format!("{replacement}{path}@{digest}"));
             if digest.is_none() || (may_move_tag && !name.starts_with(&format!("{repository}@"))) {
-                let claim = (is_current, template.created, name);
+                let claim = TagClaim { is_current, created: template.created, name };
                 let best = tags.entry(tagged).or_insert(claim);
                 *best = claim.max(*best);
             }
@@ -63,7 +76,7 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             }
         }
     }
-    for (tagged, (_, _, name)) in tags {
+    for (tagged, TagClaim { name, .. }) in tags {
         if let Some(image) = images.get_mut(name) {
             image.target = tagged;
         }

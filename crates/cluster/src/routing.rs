@@ -1,5 +1,9 @@
-//! Routes by host name. They are not stored: the leader derives them from the labels of services, so a
-//! corrected rule needs no feature level, and a rollback restores them.
+//! The routing table of the built-in HTTP reverse proxies. As in Traefik, labels of services declare
+//! *routers*, which match requests, *middlewares*, which change or reject them, and *backends*, which answer
+//! them.
+//!
+//! The table is not stored. The leader derives it from the labels, so a corrected rule needs no feature
+//! level, and a rollback restores the routes.
 //!
 //! * `builder`: joins the labels of all services to one table; `middlewares`: finds the middlewares that a
 //!   route names
@@ -69,10 +73,18 @@ pub struct Routing {
     pub files: BTreeSet<(FileKind, String, String)>,
     /// Networks that nodes with a proxy have to be in.
     networks: BTreeSet<Arc<str>>,
-    /// Services on which all this depends, and whether it depends on their tasks, too.
-    inputs: BTreeMap<ServiceId, bool>,
+    /// Services whose changes make the routes outdated.
+    inputs: BTreeMap<ServiceId, Input>,
     /// Services with a rule for monitors. Only for these does the table say whether they are asleep.
     monitored: BTreeSet<ServiceId>,
+}
+
+/// Part of a service on which the routes depend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Input {
+    #[default]
+    Spec,
+    SpecAndTasks,
 }
 
 /// Origin of a route.
@@ -113,11 +125,16 @@ impl Routing {
                 let takes_port = |port| publishes_port(&spec.template.container, port).is_some();
                 // A service without labels can be the one that a middleware asks.
                 let is_awaited = self.table.routes.iter().any(builder::is_broken);
-                self.inputs.contains_key(id)
-                    || has_route_labels([&spec.template.container.labels, &spec.labels])
-                    || entry_points::read_traefik_options(spec).is_some()
-                    || (has_routes && (takes_port(options.http_port) || takes_port(options.https_port)))
-                    || (is_awaited && !spec.run.is_some_and(|run| run.created_by_node_user))
+                let declares_routes = || {
+                    has_route_labels([&spec.template.container.labels, &spec.labels])
+                        || entry_points::read_traefik_options(spec).is_some()
+                };
+                if self.inputs.contains_key(id) || declares_routes() {
+                    return true;
+                }
+                let takes_proxy_port =
+                    has_routes && (takes_port(options.http_port) || takes_port(options.https_port));
+                takes_proxy_port || (is_awaited && !spec.run.is_some_and(|run| run.created_by_node_user))
             }
             Event::ServiceRemoving { id, .. } | Event::ServiceRemoved { id } => self.inputs.contains_key(id),
             Event::ServiceScaled { id, .. } => self.monitored.contains(id),
@@ -147,7 +164,7 @@ impl Routing {
     }
 
     fn depends_on(&self, task: Option<&Arc<Task>>) -> bool {
-        task.is_some_and(|task| self.inputs.get(&task.service) == Some(&true))
+        task.is_some_and(|task| self.inputs.get(&task.service) == Some(&Input::SpecAndTasks))
     }
 
     /// Returns the networks of routes that a node is not in.

@@ -1,10 +1,13 @@
-//! Decides how many tasks a service with `deploy.x-wharf-scale` gets. The leader collects the loads and
-//! proposes the commands (`controller/src/features/scaling.rs`).
+//! Autoscaling: decides how many tasks a service with `deploy.x-wharf-scale` gets. The leader collects the
+//! loads and proposes the commands (`controller/src/features/scaling.rs`).
 //!
-//! Tasks are added at once, and removed only down to the highest need of the cooldown. They are added above
-//! 110 % of the target and removed below 100 %, so a load that jitters changes nothing.
+//! The *need* is the number of tasks for the present load. Tasks are added at once, and removed only down to
+//! the highest need (*peak*) within the cooldown. They are added above 110 % of the target and removed below
+//! 100 %, so a load that jitters changes nothing. With `min: 0`, an idle service *sleeps* without any task.
+//! An *obstacle* tells users why the number does not follow the load.
 //!
-//! * `need`: the tasks that the present load needs; `wake_reasons`: what keeps a service awake
+//! * `need`: the tasks that the present load needs
+//! * `wake_reasons`: what keeps a service awake
 
 mod need;
 mod wake_reasons;
@@ -83,30 +86,41 @@ pub struct Scaler {
 struct Observation {
     /// Number of tasks after the last decision. Any other number was chosen by somebody else.
     replicas: u32,
-    /// Needs of the cooldown that no later one has reached, each with its time and reason. The first is the
-    /// highest.
-    peaks: VecDeque<(Timestamp, u32, String)>,
-    /// Present obstacle, and the time since which it is the same.
-    obstacle: (Option<ScalingObstacle>, Timestamp),
+    /// Needs within the cooldown that no later need has reached, oldest first. So the first is the highest.
+    peaks: VecDeque<Peak>,
+    /// Present obstacle.
+    obstacle: Option<ScalingObstacle>,
+    /// Time since which `obstacle` is the same.
+    obstacle_since: Timestamp,
     /// Last time at which the service had a request.
     last_request: Option<Timestamp>,
+}
+
+/// Need of a service at one time.
+#[derive(Clone, Debug)]
+struct Peak {
+    at: Timestamp,
+    tasks: u32,
+    reason: String,
 }
 
 impl Scaler {
     /// Returns the commands that make all services follow their loads. They must be applied before the next
     /// call.
     pub fn decide(&mut self, state: &State, loads: &Loads, now: Timestamp) -> Vec<Command> {
-        let mut known = std::mem::take(&mut self.services);
+        let mut earlier_observations = std::mem::take(&mut self.services);
         let mut commands = Vec::new();
         // Services can share a quota, so each decision sees those before it.
         let mut after = state.clone();
         let mut needed = find_needed(state);
         for (service, policy) in list_scaled_services(state) {
-            let mut observation = known.remove(&service.id).unwrap_or_default();
+            let mut observation = earlier_observations.remove(&service.id).unwrap_or_default();
             let can_sleep = policy.min == 0;
-            let wake_reason = can_sleep
-                .then(|| find_wake_reason(state, service, loads, needed.remove(&service.id)))
-                .flatten();
+            let wake_reason = if can_sleep {
+                find_wake_reason(state, service, loads, needed.remove(&service.id))
+            } else {
+                None
+            };
             let (change, obstacle) =
                 observation.decide(&after, service, policy, loads, wake_reason.as_ref(), now);
             if let Some((replicas, reason)) = change {
@@ -118,11 +132,7 @@ impl Scaler {
                 }
                 commands.push(command);
             }
-            if observation.obstacle.0 != obstacle || observation.obstacle.1 == Timestamp::default() {
-                observation.obstacle = (obstacle, now);
-            }
-            let is_lasting = now.duration_since(observation.obstacle.1) >= OBSTACLE_DELAY;
-            let obstacle = if is_lasting { obstacle } else { service.scaling.obstacle };
+            let obstacle = observation.debounce_obstacle(obstacle, service.scaling.obstacle, now);
             if loads.traffic.get(&service.id).is_some_and(|traffic| *traffic != Traffic::default()) {
                 observation.last_request = Some(now);
             }
@@ -130,11 +140,8 @@ impl Scaler {
                 observation.last_request.is_some_and(|at| now.millis_since(at) <= policy.cooldown);
             // An obstacle says why a service stays awake although nothing needs it.
             let is_explained = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
-            let awake_reason = if can_sleep
-                && observation.replicas > 0
-                && !is_explained
-                && state.level() >= Level::SEVENTH
-            {
+            let is_kept_awake = can_sleep && observation.replicas > 0;
+            let awake_reason = if is_kept_awake && !is_explained && state.level() >= Level::SEVENTH {
                 describe_wakefulness(service, wake_reason.as_ref(), has_recent_request)
             } else {
                 String::new()
@@ -169,17 +176,18 @@ impl Observation {
         }
         // A rollback can restore settings with which the service must not sleep.
         let is_unsettled = is_updating(service) || service.spec.check_scale().is_err();
+        // A peak at the present number blocks scaling down for a whole cooldown.
         if self.replicas != replicas || need.doubt.is_some() || is_unsettled {
             self.add_peak(now, replicas, "");
         }
         let wanted = if is_paused { replicas } else { policy.limit(need.tasks) };
         let allowed = if wanted > replicas { limit_to_quotas(state, service, wanted) } else { wanted };
         self.add_peak(now, allowed, &need.reason);
-        self.peaks.retain(|(at, ..)| now.millis_since(*at) <= policy.cooldown);
+        self.peaks.retain(|peak| now.millis_since(peak.at) <= policy.cooldown);
         let change = match self.peaks.front() {
             _ if allowed > replicas => Some((allowed, need.reason)),
-            Some((_, 0, _)) if is_unproven(state, service, now) => None,
-            Some((_, peak, reason)) if *peak < replicas => {
+            Some(Peak { tasks: 0, .. }) if is_unproven(state, service, now) => None,
+            Some(Peak { tasks: peak, reason, .. }) if *peak < replicas => {
                 let cooldown = format_duration(Duration::from_millis(policy.cooldown));
                 let reason = match peak {
                     0 => format!("it was idle for {cooldown}"),
@@ -198,15 +206,32 @@ impl Observation {
             Some(ScalingObstacle::Maximum)
         } else if wanted < replicas && service.runs_canary() && state.level() >= Level::SEVENTH {
             Some(ScalingObstacle::Canary)
+        } else if replicas > 0 {
+            need.doubt
         } else {
-            need.doubt.filter(|_| replicas > 0)
+            None
         };
         (change, obstacle)
     }
 
     fn add_peak(&mut self, now: Timestamp, tasks: u32, reason: &str) {
-        self.peaks.retain(|(_, earlier, _)| *earlier > tasks);
-        self.peaks.push_back((now, tasks, reason.to_owned()));
+        self.peaks.retain(|earlier| earlier.tasks > tasks);
+        self.peaks.push_back(Peak { at: now, tasks, reason: reason.to_owned() });
+    }
+
+    /// Returns the obstacle to store: `present` once it has lasted for [`OBSTACLE_DELAY`], and until then
+    /// `stored`.
+    fn debounce_obstacle(
+        &mut self,
+        present: Option<ScalingObstacle>,
+        stored: Option<ScalingObstacle>,
+        now: Timestamp,
+    ) -> Option<ScalingObstacle> {
+        if self.obstacle != present || self.obstacle_since == Timestamp::default() {
+            self.obstacle = present;
+            self.obstacle_since = now;
+        }
+        if now.duration_since(self.obstacle_since) >= OBSTACLE_DELAY { present } else { stored }
     }
 }
 
@@ -225,7 +250,11 @@ fn limit_to_quotas(state: &State, service: &Service, wanted: u32) -> u32 {
     }
     while allowed < highest {
         let middle = allowed + (highest - allowed).div_ceil(2);
-        (allowed, highest) = if is_allowed(middle) { (middle, highest) } else { (allowed, middle - 1) };
+        if is_allowed(middle) {
+            allowed = middle;
+        } else {
+            highest = middle - 1;
+        }
     }
     allowed
 }

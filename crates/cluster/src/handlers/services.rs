@@ -1,7 +1,11 @@
-//! Services and their rollouts. Runs, the services that `wharf run` and `docker run` create for a single
-//! task, cannot be changed.
+//! Commands that change one service: remove, scale, restart, roll back, and change the state of its rollout.
 //!
-//! `single_services` creates and changes services without the rest of their stack.
+//! A service keeps numbered versions of its task template. A command that changes `template_version` starts a
+//! rollout, which the orchestrator then carries out. A rollback is a rollout to an older version. A restart
+//! is a rollout to a template that differs only in the counter `restarted`.
+//!
+//! Runs, the services that `wharf run` and `docker run` create for a single task, cannot be changed. The
+//! submodules have the other commands about services, such as `stacks` for applying a whole Compose file.
 
 pub(super) mod canaries;
 pub(super) mod changes;
@@ -78,7 +82,7 @@ pub(super) fn update(service: &Service, wanted: &ServiceSpec) -> Result<Option<E
 /// Returns the event that gives `service` the spec `wanted`, if that differs from the current spec.
 pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result<Option<Event>, Rejection> {
     check_not_a_run(service)?;
-    // A colleague who applies the same file changes nothing.
+    // Compare without the author, so that a colleague who applies the same file changes nothing.
     let author = std::mem::replace(&mut wanted.author, service.spec.author.clone());
     if wanted == *service.spec {
         return Ok(None);
@@ -183,11 +187,13 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
 
 /// Checks that scaling a global job with a schedule suspends or resumes it.
 fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<(), Rejection> {
-    let reason = match number {
-        // Older versions reject the command, so all replicas must.
-        _ if state.level() < Level::SIXTH => "to suspend it, upgrade all controllers first",
-        0 | 1 => return Ok(()),
-        _ => "0 suspends it, and 1 resumes it",
+    // Controllers below feature level 6 reject the command, so all replicas must.
+    let reason = if state.level() < Level::SIXTH {
+        "to suspend it, upgrade all controllers first"
+    } else if number > 1 {
+        "0 suspends it, and 1 resumes it"
+    } else {
+        return Ok(());
     };
     Err(Rejection::Invalid(format!("job {name} is global and cannot be scaled: {reason}")))
 }
@@ -223,18 +229,17 @@ pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Ev
             _ => None,
         })
         .collect();
-    // All services of a stack can change at once, so the loop below must not search the events or visit each
-    // service.
+    // Position of each service's event in `events`. All services of a stack can change at once, so searching
+    // the events or all services in the loop below would take quadratic time.
     let mut positions = BTreeMap::new();
     for (position, event) in events.iter().enumerate() {
         if let Event::ServiceUpdated { id, .. } | Event::ServiceRemoving { id, .. } = event {
             positions.entry(*id).or_insert(position);
         }
     }
-    let may_restart = |service: &&Arc<Service>| {
-        positions.get(&service.id).map_or(!service.spec.depends_on.is_empty(), |position| {
-            matches!(events[*position], Event::ServiceUpdated { rollout: None, .. })
-        })
+    let may_restart = |service: &&Arc<Service>| match positions.get(&service.id) {
+        Some(position) => matches!(events[*position], Event::ServiceUpdated { rollout: None, .. }),
+        None => !service.spec.depends_on.is_empty(),
     };
     let candidates: Vec<&Arc<Service>> = state.services_of(stack).filter(may_restart).collect();
     while let Some(name) = updated.pop() {
@@ -335,7 +340,8 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
     if has_routes && (template.author.is_some() || spec.author.is_some()) {
         limit_routes(&mut spec);
     }
-    // After a failure, the older tasks that still run have to stay as they are.
+    // Paths of the older template may have become volumes since. An automatic rollback does not mount them,
+    // because a changed template would replace the older tasks that still run.
     if matches!(cause, Cause::Request) && state.level() >= Level::SEVENTH {
         mount_current_volumes(state, service, &mut spec.template.container);
     }
@@ -418,7 +424,7 @@ fn derive_automatic_rollback(
         message,
         is_automatic: state.level() >= Level::FIFTH,
         canary_versions: crate::state::services::canaries::list_other_versions(service, rollout, to),
-        cause: cause.filter(|_| state.level() >= Level::SEVENTH),
+        cause: if state.level() >= Level::SEVENTH { cause } else { None },
         is_accepted: false,
     };
     events.push(Event::RolloutChanged { id: service.id, rollout });

@@ -183,9 +183,16 @@ impl Service {
     #[must_use]
     pub fn find_allowed_sources(&self, version: u64) -> &AllowedSources {
         let current = &self.spec.allowed_sources;
-        let template = self.templates.get(&version).filter(|_| current.is_empty());
-        let former = template.map(|template| &template.allowed_sources).filter(|former| !former.is_empty());
+        if !current.is_empty() {
+            return current;
+        }
+        let Some(template) = self.templates.get(&version) else { return current };
         // Tasks of an equivalent version are never replaced, so they follow the current rules.
-        former.filter(|_| !self.has_equivalent_templates(version, self.template_version)).unwrap_or(current)
+        if template.allowed_sources.is_empty()
+            || self.has_equivalent_templates(version, self.template_version)
+        {
+            return current;
+        }
+        &template.allowed_sources
     }
 }

@@ -106,14 +106,18 @@ impl Service {
         let is_current = self.runs_canary()
             && !self.is_paused()
             && self.has_equivalent_templates(task.template_version, self.template_version);
-        self.spec.canary.filter(|_| is_current).map_or(0, |canary| canary.share)
+        match self.spec.canary {
+            Some(canary) if is_current => canary.share,
+            _ => 0,
+        }
     }
 
-    /// Returns the template version for the first task of a slot.
+    /// Returns the template version for the first task of a slot: the previous version while a canary runs,
+    /// and otherwise the current one.
     pub(crate) fn find_proven_version(&self) -> u64 {
-        self.rollout
-            .as_ref()
-            .filter(|_| self.runs_canary())
-            .map_or(self.template_version, |rollout| rollout.from)
+        match &self.rollout {
+            Some(rollout) if self.runs_canary() => rollout.from,
+            _ => self.template_version,
+        }
     }
 }

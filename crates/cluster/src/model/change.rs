@@ -1,5 +1,10 @@
-//! Record of the last change of a service's template. A change is one command, such as an `apply` or a new
-//! image, and can update several services of a stack. (Since feature level 7.)
+//! What a service remembers about its last change, so that the services of a stack can be rolled back
+//! together. (Since feature level 7.)
+//!
+//! A *change* is one command, such as an `apply` or a new image, and can update several services of a stack.
+//! These services record the same change number. The *baseline* is the service's last settled state, to which
+//! a rollback returns. If a second change comes before the first has completed, the baseline stays, and both
+//! numbers are kept.
 
 use super::{Node, RolloutState, Service};
 use crate::ids::Timestamp;

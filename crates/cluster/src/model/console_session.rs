@@ -1,4 +1,5 @@
-//! Logins of browsers at the host name of the console. (Since feature level 6.)
+//! Sessions of the web console. A browser logs in by opening a one-time link, which it exchanges for a
+//! cookie. Both are stored as a `ConsoleSession`. (Since feature level 6.)
 
 use super::HolderRole;
 use crate::ids::Timestamp;

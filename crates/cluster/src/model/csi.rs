@@ -1,5 +1,8 @@
-//! CSI drivers, which run as services, and what the cluster knows about their volumes. (Since feature level
-//! 5.)
+//! Data types for CSI drivers (Container Storage Interface) and their volumes. (Since feature level 5.)
+//!
+//! A driver runs as an ordinary service, and each of its containers is a *plugin*. `CsiSpec` is what a user
+//! declares for a volume. `CsiVolume` is the replicated record of what exists in the driver, and of the nodes
+//! that have the volume. [`crate::csi`] decides on the calls to the driver.
 
 use super::is_default;
 use crate::ids::{NodeId, TaskId, Timestamp};

@@ -1,4 +1,5 @@
-//! Users in whose name the cluster acts later. (Since feature level 6.)
+//! A user on whose behalf the cluster acts without a request, for example when it deploys a Git source.
+//! (Since feature level 6.)
 
 use super::is_default;
 use serde::{Deserialize, Serialize};

@@ -141,6 +141,14 @@ impl fmt::Display for DeviceRequest {
     }
 }
 
+/// How narrowly a request selects devices, the narrowest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Specificity {
+    OneDevice,
+    OneVendor,
+    AnyVendor,
+}
+
 /// Chooses devices for a task. Returns their positions in `devices`, each with the thousandths that the task
 /// gets. `find_free_part` returns the thousandths that are left of the device at a position.
 ///
@@ -155,9 +163,11 @@ pub fn choose_devices(
     // Requests for one device, and then those for one vendor, come first, because other devices cannot
     // satisfy them.
     let mut requests = requests.to_vec();
-    requests.sort_by_key(
-        |request| if request.is_named() { 0 } else { 2 - u8::from(request.devices().contains('/')) },
-    );
+    requests.sort_by_key(|request| match (request.is_named(), request.devices().contains('/')) {
+        (true, _) => Specificity::OneDevice,
+        (false, true) => Specificity::OneVendor,
+        (false, false) => Specificity::AnyVendor,
+    });
     for request in requests {
         let name = request.devices();
         let share = request.share();
@@ -170,7 +180,7 @@ pub fn choose_devices(
                 return Err(Obstacle(format!("device {name} is taken")));
             }
             match chosen.iter_mut().find(|(position, _)| *position == first) {
-                Some((_, known)) => *known = share.max(*known),
+                Some((_, chosen_share)) => *chosen_share = share.max(*chosen_share),
                 None => chosen.push((first, share)),
             }
             continue;

@@ -1,4 +1,8 @@
-//! Directories of nodes that belong to a slot, because its tasks write to them through bind mounts.
+//! Records which node has the data of a writable bind mount.
+//!
+//! If a task writes to `/srv/db` on one node, its successor must not start with an empty `/srv/db` on another
+//! node. So the state ties each such path of a slot to a node (`SlotDirectory`). System paths such as `/etc`
+//! are exempt.
 
 use super::{ContainerSpec, Mount, MountKind, ServiceName, expand::names_task};
 use crate::ids::NodeId;
@@ -69,7 +73,7 @@ impl Mount {
     /// disk.
     #[must_use]
     pub fn data_directory(&self) -> Option<&str> {
-        self.find_possible_data().filter(|_| self.holds_writable_data())
+        if self.holds_writable_data() { self.find_possible_data() } else { None }
     }
 
     fn find_possible_data(&self) -> Option<&str> {
@@ -77,7 +81,8 @@ impl Mount {
         let path = Path::new(source);
         let is_system_directory = SYSTEM_DIRECTORIES.iter().any(|root| path.starts_with(root))
             || SHARED_ROOTS.iter().any(|root| path == Path::new(root));
-        // Each task has a directory of its own then, so none depends on an earlier one.
+        // A path with the id of the task is different for each task, so no task needs the data of an earlier
+        // one.
         (!is_system_directory && !names_task(source)).then_some(source)
     }
 }

@@ -50,7 +50,7 @@ pub fn insert_marked_values(
     let result = replace_marks(text, |name| {
         let value = values.get(name)?;
         remaining = remaining?.checked_sub(value.len());
-        remaining.map(|_| value.clone())
+        remaining.is_some().then(|| value.clone())
     });
     *budget = remaining?;
     Some(result)

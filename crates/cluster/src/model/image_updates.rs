@@ -1,4 +1,8 @@
-//! Settings and records of services that follow new images. (Since feature level 6.)
+//! Settings and records of automatic image updates. (Since feature level 6.)
+//!
+//! A service with an `ImagePolicy` *follows* its tag or a range of versions. The leader checks the registry
+//! at intervals, and records the new images as *candidates* in the service's `ImageHistory`.
+//! [`crate::image_updates`] decides when a candidate is installed.
 
 use super::is_default;
 use crate::ids::Timestamp;

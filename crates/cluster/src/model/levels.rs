@@ -1,4 +1,7 @@
-//! Feature levels of specs, descriptions and reports, which a controller must support to read them. All
+//! Finds the feature level that a spec or a node's description needs (see [`crate::level`]).
+//!
+//! A controller of an older version would drop fields that it does not know. So a value needs the level that
+//! introduced the newest feature that it uses. Each function checks the levels from the highest down. All
 //! fields are listed, so that the compiler reports each new one. A new field requires the newest level,
 //! unless it has its default value.
 
@@ -18,7 +21,8 @@ impl StackSpec {
             return services.chain(volumes.values().map(VolumeSpec::level)).fold(Level::SIXTH, Level::max);
         }
         let network_levels = networks.values().map(NetworkSpec::level);
-        let stack_level = choose_level(is_default(networks) && is_default(secrets) && is_default(configs));
+        let stack_level =
+            first_or_third_level(is_default(networks) && is_default(secrets) && is_default(configs));
         find_highest_level(
             [stack_level]
                 .into_iter()
@@ -64,7 +68,7 @@ impl VolumeSpec {
         if !driver.is_empty() || backup.is_some() || csi.is_some() || self.size_limit().is_some() {
             return Level::FIFTH;
         }
-        choose_level(is_default(options))
+        first_or_third_level(is_default(options))
     }
 }
 
@@ -105,22 +109,26 @@ impl NodeDescription {
             routed_subnets,
             limitations,
         } = self;
-        if trouble_cause.is_some()
-            || *limits_sources
-            || *has_directories
-            || *keeps_standbys
-            || !boot_id.is_empty()
-            || !routed_subnets.is_empty()
-            || !limitations.is_empty()
-        {
+        let seventh_level_features = [
+            trouble_cause.is_some(),
+            *limits_sources,
+            *has_directories,
+            *keeps_standbys,
+            !boot_id.is_empty(),
+            !routed_subnets.is_empty(),
+            !limitations.is_empty(),
+        ];
+        if seventh_level_features.contains(&true) {
             return Level::SEVENTH;
         }
-        if !taken_ports.is_empty()
-            || *address_lost
-            || !translated_address.is_empty()
-            || !unreached_nodes.is_empty()
-            || *has_project_files
-        {
+        let sixth_level_features = [
+            !taken_ports.is_empty(),
+            *address_lost,
+            !translated_address.is_empty(),
+            !unreached_nodes.is_empty(),
+            *has_project_files,
+        ];
+        if sixth_level_features.contains(&true) {
             return Level::SIXTH;
         }
         if *host_network_only || *shutting_down || !volume_plugins.is_empty() || !csi_plugins.is_empty() {
@@ -129,7 +137,7 @@ impl NodeDescription {
         if !trouble.is_empty() || !addresses.is_empty() || !devices.is_empty() {
             return Level::FOURTH;
         }
-        choose_level(wireguard_key.is_empty() && conf_lists.is_empty())
+        first_or_third_level(wireguard_key.is_empty() && conf_lists.is_empty())
     }
 
     /// Returns the description without fields that controllers of `level` do not support.
@@ -223,7 +231,7 @@ impl ServiceSpec {
             None => Level::FIRST,
         };
         let docker_level = if docker_settings.is_empty() { Level::FIRST } else { Level::FOURTH };
-        let other_level = choose_level(!local_traffic && is_default(depends_on));
+        let other_level = first_or_third_level(!local_traffic && is_default(depends_on));
         let update_level = find_update_level(update).max(find_update_level(rollback));
         container.level().max(run_level).max(docker_level).max(other_level).max(update_level)
     }
@@ -326,7 +334,7 @@ impl ContainerSpec {
             && is_default(files)
             && is_default(hooks);
         find_highest_level(
-            [choose_level(is_plain), parts_level]
+            [first_or_third_level(is_plain), parts_level]
                 .into_iter()
                 .chain(healthcheck.iter().map(find_health_check_level)),
         )
@@ -336,12 +344,12 @@ impl ContainerSpec {
 fn find_mount_level(mount: &Mount) -> Level {
     let Mount { kind, target: _, read_only: _ } = mount;
     match kind {
-        MountKind::Tmpfs { size: _, mode: _, options } => choose_level(is_default(options)),
+        MountKind::Tmpfs { size: _, mode: _, options } => first_or_third_level(is_default(options)),
         MountKind::Project { source: _, version: _ } => Level::SIXTH,
         MountKind::Directory(_) => Level::SEVENTH,
         // Controllers below feature level 4 would use the name without expanding it.
         MountKind::Volume { name: Some(name), .. } if has_placeholder(name) => Level::FOURTH,
-        MountKind::Volume { name: _, nocopy: _, subpath } => choose_level(is_default(subpath)),
+        MountKind::Volume { name: _, nocopy: _, subpath } => first_or_third_level(is_default(subpath)),
         MountKind::Bind { source: _, create_host_path: _, propagation: _, submounts } => {
             if is_default(submounts) { Level::FIRST } else { Level::FIFTH }
         }
@@ -369,7 +377,7 @@ fn find_health_check_level(check: &HealthCheck) -> Level {
 }
 
 /// Returns feature level 1 for specs without newer fields, else feature level 3, which introduced them.
-fn choose_level(is_plain: bool) -> Level {
+fn first_or_third_level(is_plain: bool) -> Level {
     if is_plain { Level::FIRST } else { Level::THIRD }
 }
 

@@ -156,8 +156,10 @@ impl Network {
     /// Returns the name of the CNI plugin list that creates the network; `None` if the driver is not `Cni`.
     #[must_use]
     pub fn conf_list(&self) -> Option<&str> {
-        let named = if self.spec.conf_list.is_empty() { &*self.name } else { &self.spec.conf_list };
-        Some(named).filter(|_| self.spec.driver == NetworkDriver::Cni)
+        if self.spec.driver != NetworkDriver::Cni {
+            return None;
+        }
+        Some(if self.spec.conf_list.is_empty() { &*self.name } else { &self.spec.conf_list })
     }
 }
 

@@ -177,8 +177,8 @@ pub struct NodeDescription {
     /// 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub address_lost: bool,
-    /// Address that a router gives the node's connections to the controllers, if it differs from `address`.
-    /// Nodes beyond this router are in another site. (Since feature level 6.)
+    /// Source address that a NAT gateway gives the node's connections to the controllers, if it differs from
+    /// `address`. Nodes outside of this gateway are in another site. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub translated_address: String,
     /// Some of the ready nodes whose containers this node does not reach. (Since feature level 6.)

@@ -1,4 +1,8 @@
-//! Targets of messages with what they were told, and silences. (Since feature level 6.)
+//! Data types of notifications. (Since feature level 6.)
+//!
+//! A *target* is a notification channel, such as an ntfy topic. Besides its settings, the state has what the
+//! target was already told and its queue of undelivered messages, so that a new leader neither repeats nor
+//! loses a message. A *silence* suppresses the messages about some problems for a time.
 
 use super::{Blob, ServiceName, StackPattern, is_default};
 use crate::ids::Timestamp;

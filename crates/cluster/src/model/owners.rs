@@ -1,5 +1,9 @@
-//! Finds the stack whose roles apply to an object. Objects that no stack declares name it in a label. The
-//! rest belongs to [`RUN_STACK`].
+//! Finds the stack that owns an object. A user's role in that stack decides what the user may do with the
+//! object.
+//!
+//! The owner is the stack whose Compose file declares the object. An object that was created directly, for
+//! example with `docker volume create`, can name its stack in a label. All other objects belong to
+//! [`RUN_STACK`].
 
 use super::{
     Network, RUN_STACK, ServiceName, ServiceSpec, StoredFile, Volume, is_declared, local_name::creating_node,

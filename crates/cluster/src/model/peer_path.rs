@@ -1,4 +1,6 @@
-//! Paths of the packets between two nodes.
+//! How the overlay traffic between two nodes travels. Nodes in one site, that is, one private network, reach
+//! each other directly. Between sites, NAT gateways may allow connections in only one direction, or in none,
+//! so that a third node has to relay. [`crate::peer_paths`] chooses the path.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,8 @@
-//! Files of a stack's project, as the cluster stores them. Their names and contents are encrypted, so the
-//! state only knows which content needs which other.
+//! Storage of a stack's project: the files next to the Compose file, which containers can mount.
+//!
+//! The files are stored by content. A `ProjectContent` is either a chunk of a file, or a listing of files
+//! that refers to chunks. Both are encrypted, including the file names. The state only sees the references,
+//! which it needs to delete unused chunks.
 
 use super::{Blob, ContainerSpec, MountKind, is_default};
 use crate::ids::Timestamp;

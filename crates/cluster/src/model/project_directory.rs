@@ -1,4 +1,8 @@
-//! Writable relative paths of a stack, such as `./data`. Each is a volume that also gets the project's files.
+//! Data types for the writable relative bind mounts of a Compose file, such as `./data`.
+//!
+//! The project, that is, the directory of the Compose file, is on the user's machine. So each such path
+//! becomes a volume, called a *directory*, which starts with a copy of the project's files.
+//! [`crate::directories`] decides which volumes a stack gets.
 
 use super::{ContainerSpec, MountKind, Service, Volume, is_default};
 use crate::ids::NodeId;

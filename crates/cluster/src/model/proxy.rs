@@ -1,4 +1,8 @@
-//! Settings and certificates of the proxies that serve routes by host name. (Since feature level 5.)
+//! Replicated data of the built-in reverse proxies, which serve HTTP routes by host name. (Since feature
+//! level 5.)
+//!
+//! It consists of the admin's settings, the TLS certificates of the routes with the keys to obtain them, and
+//! the state of the DNS records that the leader maintains for the routes. "Authority" means a CA.
 
 use super::{Blob, is_default};
 use crate::ids::Timestamp;

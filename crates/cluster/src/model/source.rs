@@ -1,5 +1,8 @@
-//! Sources: Git repositories that stacks follow, and the deployments of their commits. (Since feature level
-//! 6.)
+//! Data types of GitOps. (Since feature level 6.)
+//!
+//! A `Source` is a Git repository that the leader polls. It has a `SourceStack` for its main stack and for
+//! the preview of each branch. Each new commit becomes a `Deployment`. After a commit is applied, the stack
+//! is on `Trial` until its tasks are known to work. `handlers/sources/deployments.rs` has the state machine.
 
 use super::{Blob, Delegate, ServiceSpec, StackSpec, is_default};
 use crate::{
@@ -32,7 +35,7 @@ pub struct SourceSpec {
     pub profiles: Vec<String>,
     /// True if submodules are downloaded.
     pub submodules: bool,
-    /// Time between two looks at the repository.
+    /// Time between two polls of the repository.
     pub interval: u64,
     /// Time without progress after which a deployment has failed.
     pub timeout: u64,
@@ -107,7 +110,7 @@ pub struct Source {
     pub deploy_key: String,
     /// Keys of SSH servers, as lines of `known_hosts`.
     pub host_keys: Vec<String>,
-    /// Reason why the last look at the repository has failed.
+    /// Reason why the last poll of the repository has failed.
     pub error: Option<SourceError>,
     /// The main stack and the previews, by name.
     pub stacks: BTreeMap<Arc<str>, Arc<SourceStack>>,
@@ -152,7 +155,7 @@ pub type ServiceSpecs = BTreeMap<String, Arc<ServiceSpec>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SourceStack {
-    /// Commit that the last look has found; `None` after a change of the settings.
+    /// Commit that the last poll has found; `None` after a change of the settings.
     pub wanted: Option<Revision>,
     /// Latest deployments, oldest first.
     pub deployments: Vec<Arc<Deployment>>,

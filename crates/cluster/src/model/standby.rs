@@ -1,4 +1,9 @@
-//! Standbys of volumes: copies on a second node that can take over. (All since feature level 7.)
+//! Data types for the asynchronous replication of volumes. (All since feature level 7.)
+//!
+//! The *writer* is the node whose tasks use a volume. In each *round*, it sends the changes to the *standby*
+//! node. A *handover* swaps the roles after a last round, and loses nothing. A *takeover* replaces a lost
+//! writer once its lease has expired, and loses the writes since the last round. [`crate::standby`] has the
+//! protocol.
 
 use super::is_default;
 use crate::ids::{NodeId, Timestamp};

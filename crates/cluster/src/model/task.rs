@@ -261,9 +261,7 @@ impl TaskStatus {
     /// before the first start, `running`, `complete` or `failed`.
     #[must_use]
     pub fn visible_state(&self) -> TaskState {
-        let Some(container) = self.container.as_ref().filter(|_| self.state == TaskState::Running) else {
-            return self.state;
-        };
+        let (Some(container), TaskState::Running) = (&self.container, self.state) else { return self.state };
         match container.phase {
             ContainerPhase::Created => TaskState::Ready,
             ContainerPhase::Running | ContainerPhase::Restarting => TaskState::Running,

@@ -1,4 +1,4 @@
-//! The label with which admins trust a node.
+//! The label with which admins mark nodes as trusted. [`crate::trust`] decides what only such nodes may do.
 
 use std::collections::BTreeMap;
 

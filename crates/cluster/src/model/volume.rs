@@ -72,7 +72,10 @@ impl VolumeSpec {
     }
 
     fn is_network_file_system(&self) -> bool {
-        let kind = self.options.get("type").filter(|_| self.driver.is_empty()).map_or("", String::as_str);
+        if !self.driver.is_empty() {
+            return false;
+        }
+        let kind = self.options.get("type").map_or("", String::as_str);
         kind.starts_with("nfs") || matches!(kind, "cifs" | "smb3" | "ceph" | "glusterfs" | "9p")
     }
 }
@@ -88,7 +91,9 @@ pub const MASK: &str = "********";
 #[must_use]
 pub fn mask_mount_options(list: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
-    // Set while the parts of a password are omitted: in a value, two commas in a row stand for one.
+    // A password can contain commas, which are written twice: `password=a,,b` splits into `password=a`, an
+    // empty part, and `b`. `is_secret` is true after a password. `is_continued` is true if the next part
+    // belongs to it.
     let mut is_secret = false;
     let mut is_continued = false;
     for part in list.split(',') {

@@ -28,7 +28,7 @@ impl VolumeSpec {
 /// itself.
 #[must_use]
 pub fn find_size_limit(driver: &str, options: &BTreeMap<String, String>) -> Option<u64> {
-    parse_size(options.get(SIZE_OPTION).filter(|_| driver.is_empty())?)
+    if driver.is_empty() { parse_size(options.get(SIZE_OPTION)?) } else { None }
 }
 
 /// Returns whether the data of a volume with this plugin and these options is in a directory of its node's
@@ -60,5 +60,8 @@ pub fn check_size_option(options: &BTreeMap<String, String>) -> Result<(), Inval
 /// Parses a size, without the forms `+10G` and `5ib`: older replicas and agents would find no limit in them.
 fn parse_size(text: &str) -> Option<u64> {
     let unit = text.trim().trim_start_matches(|c: char| !c.is_ascii_alphabetic());
-    wharf_units::parse_bytes(text).ok().filter(|_| !text.contains('+') && !unit.eq_ignore_ascii_case("ib"))
+    if text.contains('+') || unit.eq_ignore_ascii_case("ib") {
+        return None;
+    }
+    wharf_units::parse_bytes(text).ok()
 }

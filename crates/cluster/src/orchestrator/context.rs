@@ -1,6 +1,9 @@
-//! Queries about a service that all orchestrators need: the orchestrators of replicated and global services,
-//! of jobs, and of runs. A run is the single task of a `wharf run` or a standalone container. It gets no
-//! successor.
+//! `Context`: the service that is being reconciled, with the queries that all orchestrators need.
+//!
+//! A task is *wanted* if it should be ready or running and has not ended, and *live* if it may still run on a
+//! node that is not down. It is *misplaced* if its node no longer meets its placement rules.
+//! `must_leave_node` says that a task has to move eventually, and `cannot_stay` that it has to give up its
+//! slot now.
 
 use super::{Limits, reconciliation::Start};
 use crate::{
@@ -15,7 +18,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Number of tasks in a cluster for each of which [`Limits::max_moves`] applies once.
+/// [`Limits::max_moves`] is multiplied by the number of tasks in the cluster, divided by this number and
+/// rounded up.
 const TASKS_PER_LIMIT: usize = 25_000;
 
 /// Service to reconcile, with the state, the time and the limits.
@@ -155,12 +159,15 @@ impl<'a> Context<'a> {
         if self.has_lost_namespaces(task) || self.lacks_directory(task, id) {
             return true;
         }
-        let Some(node) = self.state.node(id).filter(|_| self.is_reachable(id)) else { return true };
+        if !self.is_reachable(id) {
+            return true;
+        }
+        let Some(node) = self.state.node(id) else { return true };
         node.must_release_tasks() || (self.is_misplaced(task, node) && !self.keeps_misplaced_tasks())
     }
 
-    /// Returns whether another node than `node` has got a directory of `task`, which would only see a copy
-    /// there.
+    /// Returns whether `task` mounts a writable path of the project whose data is now on another node than
+    /// `node`. The task would only see a stale copy.
     pub(super) fn lacks_directory(&self, task: &Task, node: NodeId) -> bool {
         let template = self.template(task.template_version);
         template

@@ -1,5 +1,8 @@
-//! Follows the tasks of a job's running execution, and finds its result. A program that may have started is
-//! only started again if the restart policy says so, whatever happens to its node.
+//! Reconciles one execution of a job with a schedule or with parameters, and finds its result.
+//!
+//! `scheduled_job` and `queued_job` start executions, and call `reconcile` until it reports an end. Without a
+//! restart policy, a program runs at most once: if it may have started, it is not started again, even if its
+//! node is lost.
 
 use super::{
     context::{Context, SlotTasks},
@@ -61,8 +64,8 @@ fn reconcile_slot(
         Slot::Replica(_) => true,
         Slot::Node(node) => context.state.node(node).is_some_and(|node| global::can_get_task(context, node)),
     };
-    // Such a task may never get a node, and would block all later executions. The new template may be the
-    // user's correction.
+    // An unplaced task of an older template, or for a node that can get no task, may never be placed. It
+    // would block all later executions, and the new template may be the user's correction. So it is stopped.
     let is_outdated = |task: &Task| task.template_version != service.template_version || !can_get_task;
     if let Some(task) = slot.wanted().find(|task| task.node.is_none() && is_outdated(task)) {
         changes.set_desired(task, DesiredState::Shutdown);

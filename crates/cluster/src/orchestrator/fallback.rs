@@ -1,5 +1,9 @@
-//! Starts the previous version in a slot where nothing runs, while the update is held up. Usually the old
-//! task would still be there, but the service has slept, or the task was lost.
+//! Starts the previous version of a service in a slot where nothing runs, while the service's update is
+//! blocked.
+//!
+//! An update is blocked ("held up") while it is paused or waits for a dependency. Usually the old tasks keep
+//! serving meanwhile. But if the service was scaled to zero ("has slept"), if a task was lost, or if
+//! autoscaling adds slots, there is no old task. The slot would then stay empty until the update continues.
 
 use super::{
     context::{Context, SlotTasks},
@@ -21,23 +25,34 @@ fn find_rollout<'a>(context: &Context<'a>, state: RolloutState) -> Option<&'a Ro
 
 /// Returns the template version for the first task of a slot.
 pub(super) fn choose_version(context: &Context<'_>) -> u64 {
-    let state = context.state;
+    if let Some(rollout) = find_rollout(context, RolloutState::Updating)
+        && let Some(version) = find_earlier_version(context, rollout)
+        && awaits_dependency(context, rollout)
+    {
+        return version;
+    }
+    context.service.find_proven_version()
+}
+
+/// Returns the version for a slot that cannot wait for an update, because autoscaling or a wake-up needs it
+/// now. Slots that a user adds do wait.
+fn find_earlier_version(context: &Context<'_>, rollout: &Rollout) -> Option<u64> {
     let service = context.service;
-    let find_earlier_version = |rollout: &Rollout| {
+    if service.spec.active_scale().is_some() {
         let is_serving = |task: &Task| task.is_wanted() && task.node.is_some() && !service.is_canary(task);
-        // Slots that a user adds wait for the update. The load needs its slots now.
-        let tasks = state.tasks_of(service.id).filter(|_| service.spec.active_scale().is_some());
-        let serving = tasks.filter(|task| is_serving(task)).map(|task| task.template_version).max();
-        serving.or(service.scaling.has_slept.then_some(rollout.from))
-    };
-    let is_held_up = |rollout: &Rollout| {
-        let is_new = |task: &Task| task.template_version == rollout.to && task.created >= rollout.started;
-        !state.tasks_of(service.id).any(|task| is_new(task))
-            && dependency::find_unmet(state, service).is_some()
-    };
-    let earlier = find_rollout(context, RolloutState::Updating)
-        .and_then(|rollout| find_earlier_version(rollout).filter(|_| is_held_up(rollout)));
-    earlier.unwrap_or_else(|| service.find_proven_version())
+        let serving = context.state.tasks_of(service.id).filter(|task| is_serving(task));
+        if let Some(version) = serving.map(|task| task.template_version).max() {
+            return Some(version);
+        }
+    }
+    service.scaling.has_slept.then_some(rollout.from)
+}
+
+/// Returns whether an update has created no task yet, and waits for a dependency.
+fn awaits_dependency(context: &Context<'_>, rollout: &Rollout) -> bool {
+    let is_new = |task: &Task| task.template_version == rollout.to && task.created >= rollout.started;
+    !context.state.tasks_of(context.service.id).any(|task| is_new(task))
+        && dependency::find_unmet(context.state, context.service).is_some()
 }
 
 /// Gives a slot a task of the previous version, if nothing runs there and the update is held up. Returns
@@ -49,7 +64,10 @@ pub(super) fn restore_slot(
 ) -> bool {
     let version =
         find_version_during_pause(context, slot).or_else(|| find_version_before_untried(context, slot));
-    let Some(version) = version.filter(|_| changes.can_create_task()) else { return false };
+    let Some(version) = version else { return false };
+    if !changes.can_create_task() {
+        return false;
+    }
     for task in slot.wanted().chain(slot.unreplaced()) {
         changes.set_desired(task, DesiredState::Shutdown);
     }
@@ -77,12 +95,17 @@ fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> O
 /// Returns the previous version, if the update of a service that has slept is paused, and a slot has no
 /// working task.
 fn find_version_during_pause(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
-    let rollout =
-        find_rollout(context, RolloutState::Paused).filter(|_| context.service.scaling.has_slept)?;
-    let is_covered = |task: &Task| match task.template_version == rollout.from {
-        // The restart policy decides what follows such a task.
-        true => task.is_wanted() || task.is_recoverable() || task.created >= rollout.since,
-        false => task.is_wanted() && task.status.state == TaskState::Running,
+    let rollout = find_rollout(context, RolloutState::Paused)?;
+    if !context.service.scaling.has_slept {
+        return None;
+    }
+    let is_covered = |task: &Task| {
+        if task.template_version == rollout.from {
+            // If such a task has ended during the pause, the restart policy decides what follows it.
+            task.is_wanted() || task.is_recoverable() || task.created >= rollout.since
+        } else {
+            task.is_wanted() && task.status.state == TaskState::Running
+        }
     };
     // The new version may have changed the data, so only a user may return to the previous version.
     let may_have_written = context.service.writes_data(rollout.to);

@@ -1,5 +1,12 @@
-//! Order `start-first` on nodes that have to release their tasks, because they are drained or shut down: a
-//! task continues there until its successor runs on another node.
+//! Moves a task off a node without downtime, if the node is drained or shuts down and the service's update
+//! order is `start-first`. `restart` calls this before it would stop the task.
+//!
+//! ```text
+//! no successor yet                 -> create one; the task stays
+//! successor is starting            -> the task stays
+//! successor has failed             -> retry by the restart policy; the task stays while attempts are left
+//! successor runs, or has no node   -> the caller stops the task
+//! ```
 
 use super::{
     context::{Context, SlotTasks},
@@ -32,10 +39,11 @@ pub(super) fn replace_successor_first(
     if let Some(successor) = remaining.iter().max_by_key(|task| task.status.state) {
         // The scheduler has found no node for a task that is `pending`.
         let must_stop = matches!(successor.status.state, TaskState::Pending | TaskState::Running);
-        return (!must_stop).then(|| {
-            restart::run_waiting_tasks(context, slot, changes);
-            SlotResult::Replacing
-        });
+        if must_stop {
+            return None;
+        }
+        restart::run_waiting_tasks(context, slot, changes);
+        return Some(SlotResult::Replacing);
     }
     if slot.unreplaced().any(|ended| ended.id > previous.id) {
         let result = restart::replace_ended_task(context, slot, changes);
@@ -55,13 +63,16 @@ pub(super) fn replace_successor_first(
 pub(super) fn awaits_successor(context: &Context<'_>, task: &Task) -> bool {
     let service = context.service;
     // Below feature level 5, the state machine accepts no second task of the same template in a slot.
-    context.state.level() >= Level::FIFTH
-        && matches!(service.spec.mode, Mode::Replicated { .. })
-        && task.status.state == TaskState::Running
-        && context.is_live(task)
-        && !context.state.is_single_attempt(task)
-        && task.node.and_then(|node| context.state.node(node)).is_some_and(|node| node.must_release_tasks())
+    if context.state.level() < Level::FIFTH || !matches!(service.spec.mode, Mode::Replicated { .. }) {
+        return false;
+    }
+    let is_serving = task.status.state == TaskState::Running && context.is_live(task);
+    let node = task.node.and_then(|node| context.state.node(node));
+    if !is_serving || !node.is_some_and(|node| node.must_release_tasks()) {
+        return false;
+    }
+    let version = task.template_version;
+    !context.state.is_single_attempt(task)
         && !context.has_lost_namespaces(task)
-        && service
-            .starts_successor_first(task.template_version, context.successor_version(task.template_version))
+        && service.starts_successor_first(version, context.successor_version(version))
 }

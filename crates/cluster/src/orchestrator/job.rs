@@ -139,24 +139,28 @@ fn has_only_new_rules(service: &Service) -> bool {
 fn is_in_current_execution(context: &Context<'_>, task: &Task) -> bool {
     let service = context.service;
     let version = service.template_version;
-    let is_current = match has_only_new_rules(service) {
-        true => {
-            // With each version that is not equivalent, the job was executed again. Tasks that were created
-            // before such a version belong to a previous execution. Later ones do not: the job has returned
-            // to an equivalent version.
-            let mut other_versions =
-                service.templates.iter().filter(|(other, _)| !context.current.is_equivalent_version(**other));
-            // A task that has not ended must also meet the new rules. Otherwise, it is replaced, unless it is
-            // the only attempt.
-            context.current.is_equivalent_version(task.template_version)
-                && other_versions.all(|(_, template)| template.created <= task.created)
-                && (task.is_final() || context.current.contains(task) || context.state.is_last_attempt(task))
-        }
+    let is_current = if has_only_new_rules(service) {
+        survives_new_rules(context, task)
+    } else {
         // A rollback uses an old version number again. Earlier tasks of this version belong to a previous
         // execution.
-        false => task.template_version == version && task.created >= context.rollout_start(version),
+        task.template_version == version && task.created >= context.rollout_start(version)
     };
     is_current && task.desired != DesiredState::Remove
+}
+
+/// Returns whether a task still belongs to the current execution after a change of only the placement rules.
+fn survives_new_rules(context: &Context<'_>, task: &Task) -> bool {
+    if !context.current.is_equivalent_version(task.template_version) {
+        return false;
+    }
+    // Each version with other settings has executed the job again, so the task must be newer than all of
+    // them.
+    let mut other_versions =
+        context.service.templates.iter().filter(|(other, _)| !context.current.is_equivalent_version(**other));
+    let is_newer = other_versions.all(|(_, template)| template.created <= task.created);
+    // A task that has not ended must also meet the new rules, unless it is the only attempt.
+    is_newer && (task.is_final() || context.current.contains(task) || context.state.is_last_attempt(task))
 }
 
 /// Stops the remaining tasks of a completed slot.

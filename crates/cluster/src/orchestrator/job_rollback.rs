@@ -1,6 +1,11 @@
-//! Jobs in rollbacks. A job whose template a rollback has restored does not run again, and a job that fails
-//! with a new image starts the rollback of that image. These jobs include services whose completion others
-//! wait for.
+//! The two special cases of jobs in rollbacks. The typical job is a database migration that a server waits
+//! for.
+//!
+//! * A job whose template a rollback has restored skips its run, because the older migration must not run on
+//!   newer data.
+//! * A job that fails after an automatic image update starts the rollback of that update.
+//!
+//! A service in another mode is treated as such a job if other services wait for its completion.
 
 use super::{
     context::{Context, SlotTasks},
@@ -32,17 +37,16 @@ pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: 
             && context
                 .template(task.template_version)
                 .is_none_or(|template| template.restart.condition == RestartCondition::Any);
-        let may_finish = task.is_wanted()
-            && task.desired == DesiredState::Running
-            && task.node.is_some()
-            && !context.cannot_stay(task)
-            && !is_server;
-        match task.status.state {
-            _ if may_finish => {}
-            // In other modes, the next update would first restart the version of the last task.
-            _ if !is_job_mode => changes.set_desired(task, DesiredState::Remove),
-            TaskState::Complete => {}
-            _ => changes.set_desired(task, DesiredState::Shutdown),
+        let may_have_started =
+            task.is_wanted() && task.desired == DesiredState::Running && task.node.is_some();
+        if may_have_started && !context.cannot_stay(task) && !is_server {
+            continue;
+        }
+        if !is_job_mode {
+            // If the record stayed, the next update would first restart the version of this task.
+            changes.set_desired(task, DesiredState::Remove);
+        } else if task.status.state != TaskState::Complete {
+            changes.set_desired(task, DesiredState::Shutdown);
         }
     }
 }
@@ -53,16 +57,19 @@ pub(super) fn roll_back_failed_image(context: &Context<'_>, changes: &mut Reconc
     let state = context.state;
     let job = context.service;
     let (Some(rollout), Some(installed)) = (&job.rollout, &job.image_history.installed) else { return false };
-    let is_awaited = rollout.state == RolloutState::Completed
-        && (rollout.to, rollout.started) == (installed.template_version, installed.at)
-        && is_one_shot(state, job)
-        && state
-            .services_of(&job.name.stack)
-            .any(|other| other.is_installing_image() && other.change.overlaps(&job.change));
-    let failure = is_awaited.then(|| explain_lasting_failure(state, job)).flatten();
-    let Some(message) = failure.filter(|_| check_automatic_rollback(state, job, rollout.from).is_ok()) else {
+    let has_installed_image = rollout.state == RolloutState::Completed
+        && (rollout.to, rollout.started) == (installed.template_version, installed.at);
+    if !has_installed_image || !is_one_shot(state, job) {
         return false;
-    };
+    }
+    let mut services = state.services_of(&job.name.stack);
+    if !services.any(|other| other.is_installing_image() && other.change.overlaps(&job.change)) {
+        return false;
+    }
+    let Some(message) = explain_lasting_failure(state, job) else { return false };
+    if check_automatic_rollback(state, job, rollout.from).is_err() {
+        return false;
+    }
     changes.set_rollout(job.id, rollout.to, RolloutState::RollingBack, &message);
     true
 }

@@ -6,6 +6,7 @@ use super::{
     reconciliation::ReconciliationBuilder,
 };
 use crate::{
+    ids::TaskId,
     level::Level,
     model::{DesiredState, NodeState, Task, TaskState},
 };
@@ -88,10 +89,20 @@ fn stop_task(context: &Context<'_>, task: &Task, changes: &mut ReconciliationBui
     }
 }
 
-/// Ranks a task; the lowest rank is the best. Preferred are, in this order: tasks that have started and have
-/// their data on the node; healthy tasks; for tasks without data, nodes with fewer tasks of the service;
-/// older tasks.
-fn rank(context: &Context<'_>, task: &Task, changes: &ReconciliationBuilder) -> (bool, u8, u32, u64) {
+/// Criteria for the task that keeps a slot, the most important first. The lowest value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// False if the task has started and may have written data on its node.
+    lacks_data: bool,
+    /// 0 for a running task, 1 for a starting task, 2 otherwise.
+    health: u8,
+    /// Tasks of the service on the same node; 0 for a task with data.
+    service_tasks: u32,
+    /// Older tasks have lower ids.
+    id: TaskId,
+}
+
+fn rank(context: &Context<'_>, task: &Task, changes: &ReconciliationBuilder) -> Rank {
     let has_data = has_started(task) && context.service.writes_data(task.template_version);
     let health = match task.status.state {
         TaskState::Running => 0,
@@ -102,7 +113,12 @@ fn rank(context: &Context<'_>, task: &Task, changes: &ReconciliationBuilder) -> 
         let tasks = context.state.find_load(node).map_or(0, |load| load.count_tasks(context.service.id));
         tasks.saturating_sub(changes.count_leaving_tasks(node))
     });
-    (!has_data, health, if has_data { 0 } else { service_tasks }, task.id.0)
+    Rank {
+        lacks_data: !has_data,
+        health,
+        service_tasks: if has_data { 0 } else { service_tasks },
+        id: task.id,
+    }
 }
 
 fn may_have_started(context: &Context<'_>, task: &Task) -> bool {

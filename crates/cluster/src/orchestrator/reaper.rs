@@ -36,7 +36,8 @@ fn select_tasks_of_executions(service: &Service, ended: &[&Arc<Task>]) -> Vec<Ta
     let mut attempts: BTreeMap<u64, [TaskId; 2]> = BTreeMap::new();
     for task in ended {
         if let Some(execution) = service.find_execution(task) {
-            attempts.entry(execution.number).or_insert([task.id; 2])[1] = task.id;
+            let [_first, last] = attempts.entry(execution.number).or_insert([task.id; 2]);
+            *last = task.id;
         }
     }
     attempts.into_values().flatten().collect()

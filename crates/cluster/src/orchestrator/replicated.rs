@@ -81,27 +81,37 @@ fn add_slots(
     }
 }
 
-/// Sorts slots by the order of their removal when a service is scaled down:
-///
-/// * group 0: slots without a task, or with only a canary
-/// * group 1: slots whose task has no node or cannot stay on it
-/// * group 2: slots whose task is not running yet
-/// * group 3: the others
-///
-/// In groups 2 and 3, slots on nodes with many tasks of the service come first: the key counts the tasks on
-/// the node up to this slot, so that the remaining tasks are spread evenly. Among equal slots, the latest
-/// comes first.
+/// Condition of a slot. When a service is scaled down, the slots of the first groups are removed first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum RemovalGroup {
+    /// The slot has no task, or only a canary.
+    Empty,
+    /// The task has no node, or cannot stay on it.
+    WithoutNode,
+    /// The task is not running yet.
+    Starting,
+    Running,
+}
+
+/// Sorts slots by the order of their removal. Within the last two groups, slots on nodes with many tasks of
+/// the service come first: the key counts the tasks on the node up to this slot, so that the remaining tasks
+/// are spread evenly. Among equal slots, the highest number comes first.
 fn sort_for_removal(context: &Context<'_>, slots: &mut [SlotTasks<'_>]) {
     let mut tasks_per_node: BTreeMap<NodeId, usize> = BTreeMap::new();
     slots.sort_by_cached_key(|slot| {
         let proven = slot.wanted().filter(|task| !context.service.is_canary(task));
         let Some(task) = proven.max_by_key(|task| task.status.state) else {
-            return (0, Reverse(0), Reverse(slot.slot));
+            return (RemovalGroup::Empty, Reverse(0), Reverse(slot.slot));
         };
-        let Some(node) = task.node.filter(|_| !context.cannot_stay(task)) else {
-            return (1, Reverse(0), Reverse(slot.slot));
+        let node = match task.node {
+            Some(node) if !context.cannot_stay(task) => node,
+            _ => return (RemovalGroup::WithoutNode, Reverse(0), Reverse(slot.slot)),
         };
-        let group = if task.status.state < TaskState::Running { 2 } else { 3 };
+        let group = if task.status.state < TaskState::Running {
+            RemovalGroup::Starting
+        } else {
+            RemovalGroup::Running
+        };
         let node_tasks = tasks_per_node.entry(node).or_default();
         *node_tasks += 1;
         (group, Reverse(*node_tasks), Reverse(slot.slot))

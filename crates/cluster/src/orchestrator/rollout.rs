@@ -77,20 +77,11 @@ pub(super) fn continue_rollout(
         return;
     }
 
-    // Dependencies are updated first. No running task is stopped for a new one that would only wait for its
-    // dependencies. The rollback of an update that has not begun needs none of them.
-    let is_back = || {
-        let mut tasks = slots.iter().flat_map(|reconciled| reconciled.slot.wanted());
-        context.service.is_rolling_back() && tasks.all(|task| context.current.contains(task))
-    };
-    if active.is_some()
-        && !is_back()
-        && !progress::has_started(context, slots)
-        && dependency::find_unmet(context.state, context.service).is_some()
-    {
+    if active.is_some() && awaits_dependencies(context, slots) {
         return;
     }
 
+    // Count the slots that are being updated, and retry failed replacements.
     let mut slots_progress: Vec<(SlotProgress, &ReconciledSlot<'_>)> = slots
         .iter()
         .filter(|reconciled| reconciled.can_update)
@@ -120,6 +111,7 @@ pub(super) fn continue_rollout(
             SlotProgress::Outdated { .. } => is_complete = false,
         }
     }
+    // Begin with further slots, as far as the parallelism allows.
     let parallelism = match context.update_config().parallelism {
         0 => usize::MAX,
         max_slots => max_slots as usize,
@@ -138,9 +130,20 @@ pub(super) fn continue_rollout(
         }
         start_replacement(context, &reconciled.slot, changes);
     }
-    if let Some(rollout) = active.filter(|_| is_complete) {
+    if is_complete && let Some(rollout) = active {
         complete_rollout(context, rollout, slots, changes);
     }
+}
+
+/// Returns whether a rollout must not begin yet, because its dependencies are updated first. No running task
+/// is stopped for a new task that would only wait for them.
+fn awaits_dependencies(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> bool {
+    // The rollback of an update that has not begun replaces no task, and so needs no dependency.
+    let mut tasks = slots.iter().flat_map(|reconciled| reconciled.slot.wanted());
+    if context.service.is_rolling_back() && tasks.all(|task| context.current.contains(task)) {
+        return false;
+    }
+    !progress::has_started(context, slots) && dependency::find_unmet(context.state, context.service).is_some()
 }
 
 /// Stops the tasks of a slot that are no longer needed, so that one remains. During an update, a slot has a
@@ -281,9 +284,9 @@ pub(super) fn handle_failure(
         (RolloutState::Updating, _) => RolloutState::Paused,
         _ => RolloutState::RollbackPaused,
     };
-    let refusal = (next == RolloutState::RollingBack)
-        .then(|| check_automatic_rollback(context.state, context.service, rollout.from));
-    if let Some(Err(refusal)) = refusal {
+    if next == RolloutState::RollingBack
+        && let Err(refusal) = check_automatic_rollback(context.state, context.service, rollout.from)
+    {
         let message = format!("{message}; it can't go back: {refusal}");
         changes.set_rollout(context.service.id, rollout.to, RolloutState::Paused, &message);
     } else {

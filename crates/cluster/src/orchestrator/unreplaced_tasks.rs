@@ -23,17 +23,18 @@ pub(crate) fn explain_lasting_failure(state: &State, service: &Service) -> Optio
     let may_end =
         service.spec.mode.is_job() || service.spec.template.restart.condition != RestartCondition::Any;
     let is_attempt = |task: &Task| {
-        task.template_version == service.template_version
-            && task.created >= started
-            && ended_by_itself(task)
-            && !task.status.node_trouble
+        let is_current = task.template_version == service.template_version && task.created >= started;
+        is_current && ended_by_itself(task) && !task.status.node_trouble
     };
     let mut unreplaced = find_unreplaced_tasks(state, service).into_iter().filter_map(|id| state.task(id));
     let given_up = unreplaced.find(|task| !service.runs_canary() || service.is_canary(task));
     let task = given_up.or_else(|| {
         state.slots_of(service.id).find_map(|(_, mut attempts)| {
             attempts.retain(|task| is_attempt(task));
-            let last = *attempts.last().filter(|_| attempts.len() >= MAX_SLOT_FAILURES)?;
+            if attempts.len() < MAX_SLOT_FAILURES {
+                return None;
+            }
+            let last = *attempts.last()?;
             (!may_end || last.status.state != TaskState::Complete).then_some(last)
         })
     })?;
@@ -69,8 +70,8 @@ pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
         if let Some(task) = slot.tasks.iter().find(|task| task.is_final() && state.is_interrupted(task)) {
             return stays(task).then_some(task.id);
         }
-        // A task that ended by itself and has no successor.
-        // A drain gives up the failed task of a global job, which does not run again when the node returns.
+        // Find the task that ended by itself and has no successor. For a global job, that can also be a task
+        // that a drain has marked as stopped, because the job does not run again when the node returns.
         let is_of_global_job = |task: &&Arc<Task>| service.spec.mode == Mode::GlobalJob && task.is_final();
         let ended =
             slot.unreplaced().next().or_else(|| slot.tasks.last().copied().filter(is_of_global_job))?;

@@ -1,5 +1,9 @@
-//! Plans a drain that leaves no service down: chooses new nodes for the volumes of the node, and finds out
+//! Plans the drain of a node, including its data: chooses new nodes for the volumes of the node, and predicts
 //! what happens to each of its tasks.
+//!
+//! Everything is simulated on copies of the state. Volumes that a task uses together form a set, which moves
+//! to one node. For each set, candidate nodes are tried in order until the set's services can start there.
+//! Then the drain itself is simulated.
 
 use super::{
     drain::{NO_SECOND_START, simulate_drain},
@@ -186,7 +190,8 @@ fn choose_node(
     let mut nodes = Vec::from_iter(
         state.nodes().filter(|node| node.id != from && node.is_schedulable()).map(|node| node.id),
     );
-    // An interrupted drain may have moved a part of the set.
+    // Prefer a node to which an interrupted drain has already moved a part of the set, and then nodes with
+    // few tasks.
     nodes.sort_by_cached_key(|node| {
         let has_part = set.names.iter().any(|name| is_bound_to(state, name, *node));
         (!has_part, state.find_load(*node).map_or(0, NodeLoad::count_all_wanted_tasks))
@@ -220,6 +225,7 @@ fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State
             )?;
         }
     }
+    // For a volume with a standby, the move has begun a handover, which this completes.
     super::standbys::promote_standbys(&mut after, |_| false)?;
     Ok(after)
 }

@@ -21,6 +21,7 @@ pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
         settings.extend(words.as_ref().map(|words| (name.to_owned(), Setting::Text(join_words(words)))));
     }
     let mut listed: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    // Skip defaults and empty values, and collect the entries of each map under the map's name.
     for (name, setting) in settings {
         let default = defaults.get(&name);
         let entry = MAPS.into_iter().find_map(|map| Some((map, name.strip_prefix(map)?.strip_prefix('.')?)));

@@ -54,8 +54,9 @@ pub(super) fn write_notes(
     if has_placements {
         notes.extend(explain_directories(before, after, service));
     }
-    let is_newly_scaled =
-        before.service(service.id).is_none_or(|known| known.spec.scale != service.spec.scale);
+    let is_newly_scaled = before
+        .service(service.id)
+        .is_none_or(|previous_service| previous_service.spec.scale != service.spec.scale);
     let can_multiply = service.spec.active_scale().is_some_and(|policy| policy.max > 1);
     if is_newly_scaled && can_multiply && service.writes_data(service.template_version) {
         notes.push("it writes data, and its load starts further tasks and stops any of them: for a database, set max to 1".to_owned());
@@ -68,13 +69,14 @@ pub(super) fn write_notes(
 
 /// Returns a note if a job is restored without a run, or if a service gets another image than its migration.
 fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<String> {
-    let known = before.service(service.id)?;
-    if service.skips_run() && !known.skips_run() {
+    let previous_service = before.service(service.id)?;
+    if service.skips_run() && !previous_service.skips_run() {
         return Some("it does not run again, because this takes an unfinished update back".to_owned());
     }
-    let old = &known.spec.template.container.image;
+    let old = &previous_service.spec.template.container.image;
     let new = &service.spec.template.container.image;
-    let mut jobs = list_preceding_jobs(before, known).into_iter().filter_map(|job| after.service(job.id));
+    let mut jobs =
+        list_preceding_jobs(before, previous_service).into_iter().filter_map(|job| after.service(job.id));
     let job = jobs.find(|job| old != new && job.spec.template.container.image == *old)?;
     Some(format!(
         "{0} keeps the old image, and does not run; to run it first: wharf update {0} --image {new}",
@@ -97,12 +99,12 @@ fn explain_sleepers(after: &State, job: &Service) -> Option<String> {
 /// Returns a note on how the update of a service with canaries begins.
 fn explain_canary(before: &State, service: &Service) -> Option<String> {
     let settings = service.spec.canary?;
-    let known = before.service(service.id)?;
-    if known.template_version == service.template_version {
-        if !known.runs_canary() {
+    let previous_service = before.service(service.id)?;
+    if previous_service.template_version == service.template_version {
+        if !previous_service.runs_canary() {
             return None;
         }
-    } else if list_versions_to_compare(before, service, known.rollout.as_ref()).is_empty() {
+    } else if list_versions_to_compare(before, service, previous_service.rollout.as_ref()).is_empty() {
         return Some("there is no canary, because no task runs or the version has run before".to_owned());
     }
     let tasks = match canary::count_tasks(service) {

@@ -92,7 +92,9 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
         // Tasks of any service may have to make room, and then need successors.
         let others = decisions.preemptions.keys().flat_map(|node| copy.list_live_tasks(*node));
         for stopping in others.filter(|task| task.desired > DesiredState::Running) {
-            is_idle &= !reconciled.insert(stopping.service);
+            if reconciled.insert(stopping.service) {
+                is_idle = false;
+            }
         }
         let reports = simulate_reports(copy, &reconciled, now);
         if !reports.is_empty() {
@@ -104,9 +106,9 @@ pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>
                 let rollout = copy.service(*id).and_then(|service| service.rollout.as_ref());
                 rollout.is_some_and(|rollout| rollout.state.is_active())
             });
-            match next_time.filter(|_| is_updating) {
-                Some(time) => now = time,
-                None => break,
+            match next_time {
+                Some(time) if is_updating => now = time,
+                _ => break,
             }
         }
     }
@@ -154,7 +156,10 @@ fn simulate_reports(state: &State, services: &BTreeSet<ServiceId>, at: Timestamp
     tasks
         .filter_map(|task| {
             let node = state.node(task.node?)?;
-            let next_state = next_state(state, task).filter(|_| node.status.state == NodeState::Ready)?;
+            if node.status.state != NodeState::Ready {
+                return None;
+            }
+            let next_state = next_state(state, task)?;
             Some(TaskReport { task: task.id, node: node.id, state: next_state, at, ..TaskReport::default() })
         })
         .collect()

@@ -1,4 +1,7 @@
-//! Predicts whether sleeping services could still wake after a change of the nodes.
+//! Predicts whether sleeping services could still wake after a drain or the loss of a node.
+//!
+//! A service that autoscaling has reduced to zero has no task that would show a problem. So all such services
+//! are woken in copies of the states before and after the change, and their nodes are compared.
 
 use super::{
     drain_plan::{Fate, explain_unplaced},

@@ -1,4 +1,5 @@
-//! Standbys of volumes in predictions and plans.
+//! The part of previews that concerns volumes with a standby, that is, a replica on a second node (see
+//! [`crate::standby`]): simulates failovers, and writes the notes about them.
 
 use super::simulation::execute;
 use crate::{
@@ -19,14 +20,19 @@ pub(super) fn promote_standbys(copy: &mut State, leaving: impl Fn(NodeId) -> boo
     let due: Vec<_> = units.map(|unit| (unit.record.order.unit.clone(), unit.record.order.phase)).collect();
     let now = copy.now();
     for (id, phase) in due {
-        let begin = (phase == StandbyPhase::Steady).then_some(StandbyStep::TakeOver);
-        for step in begin.into_iter().chain([StandbyStep::Promote { copied: now, loss: 0 }]) {
-            if let Some(change) = copy.find_standby_unit(&id).map(|unit| unit.create_change(step)) {
-                execute(copy, now, Command::Standby { change })?;
-            }
+        if phase == StandbyPhase::Steady {
+            take_step(copy, &id, StandbyStep::TakeOver)?;
         }
+        take_step(copy, &id, StandbyStep::Promote { copied: now, loss: 0 })?;
     }
     Ok(())
+}
+
+fn take_step(copy: &mut State, unit: &str, step: StandbyStep) -> Result<(), Rejection> {
+    let Some(change) = copy.find_standby_unit(unit).map(|unit| unit.create_change(step)) else {
+        return Ok(());
+    };
+    execute(copy, copy.now(), Command::Standby { change })
 }
 
 /// Returns what the loss of some nodes means for each volume that has its writer or its standby there.
@@ -61,10 +67,10 @@ pub(super) fn write_notes(before: &State, after: &State, service: &Service) -> V
         if let Some(obstacle) = after.explain_missing_standby(volume) {
             return Some(format!("volume {name} has no standby: {}", obstacle.0));
         }
-        let known = before.volume(name).filter(|known| !known.nodes.is_empty())?;
-        let change = match (known.spec.standby, volume.spec.standby) {
+        let previous = before.volume(name).filter(|previous| !previous.nodes.is_empty())?;
+        let change = match (previous.spec.standby, volume.spec.standby) {
             (None, Some(_)) => "gets a standby",
-            (Some(_), None) if known.standby.is_some() => "loses its standby",
+            (Some(_), None) if previous.standby.is_some() => "loses its standby",
             _ => return None,
         };
         Some(format!("volume {name} {change}: its node copies the data, and then restarts the tasks"))

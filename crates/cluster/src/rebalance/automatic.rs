@@ -1,4 +1,9 @@
-//! Moves that the leader makes by itself: one at a time, between nodes that have been stable.
+//! Automatic rebalancing: the leader calls `Rebalancer::decide` at intervals, and gets at most one move.
+//!
+//! It uses the same `Planner` as a user's rebalancing, but narrows its choices, so that tasks do not flap:
+//! both nodes must have been schedulable for the *stable time* that an admin has set, a shortage of memory
+//! must have lasted, and the previous move must be complete. The observations are only in the leader's
+//! memory.
 
 use super::{NodeReport, planner::Planner};
 use crate::{
@@ -68,20 +73,22 @@ impl Rebalancer {
         let is_fresh =
             |task: &Task| task.status.running.is_some_and(|running| now.duration_since(running) < interval);
         if state.tasks().any(|task| task.rebalances && (is_fresh(task) || is_moving(state, task, now))) {
-            self.nodes.values_mut().for_each(|seen| seen.short_since = None);
+            self.nodes.values_mut().for_each(|observation| observation.short_since = None);
             return None;
         }
         let mut planner = Planner::new(state, reports, 1, false);
         let has_lasted = |since: Timestamp, time: Duration| now.duration_since(since) >= time;
-        let find_stable =
-            |node: &NodeId| self.nodes.get(node).filter(|seen| has_lasted(seen.stable_since, stable_time));
+        let find_stable = |node: &NodeId| {
+            self.nodes.get(node).filter(|observation| has_lasted(observation.stable_since, stable_time))
+        };
         planner.sources.retain(|node| find_stable(node).is_some());
         planner.targets.retain(|node| {
-            find_stable(node)
-                .is_some_and(|seen| seen.last_shortage.is_none_or(|time| has_lasted(time, SHORTAGE_COOLDOWN)))
+            find_stable(node).is_some_and(|observation| {
+                observation.last_shortage.is_none_or(|time| has_lasted(time, SHORTAGE_COOLDOWN))
+            })
         });
         planner.short.retain(|node| {
-            let since = find_stable(node).and_then(|seen| seen.short_since);
+            let since = find_stable(node).and_then(|observation| observation.short_since);
             since.is_some_and(|since| has_lasted(since, SHORTAGE_INTERVALS * interval))
         });
         for (id, movable) in &mut planner.services {
@@ -102,13 +109,15 @@ impl Rebalancer {
         let earlier = std::mem::take(&mut self.nodes);
         for node in state.nodes().filter(|node| node.is_schedulable()) {
             let new = Observation { stable_since: now, short_since: None, last_shortage: None };
-            let mut seen = earlier.get(&node.id).copied().unwrap_or(new);
+            let mut observation = earlier.get(&node.id).copied().unwrap_or(new);
             // The node may have been away between two decisions.
-            seen.stable_since = seen.stable_since.max(node.status.since);
+            observation.stable_since = observation.stable_since.max(node.status.since);
             let is_short = reports.get(&node.id).is_some_and(NodeReport::is_short);
-            seen.short_since = is_short.then(|| seen.short_since.unwrap_or(now));
-            seen.last_shortage = is_short.then_some(now).or(seen.last_shortage);
-            self.nodes.insert(node.id, seen);
+            observation.short_since = is_short.then(|| observation.short_since.unwrap_or(now));
+            if is_short {
+                observation.last_shortage = Some(now);
+            }
+            self.nodes.insert(node.id, observation);
         }
     }
 }

@@ -1,8 +1,10 @@
-//! Plan of a rebalancing that a user has asked for: the moves, their gain, and why tasks stay.
+//! The plan of a rebalancing that a user has asked for. It runs the `Planner`, and describes the result for
+//! the user: the moves, their effect on services and nodes, and why other tasks stay. In a *live*
+//! rebalancing, containers move with their memory instead of being restarted.
 
 use super::{
     NodeReport,
-    planner::{Movable, Planner, count_load},
+    planner::{MovableService, Planner, count_load},
     report::UNREPORTED,
 };
 use crate::{
@@ -98,7 +100,7 @@ pub fn plan_rebalance(
             nodes: counts.each_ref().map(BTreeMap::len),
             most_tasks: counts.each_ref().map(|counts| counts.values().copied().max().unwrap_or(0)),
             is_interrupted: !selection.is_live
-                && planner.services.get(&service).is_some_and(Movable::is_interrupted),
+                && planner.services.get(&service).is_some_and(MovableService::is_interrupted),
         }
     });
     RebalancePlan {
@@ -145,13 +147,17 @@ fn describe_nodes(
     nodes.into_iter().map(describe).collect()
 }
 
+/// Returns why services stay although a user would expect a move: they run on a node that is short of memory,
+/// or are spread unevenly.
 fn explain_staying(planner: &Planner) -> Vec<(ServiceId, &'static str)> {
     let is_of_interest = |service: ServiceId| {
         let counts = count_tasks(&planner.state, service);
         let most = counts.values().copied().max().unwrap_or(0);
-        counts.keys().any(|node| planner.reports.get(node).is_some_and(NodeReport::is_short))
-            || (most > 1
-                && planner.targets.iter().any(|node| counts.get(node).copied().unwrap_or(0) + 1 < most))
+        let is_on_short_node =
+            counts.keys().any(|node| planner.reports.get(node).is_some_and(NodeReport::is_short));
+        let has_emptier_node =
+            || planner.targets.iter().any(|node| counts.get(node).copied().unwrap_or(0) + 1 < most);
+        is_on_short_node || (most > 1 && has_emptier_node())
     };
     let others =
         planner.services.iter().filter(|(id, _)| !planner.is_full() && !planner.obstacles.contains_key(id));

@@ -1,6 +1,15 @@
-//! Chooses moves on a copy of the state. Memory comes first, then the spread of each service, then the number
-//! of tasks on each node. The last two are the order of the scheduler. Each move improves one of them and
-//! harms no more important one, so the search ends, and no later plan undoes a move.
+//! Chooses the moves of a rebalancing by a greedy search on a copy of the state.
+//!
+//! The goals are, the most important first:
+//!
+//! 1. Memory: move tasks off nodes that are short of memory (`find_relief`).
+//! 2. Spread: distribute each service evenly over the groups of its placement preferences, such as zones, and
+//!    over the nodes.
+//! 3. Load: give all nodes a similar number of tasks.
+//!
+//! The last two are also the scheduler's order. For them, `plan` runs the passes over all services, and
+//! starts again with the first pass after each pass that has moved a task. Each move improves one goal and
+//! harms no more important goal, so the search ends, and no later plan undoes a move.
 
 use super::{NodeReport, report::find_volume_obstacle};
 use crate::{
@@ -21,14 +30,15 @@ use std::{
     sync::Arc,
 };
 
-/// Nodes count as even if their numbers of tasks differ by at most this fraction.
+/// Two nodes count as even if their numbers of tasks differ by at most the higher number divided by this
+/// value.
 const LOAD_TOLERANCE: usize = 10;
 /// Largest number of old and of new nodes whose pairs are compared. Each stands for all nodes with the same
 /// values of the service's placement preferences.
 const MAX_COMPARED: usize = 256;
 
 /// Service whose tasks may move.
-pub(super) struct Movable {
+pub(super) struct MovableService {
     pub(super) service: Arc<Service>,
     /// Number of its tasks on each node that has some.
     counts: BTreeMap<NodeId, usize>,
@@ -44,7 +54,7 @@ pub(super) struct Movable {
     pub(super) is_spread: bool,
 }
 
-impl Movable {
+impl MovableService {
     /// Returns whether the service has no running task during a move.
     pub(super) fn is_interrupted(&self) -> bool {
         let version = self.service.template_version;
@@ -67,27 +77,35 @@ enum Pass {
     AnyLoad,
 }
 
-/// Node as one service sees it.
-struct Standing {
+/// Nodes that have the same value for a placement preference, such as the nodes of one zone.
+#[derive(Clone, Copy)]
+struct Group {
+    /// Number of the service's tasks on these nodes.
+    tasks: usize,
+    /// First node, which identifies the group.
+    id: NodeId,
+}
+
+/// Node as a place for the tasks of one service.
+struct NodeRating {
     node: NodeId,
-    /// For each placement preference and then for the node itself: the number of the service's tasks in the
-    /// node's group, and the first node of this group.
-    groups: Vec<(usize, NodeId)>,
+    /// The node's group for each placement preference, and last a group with only the node itself.
+    groups: Vec<Group>,
     /// Tasks of all services.
     load: usize,
 }
 
-impl Standing {
+impl NodeRating {
     /// Returns the order of the nodes for a new task, the best first.
     fn rank(&self) -> (Vec<usize>, usize, NodeId) {
-        (self.groups.iter().map(|(tasks, _)| *tasks).collect(), self.load, self.node)
+        (self.groups.iter().map(|group| group.tasks).collect(), self.load, self.node)
     }
 
     /// Returns `Less` if the service is spread more evenly after a move from this node to `to`.
-    fn compare_spread(&self, to: &Standing) -> Ordering {
-        let different = self.groups.iter().zip(&to.groups).filter(|(old, new)| old.1 != new.1);
+    fn compare_spread(&self, to: &NodeRating) -> Ordering {
+        let different = self.groups.iter().zip(&to.groups).filter(|(old, new)| old.id != new.id);
         different
-            .map(|(old, new)| (new.0 + 1).cmp(&old.0))
+            .map(|(old, new)| (new.tasks + 1).cmp(&old.tasks))
             .find(|order| order.is_ne())
             .unwrap_or(Ordering::Equal)
     }
@@ -98,7 +116,7 @@ pub(super) struct Planner {
     /// State after the moves so far.
     pub(super) state: State,
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
-    pub(super) services: BTreeMap<ServiceId, Movable>,
+    pub(super) services: BTreeMap<ServiceId, MovableService>,
     /// Other replicated services, and services of which some tasks stay, with the reason.
     pub(super) obstacles: BTreeMap<ServiceId, &'static str>,
     /// Nodes that tasks may leave.
@@ -126,7 +144,7 @@ impl Planner {
         let mut obstacles = BTreeMap::new();
         for service in state.services().filter(|service| is_replicated(service)) {
             let mut obstacle =
-                find_service_obstacle(&locations, service).or_else(|| find_unrest(state, service));
+                find_service_obstacle(&locations, service).or_else(|| find_ongoing_change(state, service));
             if obstacle.is_none() {
                 let (movable, reason) = collect_tasks(state, service, reports, is_live);
                 services.insert(service.id, movable);
@@ -168,7 +186,7 @@ impl Planner {
         }
         let mut order: Vec<ServiceId> =
             self.services.iter().filter(|(_, movable)| movable.is_spread).map(|(id, _)| *id).collect();
-        order.sort_by_cached_key(|id| self.services.get(id).is_some_and(Movable::is_interrupted));
+        order.sort_by_cached_key(|id| self.services.get(id).is_some_and(MovableService::is_interrupted));
         // A move can free capacity that a move of an earlier pass lacked.
         let passes = [
             Pass::Spread,
@@ -234,7 +252,7 @@ impl Planner {
                 self.reports.contains_key(&to.node)
                     && self.can_take(&locations, movable, (task, bytes), to.node)
             });
-            Some((movable.service.id, task, targets.min_by_key(Standing::rank)?.node))
+            Some((movable.service.id, task, targets.min_by_key(NodeRating::rank)?.node))
         })
     }
 
@@ -253,13 +271,16 @@ impl Planner {
             Pass::OtherTarget | Pass::OtherSource => movable.has_moves,
             _ => movable.tasks.keys().any(|node| is_uneven(count_load(&self.state, *node), lowest_load)),
         };
-        let any_task = *movable.tasks.values().flatten().next().filter(|_| may_gain)?;
+        if !may_gain {
+            return None;
+        }
+        let any_task = *movable.tasks.values().flatten().next()?;
         let locations = Locations::new(&self.state);
         let nodes = self.rank_nodes(movable);
         let is_source =
-            |from: &&Standing| self.sources.contains(&from.node) && movable.tasks.contains_key(&from.node);
-        let mut sources: Vec<&Standing> = nodes.iter().filter(is_source).collect();
-        let mut targets: Vec<&Standing> = nodes
+            |from: &&NodeRating| self.sources.contains(&from.node) && movable.tasks.contains_key(&from.node);
+        let mut sources: Vec<&NodeRating> = nodes.iter().filter(is_source).collect();
+        let mut targets: Vec<&NodeRating> = nodes
             .iter()
             .filter(|to| self.can_take(&locations, movable, (any_task, movable.memory), to.node))
             .collect();
@@ -273,17 +294,18 @@ impl Planner {
             sources.iter().chain(&targets).map(|node| (node.node, node.load)).collect();
         let total = loads.values().sum::<usize>();
         let count = loads.len().max(1);
-        let below = total / count;
-        let above = total.div_ceil(count);
-        let is_gain = |from: &Standing, to: &Standing| {
+        let mean_rounded_down = total / count;
+        let mean_rounded_up = total.div_ceil(count);
+        let is_gain = |from: &NodeRating, to: &NodeRating| {
             let is_wanted = match pass {
                 Pass::Spread => return from.compare_spread(to).is_lt(),
-                Pass::Extremes => from.load > above && to.load < below,
-                Pass::AcrossMean => from.load > below && to.load < above,
+                Pass::Extremes => from.load > mean_rounded_up && to.load < mean_rounded_down,
+                Pass::AcrossMean => from.load > mean_rounded_down && to.load < mean_rounded_up,
                 Pass::OtherTarget | Pass::OtherSource | Pass::AnyLoad => true,
             };
             is_wanted && is_uneven(from.load, to.load) && from.compare_spread(to).is_le()
         };
+        // Try the fullest sources with the emptiest targets first.
         sources.sort_by_cached_key(|from| Reverse(from.rank()));
         targets.sort_by_cached_key(|to| to.rank());
         let targets = keep_first_of_groups(targets);
@@ -291,41 +313,44 @@ impl Planner {
             let to = targets.iter().find(|to| from.node != to.node && is_gain(from, to))?;
             Some((from.node, to.node))
         })?;
-        // The last one may have come with this plan. Another node for it is no further move.
+        // The last task may have arrived with this plan. Sending it elsewhere changes its move, and adds
+        // none.
         Some((*movable.tasks.get(&from)?.last()?, from, to))
     }
 
     /// Returns all nodes as a service sees them.
-    fn rank_nodes(&self, movable: &Movable) -> Vec<Standing> {
+    fn rank_nodes(&self, movable: &MovableService) -> Vec<NodeRating> {
         let nodes: Vec<&Arc<Node>> = self.state.nodes().collect();
         let count = |node: NodeId| movable.counts.get(&node).copied().unwrap_or(0);
         let create =
-            |node: NodeId| Standing { node, groups: Vec::new(), load: count_load(&self.state, node) };
-        let mut standings: Vec<Standing> = nodes.iter().map(|node| create(node.id)).collect();
+            |node: NodeId| NodeRating { node, groups: Vec::new(), load: count_load(&self.state, node) };
+        let mut ratings: Vec<NodeRating> = nodes.iter().map(|node| create(node.id)).collect();
         for preference in &movable.service.spec.template.placement.preferences {
             // Each preference divides the groups of the one before.
-            let keys: Vec<_> = (nodes.iter().zip(&standings))
-                .map(|(node, standing)| {
-                    (standing.groups.last().map(|group| group.1), get_property(&preference.spread, node))
+            let keys: Vec<_> = (nodes.iter().zip(&ratings))
+                .map(|(node, rating)| {
+                    (rating.groups.last().map(|group| group.id), get_property(&preference.spread, node))
                 })
                 .collect();
             let mut groups = BTreeMap::new();
             for (key, node) in keys.iter().zip(&nodes) {
-                groups.entry(key).or_insert((0, node.id)).0 += count(node.id);
+                groups.entry(key).or_insert(Group { tasks: 0, id: node.id }).tasks += count(node.id);
             }
-            for (key, standing) in keys.iter().zip(&mut standings) {
-                standing.groups.extend(groups.get(key).copied());
+            for (key, rating) in keys.iter().zip(&mut ratings) {
+                rating.groups.extend(groups.get(key).copied());
             }
         }
-        standings.iter_mut().for_each(|standing| standing.groups.push((count(standing.node), standing.node)));
-        standings
+        ratings
+            .iter_mut()
+            .for_each(|rating| rating.groups.push(Group { tasks: count(rating.node), id: rating.node }));
+        ratings
     }
 
     /// Returns whether a node can get a task that uses these bytes.
     fn can_take(
         &self,
         locations: &Locations<'_>,
-        movable: &Movable,
+        movable: &MovableService,
         (task, bytes): (TaskId, u64),
         to: NodeId,
     ) -> bool {
@@ -337,13 +362,12 @@ impl Planner {
         let strands_devices = template.resources.reservations != Reservation::default()
             && node.description.devices.iter().any(|device| load.find_free_part(device) > 0);
         let candidate = Candidate { template, service: task.service, slot: task.slot };
-        self.targets.contains(&to)
-            && !movable.avoided.contains(&to)
-            && !strands_devices
-            && self.reports.get(&to).is_none_or(|memory| memory.has_room(bytes))
-            && check_feasibility(candidate, node, &load, locations).is_ok()
+        let is_allowed = self.targets.contains(&to) && !movable.avoided.contains(&to) && !strands_devices;
+        let has_memory = self.reports.get(&to).is_none_or(|memory| memory.has_room(bytes));
+        is_allowed && has_memory && check_feasibility(candidate, node, &load, locations).is_ok()
     }
 
+    /// Applies a move to the copy of the state, the counts and the memory reports, and records it.
     fn add_move(
         &mut self,
         service: ServiceId,
@@ -380,6 +404,8 @@ impl Planner {
             memory.tasks.insert(task, bytes);
         }
 
+        // A task moves at most once. A second move is merged with the first, and both vanish if they cancel
+        // out.
         let earlier =
             self.moves.iter().position(|(step, _)| step.task == task).map(|at| self.moves.remove(at));
         let (goal, from) = earlier.map_or((goal, from), |(step, origin)| (step.goal, origin));
@@ -401,21 +427,22 @@ fn is_uneven(high: usize, low: usize) -> bool {
 }
 
 /// Keeps the first of the nodes that have the same values of all preferences. No other one is better.
-fn keep_first_of_groups(mut nodes: Vec<&Standing>) -> Vec<&Standing> {
+fn keep_first_of_groups(mut nodes: Vec<&NodeRating>) -> Vec<&NodeRating> {
     let mut seen = BTreeSet::new();
-    nodes.retain(|node| seen.insert(node.groups.iter().rev().nth(1).map(|group| group.1)));
+    nodes.retain(|node| seen.insert(node.groups.iter().rev().nth(1).map(|group| group.id)));
     nodes.truncate(MAX_COMPARED);
     nodes
 }
 
 /// Returns a reason if the nodes of a service's tasks are about to change anyway.
-fn find_unrest(state: &State, service: &Service) -> Option<&'static str> {
+fn find_ongoing_change(state: &State, service: &Service) -> Option<&'static str> {
     let mut placed = state.tasks_of(service.id).filter(|task| task.is_wanted() && task.node.is_some());
     let mut previous_slot = None;
-    let is_restless = placed.any(|task| {
+    // The tasks are sorted by slot, so a repeated slot has two tasks, of which one replaces the other.
+    let is_changing = placed.any(|task| {
         task.status.state != TaskState::Running || previous_slot.replace(task.slot) == Some(task.slot)
     });
-    is_restless.then_some("some of its tasks are starting")
+    is_changing.then_some("some of its tasks are starting")
 }
 
 /// Returns the tasks of a service, and the reason if some have to stay.
@@ -424,9 +451,9 @@ fn collect_tasks(
     service: &Arc<Service>,
     reports: &BTreeMap<NodeId, NodeReport>,
     is_live: bool,
-) -> (Movable, Option<&'static str>) {
+) -> (MovableService, Option<&'static str>) {
     let template = &service.spec.template;
-    let mut movable = Movable {
+    let mut movable = MovableService {
         service: service.clone(),
         counts: BTreeMap::new(),
         tasks: BTreeMap::new(),
@@ -441,7 +468,7 @@ fn collect_tasks(
         *movable.counts.entry(node).or_default() += 1;
         let bytes = reports.get(&node).and_then(|memory| memory.estimate(task.id));
         movable.memory = movable.memory.max(bytes.unwrap_or(template.resources.reservations.memory));
-        let of_volumes = find_volume_obstacle(reports.get(&node), task).filter(|_| !is_live);
+        let of_volumes = if is_live { None } else { find_volume_obstacle(reports.get(&node), task) };
         match find_task_obstacle(state, task).or(of_volumes) {
             Some(reason) => obstacle = Some(reason),
             None => movable.tasks.entry(node).or_default().push(task.id),

@@ -1,4 +1,7 @@
-//! Follows the moves of a plan. Their progress is in the tasks alone, so any leader can answer.
+//! Finds the progress of each move in a rebalancing plan, and which moves may start next.
+//!
+//! The caller keeps the plan, and starts the moves that are `Due`. A move creates a successor on the new
+//! node, so its progress is derived from the tasks of the slot, and any leader can answer.
 
 use crate::{
     feasibility::{Locations, check_move, count_allowed_moves, is_moving},
@@ -33,7 +36,7 @@ pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> V
     let failed: BTreeSet<ServiceId> =
         started.iter().flatten().filter(has_failed).map(|(id, _)| *id).collect();
     let locations = Locations::new(state);
-    let mut turns = BTreeMap::<ServiceId, usize>::new();
+    let mut remaining_moves = BTreeMap::<ServiceId, usize>::new();
     let mut all = Vec::with_capacity(moves.len());
     let mut blocked = Vec::new();
     for (step, started) in moves.iter().zip(started) {
@@ -49,9 +52,10 @@ pub fn follow_moves(state: &State, moves: &[RebalanceMove], now: Timestamp) -> V
                 continue;
             }
         };
-        let free = turns.entry(service.id).or_insert_with(|| count_allowed_moves(state, service, now));
-        let goes_on = service.active_update_config().failure_action == FailureAction::Continue;
-        all.push(if failed.contains(&service.id) && !goes_on {
+        let free =
+            remaining_moves.entry(service.id).or_insert_with(|| count_allowed_moves(state, service, now));
+        let ignores_failures = service.active_update_config().failure_action == FailureAction::Continue;
+        all.push(if failed.contains(&service.id) && !ignores_failures {
             MoveProgress::Skipped("another move of its service has failed".to_owned())
         } else if *free == 0 {
             MoveProgress::Waiting

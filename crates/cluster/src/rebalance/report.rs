@@ -1,5 +1,6 @@
-//! Report of a node: the memory that it really uses, and which tasks have volumes that only their image
-//! declares.
+//! What a rebalancing needs to know from a node, and the state does not contain: the memory that is really in
+//! use, and which tasks have a volume that only their image declares (`VOLUME`), whose data a restart would
+//! lose.
 
 use crate::{ids::TaskId, model::Task};
 use std::{collections::BTreeMap, sync::Arc};
@@ -50,9 +51,12 @@ impl NodeReport {
 
     /// Returns the most that a task can use according to the report; `None` if it has not been measured yet.
     pub(super) fn estimate(&self, task: TaskId) -> Option<u64> {
-        let smallest =
-            || self.tasks.values().copied().min().filter(|_| self.tasks.len() >= MAX_MEASURED_TASKS);
-        self.tasks.get(&task).copied().or_else(smallest)
+        match self.tasks.get(&task) {
+            Some(bytes) => Some(*bytes),
+            // A full report has the largest tasks, so any other task uses no more than the smallest of them.
+            None if self.tasks.len() >= MAX_MEASURED_TASKS => self.tasks.values().copied().min(),
+            None => None,
+        }
     }
 
     fn share(&self, percent: u64) -> u64 {

@@ -1,4 +1,18 @@
-//! The leader's decisions about the roles of a registry's replicas.
+//! The leader's decisions about the roles in a replicated image registry: which replica is the primary, and
+//! which are standbys. The parent module has the guarantees.
+//!
+//! Each replica reports every second, and `decide` answers with the roles. Depending on the sender, it may:
+//!
+//! * for any replica: adopt the sender's roles if they are newer than the state's, as after a restore of the
+//!   cluster
+//! * for another replica than the primary: add it as a standby, or promote it if the primary is lost
+//! * for a starting primary: promote a standby that has more writes, because the primary's disk may be an old
+//!   copy
+//! * for a running primary: record which standbys are in sync, or hand over to the replica that has the
+//!   registry's own address
+//!
+//! A *lineage* is a history in which no acknowledged write was lost. The *epoch* counts the changes of the
+//! primary.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,9 +86,9 @@ impl ReplicaReports {
         let since = continued.map_or(now, |received| received.since);
         // A primary that cannot store its new role never serves, so it has to count as lost.
         let epoch = report.roles.as_ref().map_or(0, |known| known.epoch);
-        if report.is_starting
-            || !roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch)
-        {
+        let is_stale_primary =
+            roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch);
+        if report.is_starting || !is_stale_primary {
             self.0
                 .insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
         }
@@ -89,7 +103,9 @@ impl ReplicaReports {
         }
         // A single registry can get a new disk, because no standby could take over.
         let single = roles.filter(|roles| !roles.is_replicated && roles.primary != report.replica);
-        if let Some(single) = single.filter(|_| report.replica.address == host) {
+        if let Some(single) = single
+            && report.replica.address == host
+        {
             return change(start_lineage(&report.replica, 0, single.version));
         }
         match roles {
@@ -145,7 +161,8 @@ impl ReplicaReports {
             .filter(|report| report.replica == *replica)
     }
 
-    /// A primary may have returned with an old copy of its disk.
+    /// Decides about a primary whose process has just started. It may have returned with an old copy of its
+    /// disk, so it only keeps its role if no standby is ahead of it.
     fn decide_at_start(
         &self,
         roles: &RegistryRoles,
@@ -182,7 +199,8 @@ impl ReplicaReports {
         if next != *roles {
             return change(next);
         }
-        // Clients such as `docker` know only the address in the image names.
+        // Clients such as `docker` know only the address in the image names. So the role returns to the
+        // replica with that address, once it is stable and has caught up.
         let named = roles.in_sync.iter().find(|standby| standby.address == host);
         let is_stable = self.0.get(host).is_some_and(|received| received.at >= received.since + STABLE_AFTER);
         match named.and_then(|standby| self.find(standby)) {
@@ -195,7 +213,8 @@ impl ReplicaReports {
         }
     }
 
-    /// A standby may have returned with an old copy of its disk, too.
+    /// Returns whether the sender is in sync, and no other standby in sync has more writes. Being in sync is
+    /// not enough, because a standby may have returned with an old copy of its disk.
     fn is_best_successor(&self, roles: &RegistryRoles, report: &ReplicaReport) -> bool {
         let mut candidates = roles.in_sync.iter().filter_map(|standby| self.find(standby));
         roles.in_sync.contains(&report.replica)

@@ -1,4 +1,12 @@
-//! The primary's decisions: when it serves, when a write is safe, and which standbys are in sync.
+//! The decisions of the primary of a replicated image registry. The parent module has the guarantees.
+//!
+//! The *possible successors* are the standbys that the leader has recorded as in sync, and those that the
+//! primary has proposed as such, because the leader may record a proposal at any moment. The primary
+//!
+//! * acknowledges a write only when all possible successors have copied it (`acknowledge`)
+//! * serves only with a lease, from the leader or from all possible successors (`may_serve`)
+//! * leaves slow or silent standbys out of its next proposal, so that they stop blocking writes
+//!   (`propose_in_sync`)
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,11 @@
-//! Decides which A and AAAA records the host names of routes get (docs/dns.md).
+//! Decides which A and AAAA records the host names of routes get (docs/dns.md). The records should lead to
+//! the public addresses of the nodes whose proxy works.
 //!
-//! Each record carries the id of the cluster that has made it, so ownership is stored in the zone and not in
-//! a leader.
+//! The leader lists the names (`list_managed_hosts`), judges the nodes (`NodeAddresses::observe`), reads each
+//! name's records from the DNS provider, and applies the result of `plan_records`.
+//!
+//! Each record carries a *mark*, the id of the cluster that has made it, so ownership is stored in the zone
+//! and not in a leader. Records without this mark are only replaced if an admin asks for a *takeover*.
 
 use super::Routing;
 use crate::{
@@ -122,9 +126,13 @@ pub fn list_public_addresses(state: &State, node: &Node) -> BTreeSet<IpAddr> {
     let advertised = parse(&node.description.address);
     let own: Vec<IpAddr> = node.description.addresses.iter().filter_map(parse).collect();
     // A gateway that translates IPv4 usually blocks incoming connections of IPv6, too.
-    let is_exposed = own.iter().any(IpAddr::is_ipv4);
-    let candidates = || advertised.into_iter().chain(own.iter().copied().filter(|_| is_exposed));
-    candidates().find(IpAddr::is_ipv4).into_iter().chain(candidates().find(IpAddr::is_ipv6)).collect()
+    let mut candidates = Vec::from_iter(advertised);
+    if own.iter().any(IpAddr::is_ipv4) {
+        candidates.extend(own);
+    }
+    let first_ipv4 = candidates.iter().copied().find(IpAddr::is_ipv4);
+    let first_ipv6 = candidates.iter().copied().find(IpAddr::is_ipv6);
+    [first_ipv4, first_ipv6].into_iter().flatten().collect()
 }
 
 impl NodeAddresses {
@@ -149,9 +157,10 @@ impl NodeAddresses {
             let listens =
                 |report: &ProxyReport| ports.iter().all(|(_, port)| report.ports.contains(&u32::from(*port)));
             // A problem alone does not count: the route of any user can cause one on all nodes.
-            match find_report(node.id).filter(|_| node.status.state == NodeState::Ready) {
-                Some(report) if listens(&report) => result.serving.extend(addresses),
-                Some(report) if report.has_problem => {}
+            let is_ready = node.status.state == NodeState::Ready;
+            match find_report(node.id) {
+                Some(report) if is_ready && listens(&report) => result.serving.extend(addresses),
+                Some(report) if is_ready && report.has_problem => {}
                 _ => result.uncertain.extend(addresses),
             }
         }

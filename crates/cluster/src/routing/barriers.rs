@@ -1,8 +1,11 @@
-//! Keeps broader routes from serving the requests of a router that is left out, because it may have protected
-//! them.
+//! Fails closed when a router is left out of the table, because its labels are invalid or its stack lacks a
+//! permit.
 //!
-//! A barrier is a broken route right before the broader one, for the requests that both match. So it takes
-//! only requests that would have passed without their protection, and needs no port or certificate.
+//! Suppose a router protects `example.org/admin` with a password, and a broader router serves all of
+//! `example.org`. Without the first router, the second would serve `/admin` to everybody. So a *barrier* is
+//! inserted right before the broader route: a broken route, which answers with an error, for the requests
+//! that both routers match. It takes only requests that would have passed without their protection, and needs
+//! no port or certificate.
 
 use super::{RouteSource, Routing, builder::Labelled};
 use crate::{
@@ -30,15 +33,19 @@ struct Barrier<'a> {
 }
 
 impl Barrier<'_> {
+    /// Returns whether `route` would get requests that were meant for this router.
     fn precedes(&self, route: &Route, source: &RouteSource) -> bool {
-        (self.concerns_others || self.owner.stack == route.stack)
-            && self.router.priority > source.router.priority
-            && ((self.router.serves_http && route.serves_http)
-                || (self.router.tls != Tls::Off && route.serves_https))
+        let is_in_scope = self.concerns_others || self.owner.stack == route.stack;
+        let shares_scheme = (self.router.serves_http && route.serves_http)
+            || (self.router.tls != Tls::Off && route.serves_https);
+        let would_come_first = is_in_scope && shares_scheme && self.router.priority > source.router.priority;
+        would_come_first
             && matches!(route.target, RouteTarget::Tasks(_))
             && self.router.rule.shares_host(&route.rule)
     }
 
+    /// Returns the broken route that goes before `route`. With `is_whole`, it takes all requests of `route`,
+    /// and otherwise only the requests that this router matches too.
     fn close(&self, route: &Route, is_whole: bool) -> (Route, RouteSource) {
         let Barrier { owner, router, reason, .. } = self;
         let own_rule = (!is_whole).then(|| router.rule.clone());

@@ -1,8 +1,13 @@
-//! Joins the labels of all services to one table of routes. Names of routers and backends belong to their
-//! stack.
+//! Builds the routing table from the labels of all services.
+//!
+//! 1. `read_services` parses the labels, and adds what routers inherit from Traefik's entry points.
+//! 2. Backends and routers are grouped by stack and name, because these names are local to a stack.
+//! 3. Each router becomes a route, the highest priority first. A router with an error becomes a *broken*
+//!    route, which answers with 503 and so does not let its requests fall through to another route.
+//! 4. `barriers` does the same for the routers that were left out.
 
 use super::{
-    RouteSource, Routing, barriers, entry_points::Inheritance, list_declaring_services,
+    Input, RouteSource, Routing, barriers, entry_points::Inheritance, list_declaring_services,
     middlewares::Middlewares, read_declarations,
 };
 use crate::{
@@ -46,17 +51,32 @@ pub(super) fn is_broken(route: &Route) -> bool {
 pub(super) fn build(state: &State) -> Routing {
     let mut routing = Routing::default();
     routing.table.options = state.proxy_settings().options.clone();
-    let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let file = FileDeclarations::read(&state.proxy_settings().traefik_file);
-    let inheritance = Inheritance::new(state, &file, &mut routing);
+    let labelled = read_services(state, &file, &mut routing);
+    let backends = group_backends(&labelled);
+    let middlewares = Middlewares::new(state, &labelled, &file, &backends);
+    routing.add_default_handshake(&file);
+    let definitions = Definitions { state, file: &file, backends: &backends, middlewares: &middlewares };
+    for (router, owners) in group_routers(&labelled) {
+        definitions.add_route(&mut routing, router, &owners);
+    }
+    barriers::insert_barriers(state, &mut routing, &labelled);
+    routing
+}
+
+/// Returns the services whose labels declare anything, and records them as inputs of `routing`.
+fn read_services<'a>(state: &'a State, file: &FileDeclarations, routing: &mut Routing) -> Vec<Labelled<'a>> {
+    let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
+    let inheritance = Inheritance::new(state, file, routing);
     let mut labelled = Vec::new();
     for service in list_declaring_services(state) {
-        routing.inputs.insert(service.id, service.is_standalone());
+        routing
+            .inputs
+            .insert(service.id, if service.is_standalone() { Input::SpecAndTasks } else { Input::Spec });
         let reads_traefik = reads_traefik && inheritance.is_enabled(service);
         let found = read_declarations(local_name(&service.name.service), &service.spec, reads_traefik);
-        let (Some(mut found), stack) = (found, find_service_owner(&service.name, &service.spec)) else {
-            continue;
-        };
+        let Some(mut found) = found else { continue };
+        let stack = find_service_owner(&service.name, &service.spec);
         // As with Traefik, a stopped container has no routes. Its middlewares stay, so that no other stack's
         // take their place.
         if state.is_stopped_container(service) {
@@ -83,16 +103,24 @@ pub(super) fn build(state: &State) -> Routing {
         barriers::bar_unpermitted(state, &mut owner);
         labelled.push(owner);
     }
+    labelled
+}
+
+fn group_backends<'a>(labelled: &'a [Labelled<'a>]) -> Backends<'a> {
     let mut backends = Backends::new();
-    // The containers that Docker Compose creates for one service have equal routers, and share their
-    // requests.
+    for owner in labelled {
+        for name in owner.found.backends.keys() {
+            backends.entry((owner.stack, name)).or_default().push(owner);
+        }
+    }
+    backends
+}
+
+/// Returns all routers, the highest priority first. Equal routers of one stack are merged: the containers
+/// that Docker Compose creates for one service have equal routers, and share their requests.
+fn group_routers<'a>(labelled: &'a [Labelled<'a>]) -> Vec<SharedRouter<'a>> {
     let mut routers: BTreeMap<(&str, &str), Vec<SharedRouter<'_>>> = BTreeMap::new();
-    for owner in &labelled {
-        owner
-            .found
-            .backends
-            .keys()
-            .for_each(|name| backends.entry((owner.stack, name)).or_default().push(owner));
+    for owner in labelled {
         for router in &owner.found.routers {
             let same_name = routers.entry((owner.stack, &router.name)).or_default();
             match same_name.iter_mut().find(|(other, _)| *other == router) {
@@ -101,57 +129,37 @@ pub(super) fn build(state: &State) -> Routing {
             }
         }
     }
-    let middlewares = Middlewares::new(state, &labelled, &file, &backends);
-    routing.add_default_handshake(&file);
     let mut routers: Vec<_> = routers.into_values().flatten().collect();
     routers.sort_by_key(|(router, owners)| {
         (Reverse(router.priority), owners.first().map(|owner| owner.service.id))
     });
-    for (router, owners) in routers {
-        let Some(first) = owners.first() else { continue };
+    routers
+}
+
+/// Everything that a router can refer to.
+struct Definitions<'a, 'b> {
+    state: &'a State,
+    file: &'a FileDeclarations,
+    backends: &'a Backends<'a>,
+    middlewares: &'b Middlewares<'a>,
+}
+
+impl<'a> Definitions<'a, '_> {
+    /// Appends the route of a router that the services in `owners` declare.
+    fn add_route(&self, routing: &mut Routing, router: &'a Router, owners: &[&'a Labelled<'a>]) {
+        let Some(&first) = owners.first() else { return };
         // An admin's route needs no permits, so users must not get its requests or choose its middlewares
         // without them.
-        let trusts_users = may_have_router(state, first.stack, router);
-        let target = match &router.receiver {
-            Receiver::Nobody => Ok(RouteTarget::Nobody),
-            Receiver::Broken(reason) => Err(Unusable(reason.clone())),
-            Receiver::Own(port) => {
-                let pool = Pool { port: port.map_or(Port::Lowest(None), Port::Fixed), ..Pool::default() };
-                let name = local_name(&first.service.name.service).to_owned();
-                routing.add_tasks(state, Backend { name, pool, ..Backend::default() }, &owners)
-            }
-            Receiver::Named(name) => {
-                let mut owners = backends.get(&(first.stack, name.as_str())).cloned().unwrap_or_default();
-                owners.retain(|owner| {
-                    trusts_users || is_of_admin(owner.service) || owner.service.id == first.service.id
-                });
-                let declared = owners.first().and_then(|owner| owner.found.backends.get(name)).cloned();
-                let missing = || {
-                    Err(Unusable(format!(
-                        "no label of stack {} begins with traefik.http.services.{name}",
-                        first.stack
-                    )))
-                };
-                declared
-                    .unwrap_or_else(missing)
-                    .and_then(|backend| routing.add_tasks(state, backend, &owners))
-            }
-        };
+        let trusts_users = may_have_router(self.state, first.stack, router);
         let mut helpers = BTreeSet::new();
-        let parts = target.and_then(|target| {
-            routing.add_handshake(&file, router)?;
-            let inherited = first
-                .inherited
-                .get(&router.name)
-                .filter(|_| router.choices.is_some())
-                .map_or(&[][..], Vec::as_slice);
-            let mut steps = middlewares.resolve(
-                &mut routing,
-                first,
-                trusts_users,
-                [inherited, &router.middlewares],
-                &mut helpers,
-            )?;
+        let parts = self.find_target(routing, router, first, owners, trusts_users).and_then(|target| {
+            routing.add_handshake(self.file, router)?;
+            let inherited = match first.inherited.get(&router.name) {
+                Some(names) if router.choices.is_some() => names.as_slice(),
+                _ => &[],
+            };
+            let names = [inherited, &router.middlewares];
+            let mut steps = self.middlewares.resolve(routing, first, trusts_users, names, &mut helpers)?;
             if router.redirects && routing.table.options.https_port != 0 {
                 steps.insert(
                     0,
@@ -176,8 +184,40 @@ pub(super) fn build(state: &State) -> Routing {
             helpers,
         });
     }
-    barriers::insert_barriers(state, &mut routing, &labelled);
-    routing
+
+    /// Returns who answers the requests of a router. `first` is the first of its `owners`.
+    fn find_target(
+        &self,
+        routing: &mut Routing,
+        router: &Router,
+        first: &Labelled<'_>,
+        owners: &[&Labelled<'_>],
+        trusts_users: bool,
+    ) -> Result<RouteTarget, Unusable> {
+        match &router.receiver {
+            Receiver::Nobody => Ok(RouteTarget::Nobody),
+            Receiver::Broken(reason) => Err(Unusable(reason.clone())),
+            Receiver::Own(port) => {
+                let pool = Pool { port: port.map_or(Port::Lowest(None), Port::Fixed), ..Pool::default() };
+                let name = local_name(&first.service.name.service).to_owned();
+                routing.add_tasks(self.state, Backend { name, pool, ..Backend::default() }, owners)
+            }
+            Receiver::Named(name) => {
+                let mut owners =
+                    self.backends.get(&(first.stack, name.as_str())).cloned().unwrap_or_default();
+                owners.retain(|owner| {
+                    trusts_users || is_of_admin(owner.service) || owner.service.id == first.service.id
+                });
+                let Some(backend) = owners.first().and_then(|owner| owner.found.backends.get(name)) else {
+                    return Err(Unusable(format!(
+                        "no label of stack {} begins with traefik.http.services.{name}",
+                        first.stack
+                    )));
+                };
+                routing.add_tasks(self.state, backend.clone()?, &owners)
+            }
+        }
+    }
 }
 
 impl Routing {

@@ -1,4 +1,8 @@
-//! Decides which certificates the routes need, who issues them, and when.
+//! Decides which TLS certificates the routes need, who issues them, and when. The leader obtains them.
+//!
+//! A certificate comes from one of three issuers: an admin who has uploaded it (`User`), a CA that speaks
+//! ACME, or the cluster's own CA, which serves internal names. "Authority" means a CA. The record of a
+//! certificate also has its failed attempts, from which the backoff and the next ACME challenge are derived.
 
 use super::Routing;
 use crate::{
@@ -35,6 +39,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
 const WARNING_TIME: Duration = Duration::from_secs(21 * 24 * 3600);
 /// Time after which a due renewal counts as missing.
 const RENEWAL_TIME: Duration = Duration::from_secs(10 * 60);
+/// Longest stored reason of a failure, in characters.
+const MAX_PROBLEM_LENGTH: usize = 1000;
 /// Number of kinds of challenges.
 const CHALLENGE_KINDS: u32 = 3;
 
@@ -58,6 +64,8 @@ pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCe
                 .insert(route.stack.clone());
         }
     }
+    // Each host is served by an admin's valid certificate that covers it, else by a wildcard that a route
+    // asks for, else by a certificate of its own.
     let added = state.site_certificates().filter(|certificate| certificate.issuer == Issuer::User);
     let added: Vec<_> = added
         .filter_map(|added| Some((&added.name, added.issued.as_ref().filter(|issued| issued.expires > now)?)))
@@ -69,9 +77,9 @@ pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCe
         // Without a wildcard, each name gets a certificate of its own. That publishes the names and uses up
         // the authority's limits, so it waits for the last day of an existing wildcard.
         let is_failing = |name: &str| {
-            let known = state.site_certificate(Issuer::Acme, name);
-            let issued = known.and_then(|known| known.issued.as_ref());
-            (!has_dns || known.is_some_and(|known| known.failures > 0))
+            let certificate = state.site_certificate(Issuer::Acme, name);
+            let issued = certificate.and_then(|certificate| certificate.issued.as_ref());
+            (!has_dns || certificate.is_some_and(|certificate| certificate.failures > 0))
                 && issued.is_none_or(|issued| issued.expires <= now.plus(DAY))
         };
         let wildcard = wildcard.filter(|wildcard| {
@@ -101,23 +109,23 @@ pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool
     let directory = &state.proxy_settings().acme.directory;
     // Clients may not trust another authority yet, so it replaces a certificate early only if it cannot be
     // worse.
-    let has_better_authority = |known: &SiteCertificate| {
+    let has_better_authority = |certificate: &SiteCertificate| {
         let is_better =
             |old: &String| old != directory && (old == LETS_ENCRYPT_STAGING || directory == LETS_ENCRYPT);
         issuer == Issuer::Acme
-            && known.failures == 0
-            && known.issued.as_ref().is_none_or(|issued| is_better(&issued.directory))
+            && certificate.failures == 0
+            && certificate.issued.as_ref().is_none_or(|issued| is_better(&issued.directory))
     };
     // It was issued while the clocks were ahead.
-    let is_not_yet_valid = |known: &SiteCertificate| {
+    let is_not_yet_valid = |certificate: &SiteCertificate| {
         issuer == Issuer::Cluster
-            && known.failures == 0
-            && known.issued.as_ref().is_some_and(|issued| issued.expires > now.plus(OWN_LIFETIME))
+            && certificate.failures == 0
+            && certificate.issued.as_ref().is_some_and(|issued| issued.expires > now.plus(OWN_LIFETIME))
     };
     issuer != Issuer::User
-        && state.site_certificate(issuer, name).is_none_or(|known| {
-            (known.due <= now || has_better_authority(known) || is_not_yet_valid(known))
-                && check_renewal(state, known, now).is_ok()
+        && state.site_certificate(issuer, name).is_none_or(|certificate| {
+            (certificate.due <= now || has_better_authority(certificate) || is_not_yet_valid(certificate))
+                && check_renewal(state, certificate, now).is_ok()
         })
 }
 
@@ -125,12 +133,16 @@ pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool
 ///
 /// # Errors
 /// Returns the reason if it would.
-pub fn check_renewal(state: &State, known: &SiteCertificate, now: Timestamp) -> Result<(), &'static str> {
-    let is_trusted = known
+pub fn check_renewal(
+    state: &State,
+    certificate: &SiteCertificate,
+    now: Timestamp,
+) -> Result<(), &'static str> {
+    let is_trusted = certificate
         .issued
         .as_ref()
         .is_some_and(|issued| issued.expires > now && issued.directory != LETS_ENCRYPT_STAGING);
-    if known.issuer == Issuer::Acme
+    if certificate.issuer == Issuer::Acme
         && is_trusted
         && state.proxy_settings().acme.directory == LETS_ENCRYPT_STAGING
     {
@@ -158,17 +170,19 @@ pub fn list_private_hosts(routing: &Routing) -> BTreeSet<String> {
 /// get it while the settings or the routes leave its name to the cluster's authority. It stays stored, in
 /// case these return.
 #[must_use]
-pub fn is_served(state: &State, private_hosts: &BTreeSet<String>, known: &SiteCertificate) -> bool {
-    known.issuer != Issuer::Acme
-        || (choose_issuer(&state.proxy_settings().acme, Tls::Public, &known.name) == Issuer::Acme
-            && !private_hosts.contains(&*known.name))
+pub fn is_served(state: &State, private_hosts: &BTreeSet<String>, certificate: &SiteCertificate) -> bool {
+    certificate.issuer != Issuer::Acme
+        || (choose_issuer(&state.proxy_settings().acme, Tls::Public, &certificate.name) == Issuer::Acme
+            && !private_hosts.contains(&*certificate.name))
 }
 
 /// Returns whether a certificate that routes use nears its end, and will not be renewed without a person.
 #[must_use]
-pub fn expires_soon(known: &SiteCertificate, now: Timestamp) -> bool {
-    let is_stuck = known.issuer == Issuer::User || known.failures > 0 || known.due.plus(RENEWAL_TIME) <= now;
-    is_stuck && known.issued.as_ref().is_some_and(|issued| issued.expires <= now.plus(WARNING_TIME))
+pub fn expires_soon(certificate: &SiteCertificate, now: Timestamp) -> bool {
+    let is_stuck = certificate.issuer == Issuer::User
+        || certificate.failures > 0
+        || certificate.due.plus(RENEWAL_TIME) <= now;
+    is_stuck && certificate.issued.as_ref().is_some_and(|issued| issued.expires <= now.plus(WARNING_TIME))
 }
 
 /// Returns the stacks whose routes have lost an admin's certificate by its expiry, and have none of a public
@@ -177,11 +191,13 @@ pub fn expires_soon(known: &SiteCertificate, now: Timestamp) -> bool {
 pub fn list_deprived_stacks(
     state: &State,
     wanted: &WantedCertificates,
-    known: &SiteCertificate,
+    certificate: &SiteCertificate,
     now: Timestamp,
 ) -> BTreeSet<String> {
-    let Some(expired) =
-        known.issued.as_ref().filter(|issued| known.issuer == Issuer::User && issued.expires <= now)
+    let Some(expired) = certificate
+        .issued
+        .as_ref()
+        .filter(|issued| certificate.issuer == Issuer::User && issued.expires <= now)
     else {
         return BTreeSet::new();
     };
@@ -196,9 +212,10 @@ pub fn list_deprived_stacks(
 
 /// Returns the rank of a certificate. Of the valid ones for a name, proxies use one with the highest rank.
 #[must_use]
-pub fn rank_certificate(known: &SiteCertificate) -> u32 {
-    let is_for_trials = known.issued.as_ref().is_some_and(|issued| issued.directory == LETS_ENCRYPT_STAGING);
-    match known.issuer {
+pub fn rank_certificate(certificate: &SiteCertificate) -> u32 {
+    let is_for_trials =
+        certificate.issued.as_ref().is_some_and(|issued| issued.directory == LETS_ENCRYPT_STAGING);
+    match certificate.issuer {
         Issuer::Cluster => 0,
         Issuer::Acme if is_for_trials => 1,
         Issuer::Acme => 2,
@@ -210,9 +227,10 @@ pub fn rank_certificate(known: &SiteCertificate) -> u32 {
 /// covers it.
 #[must_use]
 pub fn lacks_certificate(state: &State, host: &str, now: Timestamp) -> bool {
-    let others = state.site_certificates().filter(|known| known.issuer != Issuer::Cluster);
-    let mut valid = others.filter_map(|known| known.issued.as_ref()).filter(|issued| issued.expires > now);
-    state.site_certificate(Issuer::Acme, host).is_some_and(|known| known.failures > 0)
+    let others = state.site_certificates().filter(|certificate| certificate.issuer != Issuer::Cluster);
+    let mut valid =
+        others.filter_map(|certificate| certificate.issued.as_ref()).filter(|issued| issued.expires > now);
+    state.site_certificate(Issuer::Acme, host).is_some_and(|certificate| certificate.failures > 0)
         && !valid.any(|issued| issued.names.iter().any(|name| covers(name, host)))
 }
 
@@ -243,8 +261,9 @@ pub fn choose_challenge(
         ChallengeKind::Dns => acme.dns.is_some(),
     };
     let possible: Vec<ChallengeKind> = acme.challenges.iter().copied().filter(is_possible).collect();
-    let known = state.site_certificate(Issuer::Acme, name);
-    let failures = known.map_or(0, |known| known.failures.saturating_sub(known.postponements) as usize);
+    let certificate = state.site_certificate(Issuer::Acme, name);
+    let failures = certificate
+        .map_or(0, |certificate| certificate.failures.saturating_sub(certificate.postponements) as usize);
     let reason = if is_wildcard {
         "a wildcard needs the challenge dns; see: wharf proxy set --dns-provider"
     } else {
@@ -264,12 +283,13 @@ pub fn record_failure(
     pause: Option<Duration>,
     now: Timestamp,
 ) -> SiteCertificate {
-    let known = state.site_certificate(issuer, name);
-    let (issued, failures) = known.map_or((None, 0), |known| (known.issued.clone(), known.failures));
+    let certificate = state.site_certificate(issuer, name);
+    let (issued, failures) =
+        certificate.map_or((None, 0), |certificate| (certificate.issued.clone(), certificate.failures));
     // An attempt that an admin has asked for was due at 0. It moves on to another challenge, but stays among
     // the short delays.
-    let is_manual = known.is_some_and(|known| known.due == Timestamp(0));
-    let postponements = known.map_or(0, |known| known.postponements);
+    let is_manual = certificate.is_some_and(|certificate| certificate.due == Timestamp(0));
+    let postponements = certificate.map_or(0, |certificate| certificate.postponements);
     let (failures, postponements) = if is_manual {
         (failures.saturating_sub(postponements) % CHALLENGE_KINDS, 0)
     } else {
@@ -281,7 +301,7 @@ pub fn record_failure(
     let rest =
         issued.as_ref().map(|issued| issued.expires.duration_since(now)).filter(|rest| !rest.is_zero());
     let delay = rest.map_or(delay, |rest| delay.min((rest / 2).max(RETRY_DELAYS[2] * 2)));
-    let problem = problem.chars().take(1000).collect();
+    let problem = problem.chars().take(MAX_PROBLEM_LENGTH).collect();
     SiteCertificate {
         issuer,
         name: name.into(),
@@ -301,11 +321,13 @@ pub fn list_obsolete<'a>(
     wanted: &'a WantedCertificates,
     now: Timestamp,
 ) -> impl Iterator<Item = &'a SiteCertificate> {
-    let is_obsolete = move |known: &&SiteCertificate| match known.issuer {
+    let is_obsolete = move |certificate: &&SiteCertificate| match certificate.issuer {
         Issuer::User => false,
-        _ if wanted.contains_key(&(known.issuer, known.name.to_string())) => false,
+        _ if wanted.contains_key(&(certificate.issuer, certificate.name.to_string())) => false,
         Issuer::Cluster => true,
-        Issuer::Acme => known.issued.as_ref().map_or(known.due.plus(DAY), |issued| issued.expires) <= now,
+        Issuer::Acme => {
+            certificate.issued.as_ref().map_or(certificate.due.plus(DAY), |issued| issued.expires) <= now
+        }
     };
-    state.site_certificates().map(|known| &**known).filter(is_obsolete)
+    state.site_certificates().map(|certificate| &**certificate).filter(is_obsolete)
 }

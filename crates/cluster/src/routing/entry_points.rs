@@ -1,5 +1,9 @@
-//! Decides from which entry points a router inherits: those in Traefik's files, else the entry points of a
-//! Traefik in its stack, else the cluster's default. A plan says what results.
+//! Gives routers the settings that Traefik's *entry points* would give them: TLS, a redirect to HTTPS, and
+//! middlewares.
+//!
+//! Labels that were written for Traefik rely on these settings without naming them. They are taken from the
+//! first of: the Traefik files that an admin has uploaded, the command line of a Traefik service in the
+//! router's stack, and the cluster's default. `write_inheritance_notes` tells users the result in a plan.
 
 use super::{Routing, certificates::choose_issuer, helpers::may_rely_on};
 use crate::{
@@ -88,7 +92,10 @@ pub(super) fn write_inheritance_notes(
     for (route, source) in routes.filter(|(route, _)| route.stack == stack) {
         let router = &source.router;
         let is_broken = matches!(route.target, RouteTarget::Broken(_));
-        let Some(choices) = router.choices.filter(|_| !is_broken) else { continue };
+        let Some(choices) = router.choices else { continue };
+        if is_broken {
+            continue;
+        }
         let is_plain_by_labels = choices.on_http && !choices.on_https && choices.tls != Some(true);
         if choices.has_resolver || (is_plain_by_labels && !router.redirects) {
             continue;

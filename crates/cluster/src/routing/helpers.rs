@@ -1,9 +1,9 @@
-//! Finds what middlewares need besides their settings: services that decide about requests or have error
-//! pages, and files with users.
+//! Resolves the *helpers* of a middleware: the service that a forward-auth middleware calls, the service with
+//! error pages, and the secret with the users of basic authentication.
 //!
-//! Whoever controls one of these controls the routes that use the middleware. So a middleware of a stack
-//! finds them only in that stack, and one of Traefik's files only among the services that admins have
-//! written. Services of users count only for routes that these users could have declared themselves.
+//! Whoever controls a helper controls the routes that use the middleware. So a middleware of a stack finds
+//! helpers only in that stack, and a middleware of Traefik's files only among the services that admins have
+//! written. A service of a non-admin user may only help routes that this user could have declared too.
 
 use super::{
     Routing,
@@ -75,6 +75,8 @@ impl Search<'_> {
         self.trusts_users || is_of_admin(service)
     }
 
+    /// Finds the service that a forward-auth middleware calls. Its host name must belong to exactly one
+    /// stack.
     fn find_authorizer(&mut self, auth: &mut ForwardAuth) -> Result<(), Unusable> {
         let host = &find_host(auth).to_owned();
         let mut services = self.list_candidates(self.state);
@@ -112,6 +114,7 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Finds the backend with the error pages, which exactly one stack must declare.
     fn find_pages(&mut self, pages: &mut ErrorPages) -> Result<(), Unusable> {
         let name = pages.backend.name.as_str();
         let mut stacks = (self.backends.iter())
@@ -142,6 +145,7 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Finds the secret or config that a service mounts at the path of a `usersFile`.
     fn find_users(&mut self, file: &mut UsersFile) -> Result<(), Unusable> {
         let owner = self.owner.ok_or_else(|| {
             Unusable("has a usersFile that was not read; give the file to wharf proxy set again".to_owned())

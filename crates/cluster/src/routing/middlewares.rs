@@ -1,5 +1,9 @@
-//! Finds the middlewares that a route names: with `@file` in Traefik's files, else in its own stack, or else
-//! in the only other stack in which an admin defines them.
+//! Resolves the names of a route's middlewares to the steps that a proxy executes.
+//!
+//! `NAME@file` is looked up in Traefik's files. Other names are looked up in the route's own stack, and else
+//! *borrowed* from the only other stack in which an admin defines them, for which a non-admin user needs a
+//! permit. A chain is a middleware that names further middlewares, which are looked up from the place of the
+//! chain.
 
 use super::{
     Routing,
@@ -26,8 +30,15 @@ type Place<'a> = Option<&'a Labelled<'a>>;
 /// Actions of a middleware with the services that they need, or the reason why it is unusable.
 type Completed = Result<(Vec<Step>, Needed), Unusable>;
 
-/// Service that defines a middleware, its name, and whether services of users may help it.
-type Use<'a> = (Option<ServiceId>, &'a str, bool);
+/// Identifies a middleware in the cache.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CacheKey<'a> {
+    /// Service that defines it; `None` for Traefik's files.
+    owner: Option<ServiceId>,
+    name: &'a str,
+    /// True if services of non-admin users may be its helpers.
+    trusts_users: bool,
+}
 
 /// Middlewares of all stacks.
 pub(super) struct Middlewares<'a> {
@@ -37,7 +48,7 @@ pub(super) struct Middlewares<'a> {
     /// Services that define each name, by their stacks.
     owners: BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a Labelled<'a>>>>,
     /// Middlewares that routes have used. Finding their helpers may scan all services.
-    completed: RefCell<BTreeMap<Use<'a>, Completed>>,
+    completed: RefCell<BTreeMap<CacheKey<'a>, Completed>>,
 }
 
 impl<'a> Middlewares<'a> {
@@ -57,35 +68,39 @@ impl<'a> Middlewares<'a> {
         middlewares
     }
 
-    /// Returns the actions of the middlewares that a route of `user` inherits from Traefik's files, and of
-    /// the middlewares that it names. `trusts_users` is true if the users of its stack could have declared
+    /// Returns the actions of the middlewares that a route of `referrer` inherits from Traefik's files, and
+    /// of the middlewares that it names. `trusts_users` is true if the users of its stack could have declared
     /// the route themselves.
     pub(super) fn resolve(
         &self,
         routing: &mut Routing,
-        user: &'a Labelled<'a>,
+        referrer: &'a Labelled<'a>,
         trusts_users: bool,
         [inherited, own]: [&'a [String]; 2],
         needed: &mut Needed,
     ) -> Result<Vec<Step>, Unusable> {
         let references =
-            inherited.iter().map(|name| (None, name)).chain(own.iter().map(|name| (Some(user), name)));
+            inherited.iter().map(|name| (None, name)).chain(own.iter().map(|name| (Some(referrer), name)));
         let mut pending: Vec<(Place<'a>, &String)> = references.rev().collect();
         let mut resolved = Vec::new();
         let trusts_users_at =
-            |place: Place<'a>| trusts_users && place.is_some_and(|place| place.stack == user.stack);
+            |place: Place<'a>| trusts_users && place.is_some_and(|place| place.stack == referrer.stack);
         for _ in 0..=MAX_MIDDLEWARES {
-            let Some((user, reference)) = pending.pop() else { return Ok(resolved) };
+            let Some((referrer, reference)) = pending.pop() else { return Ok(resolved) };
             let (name, asks_for_file) = split_reference(reference);
-            let (owner, middleware) = self.find(user, trusts_users_at(user), name, asks_for_file)?;
+            let (owner, middleware) = self.find(referrer, trusts_users_at(referrer), name, asks_for_file)?;
             owner.iter().for_each(|owner| add_needed(needed, owner.service));
             match middleware {
                 Middleware::Chain(names) => pending.extend(names.iter().rev().map(|name| (owner, name))),
                 Middleware::Steps(steps) => {
                     let mut completed = self.completed.borrow_mut();
-                    let known =
-                        completed.entry((owner.map(|owner| owner.service.id), name, trusts_users_at(owner)));
-                    let (steps, helpers) = known
+                    let key = CacheKey {
+                        owner: owner.map(|owner| owner.service.id),
+                        name,
+                        trusts_users: trusts_users_at(owner),
+                    };
+                    let (steps, helpers) = completed
+                        .entry(key)
                         .or_insert_with(|| {
                             self.complete(routing, owner, trusts_users_at(owner), steps.clone())
                         })
@@ -101,6 +116,7 @@ impl<'a> Middlewares<'a> {
         )))
     }
 
+    /// Adds their helpers to the steps of a middleware.
     fn complete(
         &self,
         routing: &mut Routing,
@@ -121,16 +137,18 @@ impl<'a> Middlewares<'a> {
         Ok((steps, needed))
     }
 
+    /// Returns the definition of a middleware with its place. `referrer` is the place that names the
+    /// middleware.
     fn find(
         &self,
-        user: Place<'a>,
+        referrer: Place<'a>,
         trusts_users: bool,
         name: &str,
         asks_for_file: bool,
     ) -> Result<(Place<'a>, &'a Middleware), Unusable> {
-        let stack = user.map_or("", |user| user.stack);
+        let stack = referrer.map_or("", |referrer| referrer.stack);
         let check_permit = || {
-            if user.is_some_and(|user| has_limited_routes(&user.service.spec))
+            if referrer.is_some_and(|referrer| has_limited_routes(&referrer.service.spec))
                 && !may_borrow_middleware(self.state, stack, name)
             {
                 Err(Unusable(format!(
@@ -141,7 +159,9 @@ impl<'a> Middlewares<'a> {
             }
         };
         let in_file = self.file.middlewares.get(name);
-        if let Some(definition) = in_file.filter(|_| asks_for_file || user.is_none()) {
+        if let Some(definition) = in_file
+            && (asks_for_file || referrer.is_none())
+        {
             check_permit()?;
             return Ok((None, definition.as_ref().map_err(Clone::clone)?));
         }
@@ -161,7 +181,7 @@ impl<'a> Middlewares<'a> {
             Some(Vec::from_iter(trusted)).filter(|trusted| !trusted.is_empty())
         };
         let mut lenders = stacks.values().filter_map(|owners| select(owners, false));
-        let own = user.and_then(|user| select(stacks.get(user.stack)?, trusts_users));
+        let own = referrer.and_then(|referrer| select(stacks.get(referrer.stack)?, trusts_users));
         if own.is_none() {
             check_permit()?;
         }

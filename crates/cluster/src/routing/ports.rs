@@ -1,6 +1,7 @@
-//! Decides on which nodes and ports proxies listen. A service that publishes one of their ports has it.
+//! Decides on which nodes and ports the proxies listen. If a service publishes the HTTP or HTTPS port of the
+//! proxies, for example its own Traefik, that service owns the port, and the proxies stop listening on it.
 
-use super::Routing;
+use super::{Input, Routing};
 use crate::{
     ids::{NodeId, ServiceId},
     model::{ContainerSpec, Node, PortMode, Protocol, ServiceName},
@@ -45,7 +46,7 @@ pub(crate) fn publishes_port(container: &ContainerSpec, port: u16) -> Option<Por
 }
 
 /// Returns the services that have ports of the proxies, and adds the services that may get one to `inputs`.
-pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, bool>) -> Vec<PortOwner> {
+pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, Input>) -> Vec<PortOwner> {
     let options = &state.proxy_settings().options;
     let mut owners = Vec::new();
     for (service, port) in
@@ -59,15 +60,16 @@ pub(super) fn find_owners(state: &State, inputs: &mut BTreeMap<ServiceId, bool>)
         {
             continue;
         }
-        inputs.insert(service.id, true);
+        inputs.insert(service.id, Input::SpecAndTasks);
         let tasks = state.tasks_of(service.id).filter(|task| !task.is_final());
         let tasks = tasks.filter(|task| {
             state.template_of(task).and_then(|found| publishes_port(&found.container, port))
                 == Some(PortMode::Host)
         });
         let nodes: BTreeSet<NodeId> = tasks.filter_map(|task| task.node).collect();
-        // A proxy such as Traefik must not share the names of its routes with Wharf's on other nodes, unless
-        // an admin has chosen these.
+        // A stack's own proxy, such as Traefik, takes the port on all nodes. Otherwise, Wharf's proxies would
+        // serve the same host names on the other nodes. An admin who selects the proxy nodes by a label wants
+        // exactly that.
         let is_declared = !service.is_run()
             && !service.removing
             && publishes_port(&service.spec.template.container, port).is_some();

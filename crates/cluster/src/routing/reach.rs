@@ -1,6 +1,8 @@
-//! Chooses the network in which proxies reach the tasks of a service.
+//! Chooses how the proxies reach the tasks of a service: through one of its networks, or at the addresses of
+//! its nodes if it uses the host network. A service without a suitable overlay network is added to the
+//! network `ingress`.
 
-use super::{Routing, read_declarations};
+use super::{Input, Routing, read_declarations};
 use crate::{
     access::find_service_owner,
     level::Level,
@@ -31,10 +33,12 @@ pub fn needs_ingress(state: &State, spec: &ServiceSpec, declared: &BTreeMap<Stri
         })
     };
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
-    state.level() >= Level::FIFTH
-        && container.network_mode == NetworkMode::Bridge
-        && container.shared_namespaces.network.is_none()
-        && !container.networks.keys().any(is_overlay)
+    let has_own_network =
+        container.network_mode == NetworkMode::Bridge && container.shared_namespaces.network.is_none();
+    if state.level() < Level::FIFTH || !has_own_network {
+        return false;
+    }
+    !container.networks.keys().any(is_overlay)
         && read_declarations("", spec, reads_traefik).is_some_and(|found| found.gets_requests())
 }
 
@@ -56,7 +60,10 @@ impl Routing {
         let service =
             owner.filter(|owner| find_service_owner(&owner.name, &owner.spec) == stack).unwrap_or(service);
         let uses_nodes = service.spec.template.container.network_mode == NetworkMode::Host;
-        *self.inputs.entry(service.id).or_default() |= uses_nodes || service.is_standalone();
+        let input = self.inputs.entry(service.id).or_default();
+        if uses_nodes || service.is_standalone() {
+            *input = Input::SpecAndTasks;
+        }
         if self.table.services.contains_key(&service.id.0) {
             return Ok(service.id.0);
         }
@@ -89,6 +96,8 @@ impl Routing {
     }
 }
 
+/// Returns the best network for proxies. The criteria are, in this order: it spans all nodes, the labels name
+/// it, it is not `ingress`, it is encrypted, and it is not internal.
 fn choose_network<'a>(
     state: &'a State,
     service: &Service,
@@ -96,7 +105,7 @@ fn choose_network<'a>(
 ) -> Option<&'a Arc<Network>> {
     let container = &service.spec.template.container;
     // Users can connect a standalone container to other networks.
-    let task = state.tasks_of(service.id).find(|_| service.is_standalone());
+    let task = if service.is_standalone() { state.tasks_of(service.id).next() } else { None };
     let names: Vec<&str> = task
         .map_or_else(|| container.network_names().collect(), |task| task.network_names(container).collect());
     let networks = names

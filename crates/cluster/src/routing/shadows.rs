@@ -20,6 +20,8 @@ impl Routing {
             let host = hosts.first().copied().unwrap_or_default();
             let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
             let mut steps = MAX_STEPS;
+            // A route that matches all requests must match those for the first host, so only routes for this
+            // host, for its wildcard, or for any host are compared.
             let mut find_among = |serves: fn(&Route) -> bool| {
                 let candidates =
                     [host, &wildcard, ""].into_iter().filter_map(|name| earlier.get(name)).flatten();
@@ -31,7 +33,7 @@ impl Routing {
             let over_https = if route.serves_https { find_among(|other| other.serves_https) } else { None };
             let is_reached =
                 (route.serves_http && over_http.is_none()) || (route.serves_https && over_https.is_none());
-            shadows.push(over_https.or(over_http).filter(|_| !is_reached));
+            shadows.push(if is_reached { None } else { over_https.or(over_http) });
             hosts.into_iter().for_each(|host| earlier.entry(host).or_default().push(route));
         }
         shadows

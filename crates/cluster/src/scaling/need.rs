@@ -44,6 +44,8 @@ pub(super) fn find_need(
     let (used, has_all_tasks) = sum_tasks(state, service, policy, loads, now);
     let route = loads.traffic.get(&service.id);
     let traffic = route.copied().unwrap_or_default();
+    // Each entry has the measured load, the target for one task, and the format of both. The highest need
+    // wins.
     let targets: [(u64, u64, Format); 3] = [
         (used.nano_cpus, policy.nano_cpus, describe_cpus),
         (used.memory, policy.memory, describe_memory),
@@ -58,10 +60,13 @@ pub(super) fn find_need(
     let (mut tasks, mut reason) = by_targets.max_by_key(|(tasks, _)| *tasks).unwrap_or_default();
     let lacks_route =
         route.is_none() && (policy.milli_requests > 0 || (policy.min == 0 && !has_users(state, service)));
+    // Whether the last task stays does not depend on the load, but on whether anything needs the service.
     if policy.min == 0 && tasks <= 1 {
         tasks = u32::from(wake_reason.is_some());
         // The figures explain best why several tasks become one.
-        if let Some(wake_reason) = wake_reason.filter(|_| replicas == 0 || reason.is_empty()) {
+        if let Some(wake_reason) = wake_reason
+            && (replicas == 0 || reason.is_empty())
+        {
             reason = wake_reason.to_string();
         }
     }

@@ -1,4 +1,5 @@
-//! Finds what keeps a service awake.
+//! Finds the reason why a service that can scale to zero (`min: 0`) needs a task now. Without a reason, the
+//! service falls asleep after its cooldown.
 
 use super::{Loads, Purpose, is_updating};
 use crate::{
@@ -13,12 +14,15 @@ use std::fmt;
 pub(super) enum WakeReason {
     /// Another service needs it, as this text says.
     Service(String),
+    /// The leader itself works with the service.
     Lease(Purpose),
-    /// Its task could not be replaced. A service that sleeps already then gets a pending task, which is a
-    /// problem that users see.
+    /// No node could run its next task. An awake service keeps its task then. A sleeping service gets a
+    /// pending task, so that users see the problem.
     NoNode,
+    /// A proxy has requests for it.
     Request,
-    /// Without this reason, a slow pull would never end, and nobody would see that the task fails.
+    /// Its task is starting. Otherwise, a slow pull would never end, and nobody would see that the task
+    /// fails.
     Start,
 }
 

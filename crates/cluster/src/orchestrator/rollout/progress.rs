@@ -57,20 +57,7 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
     let target = context.service.template_version;
     let slot = &reconciled.slot;
     let new_tasks: Vec<&Arc<Task>> = find_rollout_tasks(context, reconciled).collect();
-    let has_ended_task = new_tasks.iter().any(|task| ended_by_itself(task) && !has_caused_end(context, task));
-    // Returns `None` if the rollout has no task in this slot yet, if such a task has ended by itself, or if
-    // the first one started longer ago than the `batch_time` of the update settings.
-    let in_progress = || {
-        if has_ended_task {
-            return None;
-        }
-        let first_start = new_tasks.iter().filter_map(|task| task.status.running).min();
-        match first_start.map(|running| running.plus_millis(context.update_config().batch_time())) {
-            _ if new_tasks.is_empty() => None,
-            Some(until) if until <= context.now => None,
-            until => Some(SlotProgress::InProgress { until }),
-        }
-    };
+    let in_progress = || find_unfinished_batch(context, &new_tasks);
     if reconciled.result == SlotResult::Replacing {
         return in_progress().unwrap_or(SlotProgress::Retrying);
     }
@@ -87,6 +74,7 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
             SlotProgress::Retrying
         });
     }
+    // An interrupted task had the only attempt that its restart policy allows, and did not end by itself.
     let is_interrupted = |is_meant: &dyn Fn(&Task) -> bool| {
         slot.tasks.iter().any(|task| context.state.is_interrupted(task) && is_meant(task))
     };
@@ -126,6 +114,19 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
     }
 }
 
+/// Returns `InProgress` while a slot occupies a place in the current batch. `new_tasks` are the rollout's
+/// tasks in the slot. The place is free once one of them has ended by itself, or the first has run for the
+/// `batch_time`.
+fn find_unfinished_batch(context: &Context<'_>, new_tasks: &[&Arc<Task>]) -> Option<SlotProgress> {
+    let has_ended_task = new_tasks.iter().any(|task| ended_by_itself(task) && !has_caused_end(context, task));
+    if new_tasks.is_empty() || has_ended_task {
+        return None;
+    }
+    let first_start = new_tasks.iter().filter_map(|task| task.status.running).min();
+    let until = first_start.map(|running| running.plus_millis(context.update_config().batch_time()));
+    until.is_none_or(|until| until > context.now).then_some(SlotProgress::InProgress { until })
+}
+
 /// Returns whether a task cannot start because no node is suitable, or because a node that is down has its
 /// data, and its slot would be empty without the rollout too.
 fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
@@ -154,7 +155,10 @@ pub(super) fn find_failure(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) 
     }
     // Both sides are in millionths of a slot.
     let tolerated = u64::from(context.update_config().max_failure_ppm).saturating_mul(slots.len() as u64);
-    let task = first_failed.filter(|_| failed_slots.saturating_mul(1_000_000) > tolerated)?;
+    if failed_slots.saturating_mul(1_000_000) <= tolerated {
+        return None;
+    }
+    let task = first_failed?;
     let name = context.state.task_name(task);
     let reason = match &*task.status.message {
         "" => String::new(),
@@ -178,6 +182,8 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
         .max()?;
     let monitor = context.update_config().monitor;
     let started = context.rollout_start(context.service.template_version);
+    // If the leader has changed during the rollout, agents first need time to report the failures that it has
+    // missed.
     let takeover = context.limits.leader_since.filter(|since| monitor > 0 && started < *since);
     Some(running.plus_millis(monitor)).max(takeover.map(|since| since.plus(RECONNECT_TIME)))
 }
