@@ -57,7 +57,8 @@ pub struct Decisions {
     pub placed: Vec<(TaskId, NodeId)>,
     /// Running tasks that have to stop first, because their successors need their resources.
     pub stopped: Vec<TaskId>,
-    /// Room that tasks wait for, by node. It has no victims if enough tasks are stopping already.
+    /// Tasks that wait for capacity which other tasks release, by node. An entry has no victims if enough
+    /// tasks are stopping already.
     pub preemptions: BTreeMap<NodeId, Preemption>,
     /// Tasks without a suitable node.
     pub unplaced: Vec<UnplacedGroup>,

@@ -1,8 +1,11 @@
-//! Decides which sleeping services are needed, and who waits for them. A sleeping service is wanted like a
-//! running one: whatever needs it wakes it, waits for it, and keeps it awake. [`crate::scaling`] proposes the
-//! changes.
+//! Dependencies between services that scale to zero.
 //!
-//! * `reserved_capacity`: the nodes on which a sleeping service can wake
+//! A service with `min: 0` *sleeps* without any task while it is idle. An active service *needs* all services
+//! that it reaches through `depends_on`, a required `near` affinity, or `exec_in`. A needed service is woken
+//! and kept awake, and the new tasks that need it wait until it is healthy. [`crate::scaling`] proposes the
+//! wake-ups, and the scheduler holds back the waiting tasks.
+//!
+//! `reserved_capacity` keeps capacity on the node on which a sleeping service would wake.
 
 mod reserved_capacity;
 

@@ -1,5 +1,6 @@
-//! Decisions about sources. The leader reads repositories and prepares commits; everything that it has
-//! achieved is in the state, so the next leader continues there.
+//! Decisions of GitOps. A *source* is a Git repository from which the cluster deploys a main stack and,
+//! optionally, a *preview* stack for each branch. The leader polls the repository and prepares the commits.
+//! All progress is in the state, so the next leader continues there.
 //!
 //! * `remote`: addresses of repositories; `settings`: checks of a source's settings
 //! * `references`: which commit each stack should run; `previews`: what is different in the stack of a branch

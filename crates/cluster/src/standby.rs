@@ -1,4 +1,7 @@
-//! Decisions about the standbys of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md).
+//! Asynchronous replication and failover of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md).
+//!
+//! The *writer* is the node whose tasks use a volume. In each *round*, it sends a snapshot to the *standby*
+//! node. Volumes that are copied at one moment and fail over together form a *unit*.
 //!
 //! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit

@@ -66,14 +66,17 @@ impl MovableService {
 /// because other moves can be undone by later ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
+    /// Moves that spread a service more evenly.
     Spread,
-    /// Moves of the plan get another new node, or another old one. That adds no move.
+    /// Gives a move of the plan another new node. That adds no move.
     OtherTarget,
+    /// Gives a move of the plan another old node. That adds no move.
     OtherSource,
     /// Both nodes are at least one task away from the mean.
     Extremes,
     /// The mean lies between the two nodes.
     AcrossMean,
+    /// Any two nodes with uneven numbers of tasks.
     AnyLoad,
 }
 

@@ -41,8 +41,8 @@ pub(super) fn predict_load(view: &ClusterView<'_>, position: usize) -> NodeLoad 
     load
 }
 
-/// Returns the previous tasks of the slot of `task` that stop on the node at `position` if that makes enough
-/// capacity for it.
+/// Returns the previous tasks of the slot of `task` that run on the node at `position`, and may stop to free
+/// their capacity for `task`.
 pub(super) fn list_replaced<'a>(
     group: &Group<'a>,
     view: &ClusterView<'_>,
@@ -110,10 +110,9 @@ fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     };
     let failed = state.slots_of(id).filter_map(|(_, tasks)| {
         let last = *tasks.last()?;
-        let awaits_restart = has_failed(last)
-            && last.desired <= DesiredState::Running
-            && !last.lost
-            && last.template_version == service.template_version;
+        let is_unreplaced = last.desired <= DesiredState::Running && !last.lost;
+        let awaits_restart =
+            has_failed(last) && is_unreplaced && last.template_version == service.template_version;
         (awaits_restart && !tasks.iter().any(|task| task.is_wanted())).then_some(last)
     });
     let failed: Vec<_> = failed.collect();
@@ -123,7 +122,9 @@ fn hold_capacity_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     let given_up = find_unreplaced_tasks(state, service);
     for task in failed {
         let is_given_up = state.slot_tasks(id, task.slot).any(|other| given_up.contains(&other.id));
-        if let Some(position) = task.node.and_then(|node| view.find(node)).filter(|_| !is_given_up) {
+        if let Some(position) = task.node.and_then(|node| view.find(node))
+            && !is_given_up
+        {
             let load = view.load_mut(position);
             load.add_task(task.id, id, template);
             load.assign_devices(task.id, task.allocation.as_ref());
@@ -166,15 +167,15 @@ fn list_claimed<'g>(group: &'g Group<'_>, view: &ClusterView<'_>) -> Vec<(&'g Ta
 
 /// Returns whether a group continues tasks that may not be preempted. It then comes before all priorities.
 /// Otherwise an important task that waits would take the capacity of a database during its update.
-pub(super) fn keeps_room(group: &Group<'_>) -> bool {
+pub(super) fn precedes_all_priorities(group: &Group<'_>) -> bool {
     let state = group.state;
     let can_return = |task: &Task| {
         let node = state.find_last_placed(task).and_then(|previous| state.node(previous.node?));
         node.is_some_and(|node| node.status.state == NodeState::Ready && !node.must_release_tasks())
     };
-    state.has_priorities()
-        && group.has_replacements
-        && !group.service.spec.mode.is_job()
-        && is_protected(state, group.service, group.template)
-        && group.tasks().take(MAX_PLACEMENTS).any(can_return)
+    let replaces_server = group.has_replacements && !group.service.spec.mode.is_job();
+    if !state.has_priorities() || !replaces_server {
+        return false;
+    }
+    is_protected(state, group.service, group.template) && group.tasks().take(MAX_PLACEMENTS).any(can_return)
 }

@@ -1,5 +1,11 @@
-//! Nodes and their loads while the scheduler places tasks. A load is borrowed from the state, and copied when
-//! a task is added to the node.
+//! The scheduler's working copy of the nodes and their loads, during one call.
+//!
+//! Each placement is added to the view, so that later tasks see it. A node is identified by its *position* in
+//! the list, which is sorted by id. A load is borrowed from the state, and copied when it first changes.
+//!
+//! A node's load decides whether a task fits. For ranking nodes, the view can deviate from it (`expected`,
+//! `hidden`), so that tasks which wait for their dependencies end up on the nodes that the preview of their
+//! stack has shown.
 
 use super::{claims::Claims, fragmentation::Demand};
 use crate::{
@@ -137,10 +143,13 @@ impl<'a> ClusterView<'a> {
         // The allocation is what the task gets on the node: devices, and namespaces of other tasks. Later
         // placements depend only on the devices.
         let needs_devices = !candidate.template.container.devices.requests.is_empty();
-        let allocation = needs_devices
-            .then(|| compute_allocation(candidate, entry.node, &entry.load, &self.locations).ok().flatten());
+        let allocation = if needs_devices {
+            compute_allocation(candidate, entry.node, &entry.load, &self.locations).ok().flatten()
+        } else {
+            None
+        };
         entry.load.to_mut().add_task(task, candidate.service, candidate.template);
-        entry.load.to_mut().assign_devices(task, allocation.flatten().as_ref());
+        entry.load.to_mut().assign_devices(task, allocation.as_ref());
         // This returns the events of the placement. The state machine creates them again when it applies the
         // placement.
         drop(self.locations.add_placement(candidate, entry.node.id));

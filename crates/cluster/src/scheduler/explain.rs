@@ -75,9 +75,11 @@ pub fn explain_shared_nodes(state: &State, service: &Service) -> Option<String> 
         return None;
     }
     let reason = format_reasons(reasons.into_iter(), view.entries().len());
-    Some(match task_counts.keys().next().filter(|_| task_counts.len() == 1) {
-        Some(node) => format!("all {max_count} tasks go to {}; rejected by {reason}", state.node_name(*node)),
-        None => format!("up to {max_count} tasks share a node; rejected by {reason}"),
+    Some(match task_counts.keys().next() {
+        Some(node) if task_counts.len() == 1 => {
+            format!("all {max_count} tasks go to {}; rejected by {reason}", state.node_name(*node))
+        }
+        _ => format!("up to {max_count} tasks share a node; rejected by {reason}"),
     })
 }
 

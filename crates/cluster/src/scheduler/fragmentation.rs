@@ -1,9 +1,13 @@
-//! Rates how much of a node's devices a placement makes useless for other tasks (fragmentation).
+//! Rates nodes by the fragmentation of their devices, such as GPUs, that a placement would cause.
 //!
 //! A free part of a device is useless for a task if it is too small, or if its node lacks the CPUs or the
-//! memory. The tasks that run or wait in the cluster stand for the tasks that will come. The best node for a
-//! task is the one where they lose least. This extends "fragmentation gradient descent" (Weng et al., USENIX
-//! ATC 2023) by memory, and by the number of tasks for which the CPUs and the memory suffice.
+//! memory. For example, a task that takes the last memory of a node makes the node's free GPUs useless. The
+//! tasks that run or wait in the cluster serve as a sample of future tasks (`Demand`). `rate_node` measures
+//! how much of the node's devices these tasks could use before and after the placement, and the node with the
+//! smallest loss is the best.
+//!
+//! This extends "fragmentation gradient descent" (Weng et al., USENIX ATC 2023) by memory, and by the number
+//! of tasks for which the CPUs and the memory suffice.
 
 use super::cluster_view::NodeEntry;
 use crate::{
@@ -45,7 +49,7 @@ struct Need {
 }
 
 /// Devices, CPUs and memory that are left on a node.
-struct Room {
+struct FreeCapacity {
     /// Thousandths of each device.
     parts: Vec<u64>,
     resources: Reservation,
@@ -103,11 +107,11 @@ impl Demand {
             return [0, 0];
         }
         let capacity = Reservation { nano_cpus: machine.nano_cpus, memory: machine.memory };
-        let before = Room {
+        let before = FreeCapacity {
             parts: machine.devices.iter().map(|device| entry.load.find_free_part(device)).collect(),
             resources: subtract(capacity, entry.reserved()),
         };
-        let mut after = Room {
+        let mut after = FreeCapacity {
             parts: before.parts.clone(),
             resources: subtract(before.resources, template.resources.reservations),
         };
@@ -133,6 +137,7 @@ impl Demand {
                 loss = loss.saturating_add(lost.saturating_mul(need.tasks));
             }
         }
+        // The loss is averaged over the tasks of the demand, and rounded to steps.
         let left = requests.iter().flat_map(list_accepted).map(|device| after.parts[device]);
         [(loss / self.tasks + LOSS_STEP / 2) / LOSS_STEP, left.fold(0, u64::saturating_add)]
     }
@@ -142,13 +147,13 @@ impl Need {
     /// Returns how useful the `accepted` devices of a node are for tasks with this need, in thousandths of a
     /// device. It is the sum of two measures: the free parts that the next such task could choose from, and
     /// how much of them the node's CPUs and memory would let such tasks take.
-    fn measure_use(&self, room: &Room, accepted: &[usize]) -> u64 {
-        let left = room.resources;
+    fn measure_use(&self, capacity: &FreeCapacity, accepted: &[usize]) -> u64 {
+        let left = capacity.resources;
         let wanted = self.reservation;
         if left.nano_cpus < wanted.nano_cpus || left.memory < wanted.memory {
             return 0;
         }
-        let parts = accepted.iter().map(|device| room.parts[*device]).filter(|part| *part >= self.share);
+        let parts = accepted.iter().map(|device| capacity.parts[*device]).filter(|part| *part >= self.share);
         let (devices, free) = parts.fold((0_u64, 0_u64), |(devices, sum), part| (devices + 1, sum + part));
         let count = self.count.map_or(accepted.len() as u64, u64::from);
         if devices < count {

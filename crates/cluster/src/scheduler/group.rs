@@ -1,4 +1,14 @@
 //! Places a group of tasks: the tasks of one service and template version that have no node.
+//!
+//! `place_tasks` is the entry point. Unless the group waits for another service, each task gets the first of:
+//!
+//! 1. the capacity that an earlier preemption has freed for it (`claims`)
+//! 2. the node of its slot's previous task, if that task may have written to a path of the project
+//! 3. the best suitable node (`node_queue`)
+//! 4. capacity that is reserved for a sleeping service with a lower priority (`sleepers`)
+//!
+//! A task that is left over gets no node in this call. If it would fit in place of the previous task of its
+//! slot, that task is stopped. Otherwise, tasks with a lower priority are preempted if that helps.
 
 use super::{
     Decisions, MAX_PLACEMENTS, UnplacedGroup, claims,
@@ -65,7 +75,7 @@ impl<'a> Group<'a> {
         });
         let precedence = state.find_priority(service);
         let mut group = Group { state, service, version, template, has_replacements, precedence };
-        if claims::keeps_room(&group) {
+        if claims::precedes_all_priorities(&group) {
             group.precedence = i32::MAX;
         }
         Some(group)
@@ -103,9 +113,11 @@ impl<'a> Group<'a> {
         }
         let others =
             self.tasks().filter(|task| successors.binary_search_by_key(&task.id, |other| other.id).is_err());
-        let settled = claims::take_claimed_capacity(self, view, decisions);
+        let placed_by_claim = claims::take_claimed_capacity(self, view, decisions);
         let must_take_turns = neighbours::must_take_turns(self);
-        for task in successors.iter().copied().chain(others).filter(|task| !settled.contains(&task.id)) {
+        for task in
+            successors.iter().copied().chain(others).filter(|task| !placed_by_claim.contains(&task.id))
+        {
             if decisions.placed.len() >= MAX_PLACEMENTS {
                 return GroupResult::LimitReached;
             }
@@ -149,8 +161,9 @@ impl<'a> Group<'a> {
         GroupResult::Unplaced
     }
 
-    /// Returns the last node of a task's slot, if the task has a directory without a node. The previous task
-    /// may write to its copy until it ends, and its node reports that only afterwards.
+    /// Returns the last node of a task's slot, if the task mounts a path of the project that is not tied to a
+    /// node yet. The previous task may write to its copy of the path until it ends, and its node reports that
+    /// only afterwards.
     fn find_node_of_copies(&self, task: &Task) -> Option<NodeId> {
         let mut volumes =
             self.template.container.directory_mounts().filter_map(|mount| self.state.volume(&mount.volume));
@@ -236,9 +249,7 @@ impl<'a> Group<'a> {
         }
         let stack = self.state.services_of(&self.service.name.stack);
         for task in stack.flat_map(|service| self.state.tasks_of(service.id)) {
-            let Some(template) = self.state.template_of(task).filter(|_| task.node.is_some()) else {
-                continue;
-            };
+            let (Some(template), Some(_)) = (self.state.template_of(task), task.node) else { continue };
             let has_completed = task.status.state == TaskState::Complete;
             if task.id > last.id && task.is_wanted() {
                 changes.placed.push((&**task, &**template));

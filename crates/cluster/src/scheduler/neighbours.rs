@@ -1,6 +1,6 @@
-//! Lets the scheduler follow the affinities of services. [`crate::feasibility`] checks the required ones.
-//! This module ranks nodes by the others, and lets services wait for each other so that the required ones can
-//! hold.
+//! The scheduler's part of affinities. [`crate::feasibility`] rejects nodes that break a required affinity.
+//! This module ranks the remaining nodes by the preferred affinities, and lets services wait for each other
+//! so that the required affinities can be met.
 
 use super::group::Group;
 use crate::{
@@ -10,9 +10,9 @@ use crate::{
     state::{NodeLoad, State},
 };
 
-/// Wish about the tasks of another service on a node.
+/// What a service prefers about the tasks of another service on its node.
 #[derive(Clone, Copy)]
-enum Wish {
+enum Preference {
     Present,
     Absent,
     /// The other service wants to be near this one, and has no such neighbour on the node yet. A task then
@@ -20,37 +20,42 @@ enum Wish {
     PresentAlone,
 }
 
-/// Wishes of a service about the other tasks on its nodes.
+/// Preferences of a service about the other tasks on its nodes.
 pub(super) struct Neighbours {
     service: ServiceId,
-    wishes: Vec<(ServiceId, Wish)>,
+    preferences: Vec<(ServiceId, Preference)>,
 }
 
 impl Neighbours {
-    /// Collects the wishes from the affinities of `candidate`, and from the affinities that its stack has
-    /// about it.
+    /// Collects the preferences from the affinities of `candidate`, and from the affinities that other
+    /// services of its stack have about it.
     pub(super) fn new(state: &State, candidate: Candidate<'_>) -> Self {
-        let mut wishes = Vec::new();
+        let mut preferences = Vec::new();
         if let Some(service) = state.service(candidate.service) {
             for rule in candidate.template.placement.affinities.iter().filter(|rule| !rule.required) {
-                let wish = if rule.distance == Distance::Near { Wish::Present } else { Wish::Absent };
-                wishes.extend(state.find_neighbour(service, rule).map(|other| (other.id, wish)));
+                let preference =
+                    if rule.distance == Distance::Near { Preference::Present } else { Preference::Absent };
+                preferences.extend(state.find_neighbour(service, rule).map(|other| (other.id, preference)));
             }
             for (owner, rule) in state.list_affinities_about(service) {
-                let wish = if rule.distance == Distance::Near { Wish::PresentAlone } else { Wish::Absent };
-                wishes.push((owner.id, wish));
+                let preference = if rule.distance == Distance::Near {
+                    Preference::PresentAlone
+                } else {
+                    Preference::Absent
+                };
+                preferences.push((owner.id, preference));
             }
         }
-        Neighbours { service: candidate.service, wishes }
+        Neighbours { service: candidate.service, preferences }
     }
 
-    /// Returns the number of wishes that a node with this load does not meet.
+    /// Returns the number of preferences that a node with this load does not meet.
     pub(super) fn count_missed(&self, load: &NodeLoad) -> u64 {
         let has_task = |service: ServiceId| load.count_wanted_tasks(service) > 0;
-        let missed = self.wishes.iter().filter(|(other, wish)| match wish {
-            Wish::Present => !has_task(*other),
-            Wish::Absent => has_task(*other),
-            Wish::PresentAlone => !has_task(*other) || has_task(self.service),
+        let missed = self.preferences.iter().filter(|(other, preference)| match preference {
+            Preference::Present => !has_task(*other),
+            Preference::Absent => has_task(*other),
+            Preference::PresentAlone => !has_task(*other) || has_task(self.service),
         });
         missed.count() as u64
     }

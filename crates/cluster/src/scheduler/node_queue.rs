@@ -8,7 +8,7 @@
 use super::{
     cluster_view::ClusterView,
     neighbours::Neighbours,
-    rank::{Rank, rank},
+    rank::{Rank, rate_by_strategy},
 };
 use crate::{
     feasibility::{Candidate, get_property},
@@ -85,17 +85,12 @@ impl<'a> NodeQueue<'a> {
         let entry = &view.entries()[position];
         let strategy = self.task.template.placement.strategy;
         let device_fit = view.rate_device_fit(position, self.task);
-        let mut rank = rank(
-            strategy,
-            self.task.service,
-            entry,
+        Rank {
+            is_avoided: self.avoided.contains(&entry.node.id),
+            missed_affinities: self.neighbours.count_missed(&entry.load),
+            by_strategy: rate_by_strategy(strategy, self.task.service, entry, device_fit),
             position,
-            self.avoided.contains(&entry.node.id),
-            device_fit,
-        );
-        // Affinities count less than repeated failures on the node, and more than everything else.
-        rank[0] = (rank[0] << 32) | self.neighbours.count_missed(&entry.load);
-        rank
+        }
     }
 
     /// Builds the branch of the nodes at `positions`, which has a level for each of the remaining

@@ -1,9 +1,16 @@
-//! Chooses the order in which groups of tasks are placed.
+//! Chooses the order in which groups of tasks are placed. A group is the unplaced tasks of one template
+//! version.
 //!
 //! Groups with a higher priority always come first. Apart from that, the order matters only if nodes are
-//! scarce. So groups are first placed in the given order, which needs no further work. If a group then lacks
-//! a node that it could have had, the same groups are placed again, those with the fewest suitable nodes
-//! first.
+//! scarce: a group that could run anywhere may take the only node of another group. So there are up to three
+//! attempts:
+//!
+//! 1. The given order. This is the result unless a group is *starved*: it lacks a node that was suitable at
+//!    first.
+//! 2. The groups with the fewest suitable nodes first, with capacity reserved for tasks that wait for
+//!    dependencies.
+//! 3. If the second attempt leaves out a task that the first has placed: the same, without these
+//!    reservations, and with all successors of running tasks first.
 
 use super::{
     Decisions,

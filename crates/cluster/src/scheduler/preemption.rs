@@ -1,8 +1,12 @@
-//! Makes room for tasks that no node can take now, by preempting tasks with a lower priority.
+//! Frees capacity for tasks that fit on no node, by preempting tasks with a lower priority, as Kubernetes
+//! does.
 //!
-//! On each node, all tasks that may be preempted are left out first. If the task then fits, they are put back
-//! one by one, the most valuable first, unless their room is needed. Tasks that are stopping anyway count as
-//! gone. So a later call finds the same room again, and preempts nothing more.
+//! For each node, all possible victims are first removed from a copy of its load. If the task then fits, they
+//! are put back one by one, the most valuable first, unless their capacity is needed. The node with the
+//! cheapest remaining victims is chosen, and the task gets a claim on its capacity (see `claims`).
+//!
+//! Tasks that are stopping anyway count as gone. So a later call finds the same capacity again, and preempts
+//! nothing more.
 
 use super::{
     Decisions, MAX_PLACEMENTS, claims, cluster_view::ClusterView, group::Group, neighbours::Neighbours,
@@ -28,10 +32,21 @@ const MAX_COMPARED_NODES: usize = 100;
 struct NodePlan<'a> {
     position: usize,
     victims: Vec<&'a Task>,
-    /// The lowest is the best: the highest priority of a victim; the numbers of victims with data, of started
-    /// victims, of all victims, of missed affinities and of the service's own tasks on the node; the
-    /// position.
-    cost: (Option<i32>, [usize; 6]),
+    cost: PlanCost,
+}
+
+/// Cost of a plan. The fields are compared in their order, and the lowest cost is the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PlanCost {
+    /// `None` without victims.
+    highest_victim_priority: Option<i32>,
+    victims_with_data: usize,
+    started_victims: usize,
+    victims: usize,
+    missed_affinities: u64,
+    /// Tasks of the preempting service that the node has already.
+    own_tasks: u32,
+    position: usize,
 }
 
 /// Search for the cheapest plan. Tasks with the same needs share a search.
@@ -84,6 +99,7 @@ pub(super) fn preempt_for_group(
             return true;
         }
         let find = |position: usize| plan_on_node(group, &preemptor, view, position, task);
+        // A task stays with the node of its earlier preemption if that needs no further victim.
         let claimed = task.claimed_node.and_then(|node| view.find(node)).and_then(find);
         let plan = claimed.filter(|plan| plan.victims.is_empty()).or_else(|| match task.slot {
             Slot::Node(node) => view.find(node).and_then(find),
@@ -156,15 +172,16 @@ fn plan_on_node<'a>(
         spare_victims(state, &mut victims, load, fits);
     }
     let values: Vec<VictimCost> = victims.iter().map(|victim| VictimCost::of(state, victim)).collect();
-    let numbers = [
-        values.iter().filter(|value| value.has_data).count(),
-        values.iter().filter(|value| value.has_started).count(),
-        values.len(),
-        Neighbours::new(state, candidate).count_missed(&entry.load) as usize,
-        entry.load.count_wanted_tasks(task.service) as usize,
+    let cost = PlanCost {
+        highest_victim_priority: values.iter().map(|value| value.priority).max(),
+        victims_with_data: values.iter().filter(|value| value.has_data).count(),
+        started_victims: values.iter().filter(|value| value.has_started).count(),
+        victims: values.len(),
+        missed_affinities: Neighbours::new(state, candidate).count_missed(&entry.load),
+        own_tasks: entry.load.count_wanted_tasks(task.service),
         position,
-    ];
-    Some(NodePlan { position, victims, cost: (values.iter().map(|value| value.priority).max(), numbers) })
+    };
+    Some(NodePlan { position, victims, cost })
 }
 
 /// Cost of preempting a task. Tasks with a higher cost are spared first.

@@ -3,42 +3,41 @@
 use super::cluster_view::NodeEntry;
 use crate::{ids::ServiceId, model::Strategy};
 
-/// Rank of a node for a task of a service; the lowest is the best. The last part is the node's position by
-/// id, so that no two ranks are equal and every run decides the same.
-pub(super) type Rank = [u64; 7];
+/// Rank of a node for a task of a service. The fields are compared in their order, and the lowest rank is the
+/// best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// True if previous tasks failed repeatedly on the node.
+    pub(super) is_avoided: bool,
+    /// Number of preferred affinities that the node does not meet.
+    pub(super) missed_affinities: u64,
+    /// Result of [`rate_by_strategy`].
+    pub(super) by_strategy: [u64; 5],
+    /// Position of the node by id, so that no two ranks are equal and every run decides the same.
+    pub(super) position: usize,
+}
 
 const MILLION: u64 = 1_000_000;
 
-/// Returns the rank of the node in `entry`, whose position by id is `position`. `is_avoided` is true if
-/// previous tasks failed there repeatedly: such nodes come last. `device_fit` is 0 unless the
-/// cluster has tasks with devices.
-pub(super) fn rank(
+/// Returns the criteria of a strategy for the node in `entry`, the most important first. Lower numbers are
+/// better. `device_fit` is 0 unless the cluster has tasks with devices.
+pub(super) fn rate_by_strategy(
     strategy: Strategy,
     service: ServiceId,
     entry: &NodeEntry<'_>,
-    position: usize,
-    is_avoided: bool,
     device_fit: [u64; 2],
-) -> Rank {
+) -> [u64; 5] {
     let tasks = entry.load.count_all_wanted_tasks() as u64;
     let service_tasks = u64::from(entry.load.count_wanted_tasks(service));
     let reserved = find_reserved_part(entry);
-    let avoided = u64::from(is_avoided);
-    let position = position as u64;
     let [device_loss, devices_left] = device_fit;
     match strategy {
-        Strategy::Spread => [avoided, service_tasks, device_loss, devices_left, tasks, reserved, position],
+        Strategy::Spread => [service_tasks, device_loss, devices_left, tasks, reserved],
         // The fullest node comes first, then the node with the most tasks. Both values are inverted, because
-        // the lowest rank is the best. The 0 only fills the array.
-        Strategy::Binpack => [
-            avoided,
-            device_loss,
-            devices_left,
-            MILLION.saturating_sub(reserved),
-            u64::MAX - tasks,
-            0,
-            position,
-        ],
+        // lower numbers are better. The 0 only fills the array.
+        Strategy::Binpack => {
+            [device_loss, devices_left, MILLION.saturating_sub(reserved), u64::MAX - tasks, 0]
+        }
     }
 }
 

@@ -1,5 +1,9 @@
-//! Keeps the capacity of sleeping services that only one node can run, so that they can always wake.
-//! [`crate::sleep`] finds it.
+//! Reserves capacity for sleeping services, that is, services that autoscaling has reduced to zero tasks.
+//!
+//! If only one node can run such a service, other tasks must not fill that node, or the service could not
+//! wake. So the scheduler adds an imaginary task to the node's load ([`crate::sleep`] finds these). The
+//! reservation is released for the service itself, and for tasks with a higher priority that fit nowhere
+//! else.
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
@@ -25,7 +29,7 @@ pub(super) fn reserve_capacity(view: &mut ClusterView<'_>, reservations: Vec<Res
     }
 }
 
-/// Removes the selected rooms from the loads of their nodes, and returns them.
+/// Removes the selected reservations from the loads of their nodes, and returns them.
 pub(super) fn release_capacity(
     view: &mut ClusterView<'_>,
     is_selected: impl Fn(&ReservedCapacity) -> bool,
@@ -57,8 +61,11 @@ pub(super) fn take_capacity_by_priority(
             && !is_protected(state, service, &service.spec.template)
     });
     unplaced.retain(|task| {
-        let mut reservations = released.iter().filter(|_| decisions.placed.len() < MAX_PLACEMENTS);
-        let node = reservations
+        if decisions.placed.len() >= MAX_PLACEMENTS {
+            return true;
+        }
+        let node = released
+            .iter()
             .find_map(|reserved| view.place_task_on(reserved.node, task.id, group.candidate(task.slot)));
         decisions.placed.extend(node.map(|node| (task.id, node)));
         node.is_none()

@@ -1,5 +1,8 @@
-//! Finds the nodes on which a service that can sleep would wake. If only one node can run it, it keeps its
-//! capacity there.
+//! Makes sure that a service which has scaled to zero ("sleeps") can wake again.
+//!
+//! If only one node can run the service, usually because its data is there, the resources of its first task
+//! stay reserved on that node. The scheduler and the rebalancing add the reservation to their copies of the
+//! node's load, as an imaginary task. It is not stored in the state.
 
 use crate::{
     feasibility::{
@@ -66,7 +69,7 @@ pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
         let allocation = match compute_allocation(create_candidate(service), node, &free, &locations) {
             Ok(allocation) => allocation,
             Err(Reason::Cpus | Reason::Memory | Reason::Devices(_)) => continue,
-            // These reasons pass: a volume is being copied, or a neighbour sleeps too.
+            // Other reasons are temporary: a volume is being copied, or a neighbour sleeps too.
             Err(_) => None,
         };
         let reserved = ReservedCapacity { service: service.clone(), node: node.id, allocation };
@@ -106,7 +109,7 @@ fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
     let context = TaskContext::new(service, Slot::Replica(1), None);
     let of_volume = expand_volume_names(container, Some(context)).find_map(|name| {
         let volume = state.volume(&name).filter(|volume| !volume.is_shared() && volume.csi.is_none())?;
-        volume.nodes.keys().next().copied().filter(|_| volume.nodes.len() == 1)
+        if volume.nodes.len() == 1 { volume.nodes.keys().next().copied() } else { None }
     });
     of_volume.or_else(|| {
         let mut directories = state.directories_of(&service.name, 1);

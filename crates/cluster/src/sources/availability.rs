@@ -1,5 +1,8 @@
-//! Decides whether a stack runs, whichever commit has brought its services. No commit counts as deployed,
-//! unchanged or rolled back otherwise.
+//! Decides whether a stack of a Git source is available, that is, whether all its services run.
+//!
+//! `verdict` only judges the services that a commit has changed. But a deployment is not reported as
+//! deployed, unchanged or rolled back while any service of the stack is down, whichever commit has brought
+//! that service.
 
 use super::verdict::{Status, find_progress};
 use crate::{
@@ -30,7 +33,8 @@ pub(super) fn list_statuses<'a>(
     since: Timestamp,
     now: Timestamp,
 ) -> impl Iterator<Item = (&'a Service, Status)> + use<'a> {
-    // Older controllers do not know the steps that would follow.
+    // Below feature level 7, no service is listed, because controllers do not know the steps `Recheck` and
+    // `Conclude`.
     let services = state.services_of(stack).take_while(move |_| state.level() >= Level::SEVENTH);
     services.map(move |service| (&**service, judge_availability(state, service, since, now)))
 }
@@ -39,13 +43,12 @@ pub(super) fn list_statuses<'a>(
 fn judge_availability(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Status {
     let spec = &service.spec;
     let tasks = || state.tasks_of(service.id);
-    let needs_no_task = spec.has_runs()
-        || service.skips_run()
-        || is_one_shot(state, service)
-        || matches!(state.activity(service), Activity::Stopped | Activity::Asleep)
-        || (spec.mode.is_global() && !tasks().any(|task| task.desired <= DesiredState::Running))
-        || state.count_preempted_slots(service) > 0;
-    if needs_no_task {
+    let is_job = spec.has_runs() || service.skips_run() || is_one_shot(state, service);
+    let is_idle = || {
+        matches!(state.activity(service), Activity::Stopped | Activity::Asleep)
+            || (spec.mode.is_global() && !tasks().any(|task| task.desired <= DesiredState::Running))
+    };
+    if is_job || is_idle() || state.count_preempted_slots(service) > 0 {
         return Status::Works;
     }
     let rollout = service.rollout.as_ref();

@@ -1,5 +1,6 @@
-//! Decides when the volumes and images of a former preview are deleted. The setting of its source has
-//! declared them temporary.
+//! Decides when the volumes and images of a former preview are deleted. A preview is the stack of a Git
+//! branch. It is removed with its branch, and its data stays for the time in the source's setting
+//! `keep_preview_data`.
 
 use crate::{
     access::Action,

@@ -1,9 +1,10 @@
-//! Previews: stacks of branches. They run the same files as the main stack, but must get none of its
-//! requests, names, capacity or data.
+//! Isolates previews. A preview is the stack that a Git source deploys for a branch. It runs the same Compose
+//! file as the main stack, but must get none of the main stack's requests, names, capacity or data.
 //!
-//! A preview has no role in another stack, so the ordinary checks refuse what reaches beyond it. This file
-//! changes the files of the main stack so that they pass, and refuses what these checks would allow and the
-//! main stack could lose.
+//! A preview has no role in another stack, so the ordinary access checks refuse what reaches beyond it. This
+//! file rewrites the spec so that it passes these checks: it gets its own host names, ports and networks. The
+//! file also refuses what the checks would allow although it endangers the main stack, such as writing to the
+//! same path.
 
 use crate::{
     access::{Subject, is_permitted},

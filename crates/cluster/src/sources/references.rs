@@ -1,4 +1,7 @@
-//! Decides which commit each stack of a source should run, from the branches and tags of its repository.
+//! Decides which commit each stack of a Git source should run, from the output of `git ls-remote`.
+//!
+//! The main stack follows one branch, or the highest tag in a range. Each other branch that matches the
+//! source's pattern gets a *preview* stack, up to a limit.
 
 use super::{previews::name_preview, settings::is_reference};
 use crate::{
@@ -123,12 +126,14 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
             stacks.insert(stack, revision);
         }
     }
-    // Only a user who could remove a preview by hand removes it by a change of the source.
+    // A preview that is missing in the result is removed. So it stays in the result if the source's author
+    // may not remove it.
     for (name, known) in &source.stacks {
         let is_protected =
             || state.stack(name).is_some() && !source.find_rights(state, name).allows(Action::Deploy, name);
-        if let Some(last) =
-            known.deployments.last().filter(|_| !stacks.contains_key(&**name) && is_protected())
+        if let Some(last) = known.deployments.last()
+            && !stacks.contains_key(&**name)
+            && is_protected()
         {
             let revision = Revision { reference: last.reference.clone(), commit: last.commit.id.clone() };
             stacks.insert(name.to_string(), revision);

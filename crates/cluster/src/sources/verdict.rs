@@ -1,4 +1,10 @@
-//! Decides whether an applied commit works. Only the state counts, so every leader comes to the same verdict.
+//! Decides whether a commit that a Git source has applied works. The leader calls `judge_trial` repeatedly
+//! while the stack is on *trial*. Only the state is read, so every leader comes to the same verdict.
+//!
+//! 1. Each service that the commit has changed must have working tasks in all slots. If one fails, or none
+//!    makes progress within the source's timeout, the stack is rolled back if that is possible.
+//! 2. Then the whole stack must be available (`availability`). An outage here ends the deployment as failed,
+//!    but rolls nothing back.
 
 use super::availability::list_statuses;
 use crate::{
@@ -102,10 +108,10 @@ fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: T
         }
         Some(service) => {
             let reason = service.unplaced.get(&service.template_version).map(|reason| format!(": {reason}"));
-            let short = &service.name.service;
+            let short_name = &service.name.service;
             let seconds = limit.timeout.as_secs();
             Status::Failed(format!(
-                "service {short} has made no progress for {seconds}s{}",
+                "service {short_name} has made no progress for {seconds}s{}",
                 reason.unwrap_or_default()
             ))
         }
@@ -123,9 +129,10 @@ fn judge_changes<'a>(
 ) -> (Vec<(&'a Service, Status)>, bool) {
     let mut statuses = Vec::new();
     let mut is_changed_by_hand = state.stack(name).is_none();
-    for (short, applied) in stack.services.iter().flatten() {
-        let earlier = trial.fallback.as_ref().and_then(|fallback| fallback.services.get(short));
-        let Some(service) = state.service_named(&ServiceName::new(name, short)).map(|service| &**service)
+    for (short_name, applied) in stack.services.iter().flatten() {
+        let earlier = trial.fallback.as_ref().and_then(|fallback| fallback.services.get(short_name));
+        let Some(service) =
+            state.service_named(&ServiceName::new(name, short_name)).map(|service| &**service)
         else {
             // The rollback of another service removes a new one that has waited for it.
             is_changed_by_hand |= earlier.is_some();
@@ -182,6 +189,9 @@ fn plan_failure(
     DeploymentStep::Fail { message: format!("{message}; {obstacle}"), returns_from: None }
 }
 
+/// Judges a service that was changed at `since`. It works when each slot has a task of the new version that
+/// has run for the `monitor` time, or has completed. It has failed if its rollout has stopped, or a slot
+/// keeps failing.
 fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Status {
     let spec = &service.spec;
     if spec.has_runs() {
@@ -218,7 +228,10 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
             && task.created >= since
             && !task.status.node_trouble
     };
-    let promoted = rollout.filter(|_| is_updating && spec.canary.is_some()).map(|rollout| rollout.since);
+    let promoted = match rollout {
+        Some(rollout) if is_updating && spec.canary.is_some() => Some(rollout.since),
+        _ => None,
+    };
     let preempted_slots = state.count_preempted_slots(service);
     let mut working_slots = 0;
     let mut has_open_slots = false;
@@ -232,7 +245,10 @@ fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timest
             continue;
         }
         let failed: Vec<_> = tasks.iter().filter(|task| has_failed(task)).collect();
-        if let Some(last) = failed.last().filter(|_| counts_failures && failed.len() >= max_failures) {
+        if let Some(last) = failed.last()
+            && counts_failures
+            && failed.len() >= max_failures
+        {
             let reason =
                 if last.status.message.is_empty() { "its program has ended" } else { &*last.status.message };
             return Status::Failed(format!("{} {}: {reason}", state.task_name(last), last.status.state));
@@ -261,8 +277,9 @@ pub(super) fn find_progress(state: &State, spec: &ServiceSpec, task: &Task, now:
     if is_held || (spec.mode.is_job() && task.is_wanted() && task.status.state == TaskState::Running) {
         return now;
     }
-    let watched = task.status.running.filter(|_| task.restarts == 0);
-    let watched = watched.map(|running| running.plus_millis(spec.update.monitor.max(spec.update.delay)));
+    // Restarts are no progress, or a crash loop would never time out.
+    let first_start = if task.restarts == 0 { task.status.running } else { None };
+    let watched = first_start.map(|running| running.plus_millis(spec.update.monitor.max(spec.update.delay)));
     let completed =
         (task.status.state == TaskState::Complete && spec.mode.is_job()).then_some(task.status.since);
     watched.max(completed).max(node.map(|node| node.since)).unwrap_or_default()

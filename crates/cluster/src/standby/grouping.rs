@@ -1,4 +1,6 @@
-//! Finds the volumes that have to form a unit: those with a standby that one service uses together.
+//! Groups the volumes that have a standby into *units*. The volumes of a unit are copied at one moment and
+//! fail over together. Two volumes of a node belong to one unit if a service uses both, or if they are in one
+//! unit already.
 
 use crate::{
     ids::NodeId,

@@ -1,4 +1,8 @@
-//! Decides what a node does with the data of a unit in which it has no role any more.
+//! Decides what a node does with its copy of replicated volumes when it is no longer their standby.
+//!
+//! The copy is only discarded if the volume is known to be safe on another node, or was removed. That is
+//! hardest to know after the cluster's state was *recovered* from a backup, which may predate a failover. A
+//! *home* is a node that has the volume itself. An *epoch* is a period with the same writer and standby.
 
 use crate::{
     ids::NodeId,

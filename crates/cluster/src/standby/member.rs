@@ -1,4 +1,8 @@
-//! Rules of the two nodes of a unit. Times are those of the node's own clock, which must count while its
+//! The fencing protocol of replicated volumes, as their two nodes run it. Agents call these pure functions.
+//!
+//! A *unit* is a set of volumes. Its *writer* sends *rounds* of changes to its *standby*. The leader assigns
+//! these roles in an *order*, whose *epoch* rises when a role changes. In a *takeover*, the standby replaces
+//! a writer that may only be cut off. Times are those of the node's own clock, which must count while its
 //! machine sleeps.
 //!
 //! There are never two writers, because:
@@ -199,14 +203,17 @@ impl Member {
     pub fn report(&self, observations: &mut Observations, now: Duration) -> Report {
         let StandbyOrder { version, epoch, phase, standby, .. } = self.order;
         let is_taking_over = phase == StandbyPhase::Takeover && standby == Some(self.node);
-        let refusal = observations.refusal.filter(|(known, _)| *known == version).unwrap_or((version, now));
-        observations.refusal = is_taking_over.then_some(refusal);
+        let refusing_since = match observations.refusal {
+            Some((takeover_version, since)) if takeover_version == version => since,
+            _ => now,
+        };
+        observations.refusal = is_taking_over.then_some((version, refusing_since));
         Report {
             version,
             epoch,
             is_sealed: self.is_sealed,
-            has_fenced: is_taking_over && now >= refusal.1 + FENCE_TIME,
-            copy_age: observations.copy.filter(|_| self.has_copy).map(|copy| copy.find_age(now)),
+            has_fenced: is_taking_over && now >= refusing_since + FENCE_TIME,
+            copy_age: if self.has_copy { observations.copy.map(|copy| copy.find_age(now)) } else { None },
             silence: observations.contact.map(|contact| contact.find_age(now)),
             ..Report::default()
         }

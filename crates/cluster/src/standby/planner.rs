@@ -1,4 +1,17 @@
-//! Rules of the leader: chooses standbys, and decides when they take over. Times are those of the cluster.
+//! The leader's decisions about replicated volumes: chooses standbys, and decides when they replace the
+//! writer. The parent module explains the terms and the phases.
+//!
+//! Both nodes of each unit report regularly. `decide` takes at most one step for each unit:
+//!
+//! * `Steady`: confirm the first copy; begin a takeover if the writer is lost and the loss is within
+//!   `max_loss`; begin a handover if the writer is drained; replace an unusable standby; record that the copy
+//!   is too old (a *delay*).
+//! * `Handover`: promote the standby when the writer has sent its last round; give up after errors or a
+//!   timeout.
+//! * `Takeover`: promote the standby when it has waited for the end of the writer's lease; give up if the
+//!   writer is back.
+//!
+//! Times are those of the cluster.
 
 use super::{Report, Unit, grouping::regroup};
 use crate::{
@@ -115,7 +128,10 @@ impl Planner {
     /// Returns the time of the data in the standby's copy.
     fn find_copy_time(&self, order: &StandbyOrder) -> Option<Timestamp> {
         let (time, report) = self.find_latest(order, order.standby)?;
-        Some(subtract(*time, report.copy_age.filter(|_| report.epoch == order.epoch)?))
+        if report.epoch != order.epoch {
+            return None;
+        }
+        Some(subtract(*time, report.copy_age?))
     }
 
     /// Returns the time of the copy, and the milliseconds from then to the last sign of life of the writer.
@@ -182,13 +198,17 @@ impl Planner {
             }
             StandbyPhase::Steady if is_handover_due(state, unit) => Some(StandbyStep::HandOver),
             StandbyPhase::Steady => {
-                let chosen =
-                    has_state(writer, NodeState::Ready).then(|| choose_standby(state, unit, all, now));
-                chosen.flatten().map(StandbyStep::Choose).or_else(|| self.update_delay(state, unit, now))
+                if has_state(writer, NodeState::Ready)
+                    && let Some(node) = choose_standby(state, unit, all, now)
+                {
+                    return Some(StandbyStep::Choose(node));
+                }
+                self.update_delay(state, unit, now)
             }
         }
     }
 
+    /// Returns the step that records that the copy is too old and why, or that it is recent again.
     fn update_delay(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<StandbyStep> {
         let record = unit.record;
         let order = &unit.record.order;
@@ -211,13 +231,13 @@ impl Planner {
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = reason.unwrap_or_else(|| slow.to_owned());
         // Each report gives a slightly different time for the same copy.
-        let is_known = record.delay.as_ref().is_some_and(|known| {
+        let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
-                .is_some_and(|time| time.duration_since(known.copied.unwrap_or_default()) > DELAY_INTERVAL);
-            let is_same = known.reason == reason && known.loss.is_none() && !has_moved;
-            is_same || now.duration_since(known.recorded) < DELAY_INTERVAL
+                .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);
+            let is_same = stored.reason == reason && stored.loss.is_none() && !has_moved;
+            is_same || now.duration_since(stored.recorded) < DELAY_INTERVAL
         });
-        let copied = copied.or(record.delay.as_ref().and_then(|known| known.copied));
+        let copied = copied.or(record.delay.as_ref().and_then(|stored| stored.copied));
         (!is_known).then_some(StandbyStep::RecordDelay(Some(StandbyDelay {
             recorded: now,
             copied,
@@ -229,7 +249,7 @@ impl Planner {
 
 /// Records that a failover would lose too much, unless that is known.
 fn record_loss(unit: &Unit<'_>, copied: Timestamp, loss: u64, now: Timestamp) -> Option<StandbyStep> {
-    let is_known = unit.record.delay.as_ref().is_some_and(|known| known.loss.is_some());
+    let is_known = unit.record.delay.as_ref().is_some_and(|stored| stored.loss.is_some());
     let reason = "its writer was lost".to_owned();
     let delay = StandbyDelay { recorded: now, copied: Some(copied), loss: Some(loss), reason };
     (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))

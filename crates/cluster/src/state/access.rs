@@ -86,13 +86,18 @@ impl State {
         logins.filter(|login| login.hash == subject).filter_map(|login| login.issued).max()
     }
 
-    /// Remembers the account of a name before it ends. If it does not end directly, but with a change of its
-    /// provider, the new rules judge the tokens that were issued since its latest login.
+    /// Adds an account that is about to be removed to the removed accounts. For an OpenID Connect login, this
+    /// also stores up to which time its identity tokens are refused: up to now if it is removed directly
+    /// (`is_direct`), and only up to its latest login if a change of its provider removes it, because the
+    /// provider's new rules judge later tokens.
     pub(super) fn record_end_of_account(&mut self, name: &Arc<str>, is_direct: bool) {
-        let record = self.access_record(AccessKind::Account, name).filter(|_| self.level >= Level::SIXTH);
+        if self.level < Level::SIXTH {
+            return;
+        }
+        let record = self.access_record(AccessKind::Account, name);
         let Some(AccessValue::Account(account)) = record.map(|record| &record.value) else { return };
-        let mut login = account.secret.clone().filter(|_| account.kind == AccountKind::Login);
-        if let Some(login) = login.as_mut().filter(|_| is_direct) {
+        let mut login = if account.kind == AccountKind::Login { account.secret.clone() } else { None };
+        if is_direct && let Some(login) = &mut login {
             // The provider's clock may be ahead.
             login.issued = login.issued.max(Some(self.now));
         }

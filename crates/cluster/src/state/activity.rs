@@ -11,14 +11,20 @@ impl State {
         let has_running_task = || {
             self.tasks_of(service.id).any(|task| task.is_wanted() && task.status.state == TaskState::Running)
         };
-        match service.spec.mode {
-            _ if service.removing => Activity::Stopped,
-            _ if service.spec.is_asleep() => Activity::Asleep,
-            Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. } => {
-                Activity::Stopped
-            }
-            _ if service.spec.can_sleep() && !has_running_task() => Activity::Waking,
-            _ => Activity::Running,
+        let has_no_replicas = matches!(
+            service.spec.mode,
+            Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. }
+        );
+        if service.removing {
+            Activity::Stopped
+        } else if service.spec.is_asleep() {
+            Activity::Asleep
+        } else if has_no_replicas {
+            Activity::Stopped
+        } else if service.spec.can_sleep() && !has_running_task() {
+            Activity::Waking
+        } else {
+            Activity::Running
         }
     }
 }

@@ -1,4 +1,8 @@
-//! Audit log and its server. The log is bounded in bytes, and no caller's entries can push out all others.
+//! The audit log and the settings of its server.
+//!
+//! The log is bounded in bytes. If it simply dropped its oldest entries, an attacker could erase the traces
+//! of others by flooding it with refused requests. So a full log first drops entries that exceed a share: of
+//! one caller's failures, of one caller's successes, and of all failures.
 
 use super::{Outcome, Rejection, State, domain::Domain, redaction::redact_text};
 use crate::{
@@ -62,47 +66,69 @@ impl AuditLog {
 
     /// Drops the oldest entries that exceed a share, and then the oldest of all.
     fn reduce(&mut self) {
-        // Sizes of each caller's failures and successes.
-        let mut sizes: BTreeMap<&str, [usize; 2]> = BTreeMap::new();
+        let mut sizes: BTreeMap<&str, CallerSizes> = BTreeMap::new();
         for AuditRecord { entry, .. } in self.records.iter().map(Arc::as_ref) {
-            sizes.entry(&entry.user).or_default()[usize::from(entry.result.is_success())] += measure(entry);
+            let caller = sizes.entry(&entry.user).or_default();
+            if entry.result.is_success() {
+                caller.successes += measure(entry);
+            } else {
+                caller.failures += measure(entry);
+            }
         }
-        let mut failures: usize = sizes.values().map(|[failures, _]| failures).sum();
-        let mut kept: Vec<&Arc<AuditRecord>> = self.records.iter().collect();
-        let mut bytes = self.bytes;
-        let mut drop_oldest = |is_dropped: &mut dyn FnMut(&AuditEntry) -> bool| {
-            kept.retain(|record| {
-                let is_kept = bytes <= REDUCED_BYTES || !is_dropped(&record.entry);
-                bytes -= if is_kept { 0 } else { measure(&record.entry) };
-                is_kept
-            });
-        };
-        let own_share =
-            |entry: &AuditEntry| if entry.result.is_success() { SUCCESS_SHARE } else { FAILURE_SHARE };
+        let mut reduction = Reduction { kept: self.records.iter().collect(), bytes: self.bytes };
         // Failures first, because anybody can cause them.
-        for is_success in [false, true] {
-            drop_oldest(&mut |entry| {
-                let size =
-                    sizes.get_mut(entry.user.as_str()).map(|sizes| &mut sizes[usize::from(is_success)]);
-                let Some(size) =
-                    size.filter(|size| entry.result.is_success() == is_success && **size > own_share(entry))
-                else {
-                    return false;
-                };
-                *size -= measure(entry);
-                failures -= if is_success { 0 } else { measure(entry) };
-                true
-            });
-        }
-        drop_oldest(&mut |entry| {
-            let is_dropped = !entry.result.is_success() && failures > ALL_FAILURES_SHARE;
-            failures -= if is_dropped { measure(entry) } else { 0 };
-            is_dropped
+        reduction.drop_oldest(|entry| {
+            let Some(caller) = sizes.get_mut(entry.user.as_str()) else { return false };
+            !entry.result.is_success() && take_excess(&mut caller.failures, FAILURE_SHARE, entry)
         });
-        drop_oldest(&mut |_| true);
+        reduction.drop_oldest(|entry| {
+            let Some(caller) = sizes.get_mut(entry.user.as_str()) else { return false };
+            entry.result.is_success() && take_excess(&mut caller.successes, SUCCESS_SHARE, entry)
+        });
+        let mut all_failures: usize = sizes.values().map(|caller| caller.failures).sum();
+        reduction.drop_oldest(|entry| {
+            !entry.result.is_success() && take_excess(&mut all_failures, ALL_FAILURES_SHARE, entry)
+        });
+        reduction.drop_oldest(|_| true);
+        let Reduction { kept, bytes } = reduction;
         self.records = kept.into_iter().cloned().collect();
         self.bytes = bytes;
     }
+}
+
+/// Bytes of one caller's entries.
+#[derive(Default)]
+struct CallerSizes {
+    failures: usize,
+    successes: usize,
+}
+
+/// Entries that remain of a full log so far, and their size.
+struct Reduction<'a> {
+    kept: Vec<&'a Arc<AuditRecord>>,
+    bytes: usize,
+}
+
+impl Reduction<'_> {
+    /// Drops the entries that `should_drop` selects, the oldest first, until the log is small enough.
+    fn drop_oldest(&mut self, mut should_drop: impl FnMut(&AuditEntry) -> bool) {
+        self.kept.retain(|record| {
+            let is_dropped = self.bytes > REDUCED_BYTES && should_drop(&record.entry);
+            if is_dropped {
+                self.bytes -= measure(&record.entry);
+            }
+            !is_dropped
+        });
+    }
+}
+
+/// Returns whether `size` exceeds its `share`, and if so, subtracts the size of `entry` from it.
+fn take_excess(size: &mut usize, share: usize, entry: &AuditEntry) -> bool {
+    let is_excess = *size > share;
+    if is_excess {
+        *size -= measure(entry);
+    }
+    is_excess
 }
 
 impl State {

@@ -1,5 +1,8 @@
-//! Holders of certificates, and the rotation of the authority: who has a certificate, which are revoked, and
-//! who still needs the new authority.
+//! The identities that have certificates of the cluster's CA ("authority"), and the rotation of that CA.
+//!
+//! During a rotation, both CAs are trusted, and a `CertificateHolder` records who has stored the new CA. An
+//! admin can force the end of the rotation earlier. Identities without the new CA are then *locked out* until
+//! they get new credentials, and the state remembers them so that users can be told.
 
 use super::{State, domain::Domain};
 use crate::{
@@ -112,32 +115,34 @@ impl State {
             ));
         }
         for node in self.nodes() {
-            let mut known = describe(HolderRole::Agent, &node.id.to_string(), &node.name, node.joined);
+            let mut identity = describe(HolderRole::Agent, &node.id.to_string(), &node.name, node.joined);
             // It may have got the new authority without confirming that.
-            known.is_locked_out &= node.status.state != NodeState::Ready;
-            identities.push(known);
+            identity.is_locked_out &= node.status.state != NodeState::Ready;
+            identities.push(identity);
         }
         for holder in self.certificate_holders().filter(|holder| holder.role.is_revocable()) {
-            let mut known = describe(holder.role, &holder.id, &holder.id, holder.created);
+            let mut identity = describe(holder.role, &holder.id, &holder.id, holder.created);
             // A controller renews an `admin.json` that nobody has used yet.
-            known.needs_new_authority &= holder.revoked.is_none() && holder.used.is_some();
-            known.is_locked_out &= holder.revoked.is_none() && holder.used.is_none();
-            identities.push(known);
+            identity.needs_new_authority &= holder.revoked.is_none() && holder.used.is_some();
+            identity.is_locked_out &= holder.revoked.is_none() && holder.used.is_none();
+            identities.push(identity);
         }
         for record in self.access_records(AccessKind::Account) {
             let AccessValue::Account(account) = &record.value else { continue };
-            let mut known = describe(HolderRole::User, &account.id, &record.name, record.created);
+            let mut identity = describe(HolderRole::User, &account.id, &record.name, record.created);
+            // Only an account from before the rotation that still has access can be locked out by it.
             let is_older = self.rotation().is_some_and(|rotation| record.created < rotation.started);
             // The text of a token names its authority, so a new certificate does not help it.
-            known.needs_new_authority |= account.kind == AccountKind::Token;
-            known.needs_new_authority &= is_older && account.expires.is_none_or(|expires| expires > self.now);
+            identity.needs_new_authority |= account.kind == AccountKind::Token;
+            identity.needs_new_authority &=
+                is_older && account.expires.is_none_or(|expires| expires > self.now);
             // A user whose code has expired has no access to lose.
             let code_end = account.secret.as_ref().and_then(|secret| secret.expires);
-            known.needs_new_authority &=
+            identity.needs_new_authority &=
                 self.level < Level::SIXTH || code_end.is_none_or(|end| end > self.now);
-            known.admitted = find_admission(record);
-            known.is_locked_out = self.is_account_locked_out(&account.id);
-            identities.push(known);
+            identity.admitted = find_admission(record);
+            identity.is_locked_out = self.is_account_locked_out(&account.id);
+            identities.push(identity);
         }
         identities
     }
@@ -149,9 +154,9 @@ impl State {
     /// Replaces the authority, and deletes what only the rotation needed.
     pub(super) fn finish_rotation(&mut self) {
         let mut locked_out: BTreeMap<HolderRole, BTreeMap<String, Timestamp>> = BTreeMap::new();
-        for known in self.list_identities() {
-            if self.level >= Level::SIXTH && (known.needs_new_authority || known.is_locked_out) {
-                locked_out.entry(known.role).or_default().insert(known.id, known.admitted);
+        for identity in self.list_identities() {
+            if self.level >= Level::SIXTH && (identity.needs_new_authority || identity.is_locked_out) {
+                locked_out.entry(identity.role).or_default().insert(identity.id, identity.admitted);
             }
         }
         let Some(info) = &mut self.cluster else { return };
@@ -167,7 +172,7 @@ impl State {
             holders.values().flat_map(imbl::OrdMap::values).filter(|holder| holder.role.is_revocable())
         {
             // Whoever has missed the rotation is locked out, so the next one need not wait for it.
-            let used = holder.used.clone().filter(|_| holder.has_new_authority);
+            let used = if holder.has_new_authority { holder.used.clone() } else { None };
             self.insert_holder(Arc::new(CertificateHolder {
                 has_new_authority: false,
                 used,

@@ -1,5 +1,16 @@
-//! Decides which services return together when an update is rolled back. These rules are the same for every
-//! origin of a change: `apply`, the console, a commit and a new image.
+//! Decides which services of a stack are rolled back together, and to which versions.
+//!
+//! A *change* is one command that updates services: an `apply`, a commit or a new image. Each service records
+//! the numbers of its unfinished changes, and its *baseline*, the last settled version (see `ChangeRecord`).
+//! If one service fails, for example the web server of a new release:
+//!
+//! * The other services of the same change, such as the worker, return too. So do the services of changes
+//!   that overlap with theirs. These updates are *abandoned*.
+//! * A service stays if its new version may have converted its data, or if a service that stays needs it.
+//! * Later changes that still *wait* for a returning service are undone, and a new service of such a change
+//!   is removed.
+//!
+//! `handlers/services/changes.rs` turns the result into events.
 
 use super::{
     State,
@@ -58,21 +69,22 @@ pub(crate) fn is_ahead_of_its_change(state: &State, job: &Service) -> bool {
 /// Returns the version to which `failed` returns instead of `previous`. It is an earlier version if
 /// `previous` came with a change that another service now gives up.
 pub(crate) fn choose_rollback_version(state: &State, failed: &Service, previous: u64) -> u64 {
-    // A canary runs beside the tasks of an unfinished update, and would return only to their version.
-    let find_shared_baseline = || {
-        let (_, earlier) = failed.change.numbers.split_last()?;
-        let has_earlier_change =
-            |other: &Service| other.change.numbers.iter().any(|number| earlier.contains(number));
-        let companions = plan_joint_rollback(state, failed).restored;
-        failed.change.baseline.version().filter(|_| {
-            companions
-                .iter()
-                .any(|(other, to)| has_earlier_change(other) || Some(*to) != other.change.baseline.version())
-        })
-    };
-    let earlier =
-        find_version_before(failed, &list_abandoned_updates(state, failed)).or_else(find_shared_baseline);
+    let abandoned = list_abandoned_updates(state, failed);
+    let earlier = find_version_before(failed, &abandoned).or_else(|| find_shared_baseline(state, failed));
     earlier.filter(|version| *version != failed.template_version).unwrap_or(previous)
+}
+
+/// Returns the baseline of `failed` if it has several unfinished changes, and another service gives up more
+/// than the last of them. A canary runs beside the tasks of an unfinished update, and would return only to
+/// their version.
+fn find_shared_baseline(state: &State, failed: &Service) -> Option<u64> {
+    let (_, earlier_changes) = failed.change.numbers.split_last()?;
+    let baseline = failed.change.baseline.version()?;
+    let goes_further_back = |(other, to): &(&Service, u64)| {
+        let has_earlier_change = other.change.numbers.iter().any(|number| earlier_changes.contains(number));
+        has_earlier_change || Some(*to) != other.change.baseline.version()
+    };
+    plan_joint_rollback(state, failed).restored.iter().any(goes_further_back).then_some(baseline)
 }
 
 /// Returns the services whose unfinished updates end with a rollback of `failed`. Each of them gives up all
@@ -119,6 +131,8 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
     let Some(first) = abandoned.iter().filter_map(|service| service.change.numbers.first()).min() else {
         return JointRollback::default();
     };
+    // Among the services that were changed since the first abandoned change, those of an abandoned change
+    // return.
     let is_recent = |other: &&Service| other.id != failed.id && other.change.numbers.last() >= Some(first);
     let recent = state.services_of(&failed.name.stack).map(|other| &**other).filter(is_recent);
     let (mut returning, mut others): (Vec<&Service>, Vec<&Service>) = recent.partition(|other| {
@@ -141,6 +155,7 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
         let Some(position) = position else { break };
         returning.push(others.remove(position));
     }
+    // Choose the version of each returning service. A service without a rollout is new, and is removed.
     let mut plan = JointRollback::default();
     for service in returning {
         match &service.rollout {
@@ -162,11 +177,11 @@ pub(crate) fn plan_joint_rollback<'a>(state: &'a State, failed: &Service) -> Joi
 /// Returns whether the new version of a server has had access to its data, which the old version may no
 /// longer read. That risk is taken only for a server with the image that has failed.
 fn may_have_converted_data(state: &State, service: &Service, failed: &Service) -> bool {
-    service.writes_data(service.template_version)
-        && !has_same_image(service, failed)
-        && !service.spec.has_runs()
-        && !is_one_shot(state, service)
-        && !is_waiting(state, service)
+    if !service.writes_data(service.template_version) || has_same_image(service, failed) {
+        return false;
+    }
+    let is_job = service.spec.has_runs() || is_one_shot(state, service);
+    !is_job && !is_waiting(state, service)
 }
 
 /// Returns whether a service is about to start its current version, but no task of this version has got a
@@ -185,13 +200,18 @@ fn is_waiting(state: &State, service: &Service) -> bool {
 /// Returns the slots of a job that count as completed, because a rollback has skipped their run.
 #[must_use]
 pub fn list_skipped_slots(state: &State, service: &Service) -> Vec<Slot> {
+    if !service.skips_run() {
+        return Vec::new();
+    }
     match service.spec.mode {
-        _ if !service.skips_run() => Vec::new(),
         Mode::Replicated { replicas: count } | Mode::ReplicatedJob { completions: count, .. } => {
             (1..=count).map(Slot::Replica).collect()
         }
         Mode::Global | Mode::GlobalJob => {
-            let is_skipped = |slot: &Slot| matches!(slot, Slot::Node(id) if state.node(*id).is_some_and(|node| service.skips_run_on(node)));
+            let is_skipped = |slot: &Slot| match slot {
+                Slot::Node(id) => state.node(*id).is_some_and(|node| service.skips_run_on(node)),
+                Slot::Replica(_) => false,
+            };
             find_eligible_slots(state, service).filter(is_skipped).collect()
         }
     }

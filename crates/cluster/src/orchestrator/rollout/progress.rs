@@ -74,7 +74,8 @@ pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledS
             SlotProgress::Retrying
         });
     }
-    // An interrupted task had the only attempt that its restart policy allows, and did not end by itself.
+    // An interrupted task was the last attempt of its slot, and was lost or stopped before its program had
+    // ended.
     let is_interrupted = |is_meant: &dyn Fn(&Task) -> bool| {
         slot.tasks.iter().any(|task| context.state.is_interrupted(task) && is_meant(task))
     };
