@@ -1,8 +1,8 @@
 //! Calculates when jobs with a schedule are due.
 //!
-//! Changes of the local time follow the rules of cron. A job at a fixed time runs right after the gap if its
-//! time does not exist, and once if its time comes twice. A job with `*` or a step in its time follows real
-//! time.
+//! Changes of the local time, such as daylight saving time, follow the rules of cron. A job at a fixed time
+//! runs right after the gap if its time does not exist, and once if its time comes twice. A job with `*` or a
+//! step in its time follows real time.
 //!
 //! The rules of time zones differ between versions of the program. So only the leader calculates times, and
 //! the state machine gets them in commands.
@@ -142,5 +142,8 @@ pub fn find_time_zone(name: &str) -> Option<TimeZone> {
 fn parse_interval(text: &str) -> Option<u64> {
     let duration: SignedDuration = text.parse().ok()?;
     let seconds = u64::try_from(duration.as_secs()).ok().filter(|seconds| *seconds > 0)?;
-    seconds.checked_mul(SECOND).filter(|_| duration.subsec_nanos() == 0)
+    if duration.subsec_nanos() != 0 {
+        return None;
+    }
+    seconds.checked_mul(SECOND)
 }

@@ -1,7 +1,9 @@
 //! Versions in the tags of images and repositories, and ranges of them.
 //!
 //! Tags are not strict semantic versions: `1.27` and `v1.2.3` are common, and `-alpine` names a variant, not
-//! a pre-release.
+//! a pre-release. So a tag is split into its *numbers*, optional *build* numbers, and its *form*: the way in
+//! which it is written. `v1.2-alpine-r3` has the numbers 1 and 2, the build 3, and the form "`v`, two
+//! numbers, `-alpine`". A *successor* of a tag has the same form, and higher numbers or a later build.
 
 use crate::error::InvalidValue;
 use std::{cmp::Reverse, str::FromStr};
@@ -94,7 +96,7 @@ impl<'a> Version<'a> {
         // Digits between letters belong to a commit.
         let parts = self.form.suffix.split(['-', '_', '.']);
         let mut words = parts.map(|part| part.trim_end_matches(|c: char| c.is_ascii_digit()));
-        words.any(|word| PRERELEASE_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
+        words.any(|word| PRERELEASE_WORDS.iter().any(|marker| marker.eq_ignore_ascii_case(word)))
     }
 
     fn rank(&self) -> (Numbers, [Option<u64>; 2]) {
@@ -117,7 +119,8 @@ fn find_date(text: &str) -> Option<&str> {
 }
 
 fn parse_number(text: &str) -> Option<u64> {
-    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+    // `parse` alone would accept a leading `+`.
+    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
 /// Parses numbers with a separator between them. Also returns how many there are.
@@ -166,10 +169,11 @@ impl VersionRange {
         current: &str,
         tags: impl IntoIterator<Item = &'a str>,
     ) -> Vec<&'a str> {
-        let mut found: Vec<&str> = tags.into_iter().filter(|tag| self.is_successor(current, tag)).collect();
-        found.sort_by_key(|tag| (Reverse(Version::parse(tag).map(|version| version.rank())), *tag));
-        found.dedup();
-        found
+        let mut successors: Vec<&str> =
+            tags.into_iter().filter(|tag| self.is_successor(current, tag)).collect();
+        successors.sort_by_key(|tag| (Reverse(Version::parse(tag).map(|version| version.rank())), *tag));
+        successors.dedup();
+        successors
     }
 
     /// Returns the highest released version in the range that is higher than `current` and its successors,
@@ -198,8 +202,12 @@ impl FromStr for VersionRange {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let intervals = text.split("||").map(parse_conditions).collect::<Option<Vec<_>>>();
-        match intervals.filter(|_| text.len() <= MAX_RANGE_BYTES) {
+        let intervals: Option<Vec<_>> = if text.len() <= MAX_RANGE_BYTES {
+            text.split("||").map(parse_conditions).collect()
+        } else {
+            None
+        };
+        match intervals {
             Some(intervals) if intervals.iter().all(|interval| !interval.is_empty()) => {
                 Ok(VersionRange(intervals))
             }

@@ -1,4 +1,5 @@
-//! Logins of browsers at the host name of the console, and the links that give them.
+//! Sessions of the web console. A session is either the login of a browser at the console's host name, or a
+//! link that gives such a login. The state stores sessions by hash.
 
 use super::{State, domain::Domain};
 use crate::{event::Event, ids::Timestamp, model::ConsoleSession};

@@ -61,9 +61,10 @@ impl State {
     }
 }
 
-/// A driver's name means a CSI driver if a service declares one, unless Docker's plugin of that name has the
-/// volume.
+/// Returns whether a volume belongs to a CSI driver. The name of a volume's driver can mean a CSI driver or a
+/// Docker plugin. It means a CSI driver if a service declares a driver of that name (`is_declared`), unless
+/// the Docker plugin already has the volume.
 pub(crate) fn is_csi_volume(volume: &Volume, is_declared: impl FnOnce() -> bool) -> bool {
-    let is_open = !volume.spec.driver.is_empty() && volume.nodes.is_empty() && !volume.global;
-    volume.csi.is_some() || volume.spec.csi.is_some() || (is_open && is_declared())
+    let is_driver_undecided = !volume.spec.driver.is_empty() && volume.nodes.is_empty() && !volume.global;
+    volume.csi.is_some() || volume.spec.csi.is_some() || (is_driver_undecided && is_declared())
 }

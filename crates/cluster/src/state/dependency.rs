@@ -1,4 +1,13 @@
-//! Conditions of `depends_on` that a service still waits for.
+//! Evaluates `depends_on`: tells which condition (started, healthy, completed) a service still waits for.
+//!
+//! The service that waits is the *dependent*, and the service that it waits for is the *dependency*. The
+//! answer depends on the template version of the dependent's task (`Versions`): a new version waits until
+//! the dependency's own update is complete, while a version that has worked before accepts any version of the
+//! dependency. Terms:
+//! * *baseline*: the version that a service had reached before its unfinished changes;
+//! * *one-shot*: a service that runs to completion once for each version, such as a migration;
+//! * *restored*: returned by a rollback to a version that has run before;
+//! * *untried*: a version that was replaced before any of its tasks had started.
 
 use super::State;
 use crate::{
@@ -40,10 +49,12 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
     {
         return Some("waiting for the rollback".to_owned());
     }
-    service.spec.depends_on.iter().find_map(|(short, dependency)| {
-        let name = ServiceName::new(&service.name.stack, short);
+    service.spec.depends_on.iter().find_map(|(short_name, dependency)| {
+        let name = ServiceName::new(&service.name.stack, short_name);
         let Some(other) = state.service_named(&name) else {
-            return dependency.required.then(|| format!("waiting for {short}: there is no such service"));
+            return dependency
+                .required
+                .then(|| format!("waiting for {short_name}: there is no such service"));
         };
         // The runs of a job that a rollback has restored may have been waiting for the very first migration.
         let awaits_first_run =
@@ -53,10 +64,13 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
         }
         // A rollback has the order of an update.
         if service.is_rolling_back() && other.is_rolling_back() {
-            return Some(format!("waiting for {short} to be rolled back"));
+            return Some(format!("waiting for {short_name} to be rolled back"));
         }
         let versions = select_versions(state, service, version, other);
-        Some(format!("waiting for {short} {}", find_unmet_condition(state, other, *dependency, versions)?))
+        Some(format!(
+            "waiting for {short_name} {}",
+            find_unmet_condition(state, other, *dependency, versions)?
+        ))
     })
 }
 
@@ -70,13 +84,11 @@ fn is_restored(state: &State, service: &Service) -> bool {
 
 /// Returns whether a template version was replaced before any of its tasks has started.
 pub(crate) fn is_untried(state: &State, service: &Service, version: u64) -> bool {
-    let is_other = |other: u64| !service.has_equivalent_templates(version, other);
-    version != service.template_version
-        && is_other(service.template_version)
-        && service.change.baseline.version().is_some_and(|baseline| baseline != version && is_other(baseline))
-        && !state
-            .tasks_of(service.id)
-            .any(|task| task.template_version == version && task.status.has_started())
+    let differs_from = |other: u64| other != version && !service.has_equivalent_templates(version, other);
+    let has_started = |task: &Arc<Task>| task.template_version == version && task.status.has_started();
+    differs_from(service.template_version)
+        && service.change.baseline.version().is_some_and(differs_from)
+        && !state.tasks_of(service.id).any(has_started)
 }
 
 /// Returns the versions of `other` with which this template version of `service` may start.
@@ -160,33 +172,36 @@ fn find_unmet_condition(
         return None;
     }
     let tasks = list_tasks(state, service, versions);
-    let (met, wanted) = match dependency.condition {
+    let (is_met, goal) = match dependency.condition {
         Condition::Started => (has_started(service, &tasks), "to start"),
         Condition::Healthy => (is_healthy(service, &tasks), "to be healthy"),
         Condition::Completed => (has_completed(service, &tasks), "to complete"),
     };
-    match &service.rollout {
-        _ if met && versions == Versions::Any => return None,
-        _ if service.is_paused() => {
-            return dependency.required.then(|| format!("{wanted}: its update has failed and is paused"));
-        }
-        Some(rollout) if rollout.state.is_active() => return Some(format!("{wanted}: it is being updated")),
-        _ if met => return None,
-        _ => {}
+    if is_met && versions == Versions::Any {
+        return None;
+    }
+    if service.is_paused() {
+        return dependency.required.then(|| format!("{goal}: its update has failed and is paused"));
+    }
+    if service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active()) {
+        return Some(format!("{goal}: it is being updated"));
+    }
+    if is_met {
+        return None;
     }
     let failed = tasks.iter().rev().find(|task| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Orphaned)
             || (task.is_final() && state.is_interrupted(task))
     });
-    let is_continuing = tasks.iter().any(|task| task.is_wanted());
+    let has_wanted_task = tasks.iter().any(|task| task.is_wanted());
     match failed {
-        Some(_) if !is_continuing && !dependency.required => None,
-        Some(task) if !is_continuing => {
+        Some(_) if !has_wanted_task && !dependency.required => None,
+        Some(task) if !has_wanted_task => {
             let reason =
                 if task.status.message.is_empty() { task.status.state.name() } else { &*task.status.message };
-            Some(format!("{wanted}: it has failed ({reason})"))
+            Some(format!("{goal}: it has failed ({reason})"))
         }
-        _ => Some(wanted.to_owned()),
+        _ => Some(goal.to_owned()),
     }
 }
 

@@ -1,5 +1,9 @@
 //! Applies events to the state. This makes no decisions and cannot fail: an event about a missing object has
 //! no effect.
+//!
+//! Each kind of object (nodes, services, volumes, …) has an implementation of the trait `Domain`, which
+//! applies the events about such objects, describes them for the history, and tells the leader what to
+//! reconcile. `Event::find_domain` routes each event to its domain.
 
 use super::{
     ReconcileQueue, State, access::Accounts, audit::Audit, certificates::Certificates, cluster::Cluster,
@@ -45,7 +49,10 @@ pub fn apply(state: &mut State, event: &Event) {
     // The history needs the state before the event, such as the name of an object that is removed.
     let Some(mut content) = domain.describe(state, event) else { return domain.apply(state, event) };
     let find_owner = |state: &State| {
-        (state.level >= Level::SIXTH).then(|| domain.find_owner(state, event, &content.name))?.map(Arc::from)
+        if state.level < Level::SIXTH {
+            return None;
+        }
+        domain.find_owner(state, event, &content.name).map(Arc::from)
     };
     let owner = find_owner(state);
     let is_repeatable = state.level >= Level::FOURTH && domain.is_repeatable(state, event);

@@ -1,4 +1,11 @@
-//! Finds the data of former branch previews, and the next step of its deletion.
+//! Decides when the data of former branch previews is deleted.
+//!
+//! A *preview* is a stack that a Git source deploys for a branch. After the stack was removed, the source
+//! records it as a *former preview*, which passes through these steps:
+//! 1. `Kept`: its volumes stay for the source's `keep_preview_data` (for ever if that is not set).
+//! 2. `Expired`: its volumes are deleted. The record stays for 30 days, so that registries learn of the
+//!    expiry.
+//! 3. The record is forgotten.
 
 use super::State;
 use crate::{
@@ -12,17 +19,20 @@ const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Next step for a former preview.
 pub(crate) enum Cleanup {
-    /// Its record goes, and no data.
+    /// Delete the record of the preview, but no data.
     Forget,
-    /// It expires, and these volumes are deleted.
+    /// Mark the preview as expired, and delete these volumes.
     Expire(Vec<Arc<str>>),
 }
 
 /// Returns the step that is due for a former preview.
 pub(crate) fn find_cleanup(state: &State, source: &Source, stack: &str, now: Timestamp) -> Option<Cleanup> {
-    match *source.former_previews.get(stack)? {
-        // Somebody has created a stack of this name, which has the data now.
-        _ if state.stack(stack).is_some() || state.source(stack).is_some() => Some(Cleanup::Forget),
+    let preview = *source.former_previews.get(stack)?;
+    // Somebody has created a stack of this name, which owns the data now.
+    if state.stack(stack).is_some() || state.source(stack).is_some() {
+        return Some(Cleanup::Forget);
+    }
+    match preview {
         FormerPreview::Expired(time) => (time.plus(ANNOUNCEMENT_TIME) <= now).then_some(Cleanup::Forget),
         FormerPreview::Kept(time) => (time.plus_millis(source.keep_preview_data?) <= now).then(|| {
             let volumes = list_volumes(state, source).filter(|(owner, _)| ***owner == *stack);

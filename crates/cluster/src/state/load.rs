@@ -77,7 +77,10 @@ impl NodeLoad {
             self.ports.remove(port);
         }
         // An ended container occupies no ports.
-        for port in ports.iter().filter(|_| self.tasks.contains(&task)) {
+        if !self.tasks.contains(&task) {
+            return;
+        }
+        for port in ports {
             self.ports.insert((port.published, port.binding.protocol, task));
         }
     }
@@ -92,9 +95,9 @@ impl NodeLoad {
         if self.tasks.insert(task).is_some() {
             return;
         }
-        let wanted = template.resources.reservations;
-        self.reserved.nano_cpus = self.reserved.nano_cpus.saturating_add(wanted.nano_cpus);
-        self.reserved.memory = self.reserved.memory.saturating_add(wanted.memory);
+        let reservations = template.resources.reservations;
+        self.reserved.nano_cpus = self.reserved.nano_cpus.saturating_add(reservations.nano_cpus);
+        self.reserved.memory = self.reserved.memory.saturating_add(reservations.memory);
         for (port, protocol) in list_host_ports(template) {
             self.ports.insert((port, protocol, task));
         }
@@ -189,9 +192,9 @@ impl NodeLoad {
         if self.tasks.remove(&task).is_none() {
             return;
         }
-        let wanted = template.resources.reservations;
-        self.reserved.nano_cpus = self.reserved.nano_cpus.saturating_sub(wanted.nano_cpus);
-        self.reserved.memory = self.reserved.memory.saturating_sub(wanted.memory);
+        let reservations = template.resources.reservations;
+        self.reserved.nano_cpus = self.reserved.nano_cpus.saturating_sub(reservations.nano_cpus);
+        self.reserved.memory = self.reserved.memory.saturating_sub(reservations.memory);
         for (port, protocol) in list_host_ports(template) {
             self.ports.remove(&(port, protocol, task));
         }

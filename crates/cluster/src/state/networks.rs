@@ -1,4 +1,9 @@
-//! Networks, and ports that are published on every node.
+//! Networks of the cluster: queries about their members and addresses, the events that change them, and the
+//! index of the ports that services publish on every node.
+//!
+//! A network has one subnet, of which each node gets a part for the addresses of its tasks. Each member
+//! service has one reserved address: its virtual IP or, for a standalone container, the fixed address that
+//! the user chose.
 
 pub(crate) mod ports;
 
@@ -106,14 +111,13 @@ impl State {
         let Some(task) = self.tasks_of(service.id).find(|task| task.is_wanted()) else { return Ok(()) };
         for (name, network) in &self.networks {
             // In a bridge network, each node checks its own addresses.
-            let address =
-                network.services.get(&service.id).filter(|_| network.spec.driver != NetworkDriver::Bridge);
-            let container = &service.spec.template.container;
-            let Some(address) =
-                address.filter(|address| task.fixed_address(container, name) == Some(**address))
-            else {
+            if network.spec.driver == NetworkDriver::Bridge {
                 continue;
-            };
+            }
+            let Some(address) = network.services.get(&service.id) else { continue };
+            if task.fixed_address(&service.spec.template.container, name) != Some(*address) {
+                continue;
+            }
             let is_running = |other: &&Arc<Service>| self.tasks_of(other.id).any(|task| is_active(task));
             if let Some(other) =
                 self.other_services_with_address(service.id, network, *address).find(is_running)

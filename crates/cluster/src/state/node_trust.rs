@@ -1,5 +1,8 @@
-//! Limits of what a node can do to others: the index of trusted nodes, the nodes on which containers get the
-//! socket of the cluster's endpoint, and the owners of WireGuard keys.
+//! Limits the harm that a compromised node can do to the rest of the cluster:
+//! * Only *trusted* nodes may speak for the cluster. The state has an index of the nodes with the trust
+//!   label.
+//! * Containers that mount the socket of the cluster's Docker endpoint run only on allowed nodes.
+//! * A node cannot claim the WireGuard key of another node. The state has an index of the keys' owners.
 
 use super::{Candidate, Reason, State};
 use crate::{
@@ -81,14 +84,16 @@ impl State {
     pub(crate) fn reject_foreign_keys(&self, node: NodeId, reported: &NodeDescription) -> NodeDescription {
         let is_foreign = |key: &str| {
             let owners = self.wireguard_keys.range((Arc::<str>::from(key), NodeId(0))..);
-            let mut owners = owners.take_while(|(known, _)| **known == *key).peekable();
+            let mut owners = owners.take_while(|(indexed_key, _)| **indexed_key == *key).peekable();
             // Nodes that have shared a key before level 7 keep it until they replace it.
             owners.peek().is_some() && owners.all(|(_, owner)| *owner != node)
         };
         let mut description = reported.clone();
         if self.level >= Level::SEVENTH && list_wireguard_keys(reported).any(is_foreign) {
-            description.wireguard_key =
-                self.node(node).map(|known| known.description.wireguard_key.clone()).unwrap_or_default();
+            description.wireguard_key = self
+                .node(node)
+                .map(|stored_node| stored_node.description.wireguard_key.clone())
+                .unwrap_or_default();
         }
         description
     }

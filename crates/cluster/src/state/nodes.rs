@@ -113,13 +113,15 @@ impl Domain for Nodes {
             // Below feature level 5, some controllers do not record this.
             Event::NodeDescribed { node: id, description } if state.level() >= Level::FIFTH => {
                 let before = &state.node(*id)?.description;
-                let has_changed = before.trouble != description.trouble;
+                if before.trouble == description.trouble {
+                    return None;
+                }
                 let action = match &*description.trouble {
                     "" => "recovered",
                     _ if description.shutting_down => "shutting down",
                     _ => "troubled",
                 };
-                has_changed.then(|| Content::new("node", node(*id), action, &description.trouble))?
+                Content::new("node", node(*id), action, &description.trouble)
             }
             _ => return None,
         })

@@ -1,4 +1,6 @@
-//! Queries about the priorities of services, and about preempted tasks.
+//! Queries about the priorities of services, and about preempted tasks. If a task finds no node, the
+//! scheduler may *preempt* (stop) tasks of a lower priority to free their capacity. The service of the new
+//! task is their *preemptor*.
 
 use super::{NodeLoad, State};
 use crate::{
@@ -15,8 +17,9 @@ impl State {
         !self.priorities.is_empty()
     }
 
-    /// Returns the priority with which the tasks of a service get and keep their room. It inherits the
-    /// priority of the services in its stack that need it, also through others, while these have tasks.
+    /// Returns the effective priority of a service. A service inherits the highest priority of the services
+    /// in its stack that need it (by a required dependency or affinity, directly or indirectly), as long as
+    /// these have unfinished tasks.
     #[must_use]
     pub fn find_priority(&self, service: &Service) -> i32 {
         let mut priority = service.priority();
@@ -59,12 +62,15 @@ impl State {
     /// preempted them. The stack's file asks for that, so a change does not wait for them.
     #[must_use]
     pub fn count_preempted_slots(&self, service: &Service) -> u32 {
+        if !self.has_priorities() {
+            return 0;
+        }
         let is_preempted = |task: &Task| {
-            let by = self.find_preemptor(task).and_then(|id| self.service(id));
+            let preemptor = self.find_preemptor(task).and_then(|id| self.service(id));
             task.status.state == TaskState::Pending
-                && by.is_some_and(|by| by.name.stack == service.name.stack)
+                && preemptor.is_some_and(|preemptor| preemptor.name.stack == service.name.stack)
         };
-        let versions = service.unplaced.keys().take_while(|_| self.has_priorities());
+        let versions = service.unplaced.keys();
         let tasks = versions.flat_map(|version| self.unplaced_tasks_of(service.id, *version));
         let slots: BTreeSet<_> = tasks.filter(|task| is_preempted(task)).map(|task| task.slot).collect();
         u32::try_from(slots.len()).unwrap_or(u32::MAX)

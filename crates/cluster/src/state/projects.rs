@@ -1,4 +1,10 @@
-//! Files of the stacks' projects, and the deletion of contents that nothing needs.
+//! Stores the files of the stacks' projects, and deletes those that nothing needs any more.
+//!
+//! A *project* is the set of files that a client uploads with a stack, for its services to mount. The state
+//! stores them as *contents* of two kinds: *chunks* of file data, and *listings*, which name the chunks of
+//! one version of the project. The id of a listing is that version. A content stays while the stack, a
+//! template of a service or the fallback of a Git source refers to its version, or while an upload may be in
+//! progress.
 
 use super::{Rejection, State, domain::Domain, redaction::redact_blob};
 use crate::{

@@ -53,7 +53,9 @@ impl State {
                 let id = ControllerId(self.next_id);
                 self.next_id = self.next_id.saturating_add(1);
                 let joined = self.now;
-                if let Some(cluster) = self.cluster.as_mut().filter(|_| self.level >= Level::SIXTH) {
+                if self.level >= Level::SIXTH
+                    && let Some(cluster) = &mut self.cluster
+                {
                     cluster.restores.push(joined);
                 }
                 let created =
@@ -69,7 +71,7 @@ impl State {
             (None, RecoveryController::Survivor(_)) => return None,
         };
         let removed: Vec<Controller> =
-            self.controllers.values().filter(|known| known.id != controller.id).cloned().collect();
+            self.controllers.values().filter(|other| other.id != controller.id).cloned().collect();
         for lost in removed {
             self.history.push(self.now, Content::new("controller", lost.name, "removed", &lost.address));
         }

@@ -54,8 +54,8 @@ impl State {
         if !hosts.is_empty() {
             hosts.extend(self.cache_registry());
         }
-        let known = hosts.into_iter().filter_map(|host| self.registry(host));
-        known.filter_map(|registry| Some((&registry.host, registry.login.as_ref()?))).collect()
+        let configured = hosts.into_iter().filter_map(|host| self.registry(host));
+        configured.filter_map(|registry| Some((&registry.host, registry.login.as_ref()?))).collect()
     }
 
     /// Returns the images that nodes may need, by name: the images of the services' current templates, of the
@@ -115,13 +115,13 @@ impl Domain for Registries {
     fn describe(&self, state: &State, event: &Event) -> Option<Content> {
         Some(match event {
             Event::RegistryRecorded { registry } => {
-                let known = state.registry(&registry.host);
-                let epoch = known.and_then(|known| known.roles.as_ref()).map_or(0, |roles| roles.epoch);
+                let stored = state.registry(&registry.host);
+                let epoch = stored.and_then(|stored| stored.roles.as_ref()).map_or(0, |roles| roles.epoch);
                 if let Some(roles) = registry.roles.as_ref().filter(|roles| roles.epoch != epoch) {
                     let message = format!("its primary is {}", roles.primary.address);
                     return Some(Content::new("registry", &registry.host, "moved", message.as_str()));
                 }
-                let before = known.and_then(|known| known.login.as_ref());
+                let before = stored.and_then(|stored| stored.login.as_ref());
                 let (action, user) = match (before, &registry.login) {
                     (before, Some(now)) if before != Some(now) => ("logged in", &*now.user),
                     (Some(_), None) => ("logged out", ""),

@@ -14,7 +14,10 @@ use wharf_routes::labels::{Declarations, Router, has_route_labels, read_labels};
 pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) -> Option<Declarations> {
     let labels = [&spec.template.container.labels, &spec.labels];
     // The containers of one service of Docker Compose need equal routers.
-    let name = spec.run.and(labels[0].get("com.docker.compose.service")).map_or(name, String::as_str);
+    let name = match spec.template.container.labels.get("com.docker.compose.service") {
+        Some(compose_service) if spec.run.is_some() => compose_service,
+        _ => name,
+    };
     may_have_routes(spec).then(|| read_labels(name, labels, reads_traefik))
 }
 
@@ -46,8 +49,9 @@ pub(crate) fn may_get_requests(spec: &ServiceSpec) -> bool {
     }
 }
 
+/// Returns all routers that the labels of a service declare, including Traefik's labels and the barriers.
 pub(crate) fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {
-    let mut found = read_labels(name, [&service.template.container.labels, &service.labels], true);
-    found.routers.append(&mut found.barriers);
-    found.routers
+    let mut declarations = read_labels(name, [&service.template.container.labels, &service.labels], true);
+    declarations.routers.append(&mut declarations.barriers);
+    declarations.routers
 }

@@ -1,5 +1,7 @@
-//! Tasks with the restart condition `none`. Once their program may have started, only a user's request starts
-//! it again, whatever happens to their node.
+//! Rules for tasks with the restart condition `none`, whose program must start at most once (a *single
+//! attempt*). Once the program may have started, only a user's request starts it again, whatever happens to
+//! its node. If such a task is lost or stopped before it has a result, it is *interrupted*: it gets no
+//! successor until a user decides.
 
 use super::State;
 use crate::{
@@ -35,8 +37,10 @@ impl State {
     }
 
     fn is_restart_requested(&self, task: &Task) -> bool {
+        if task.desired == DesiredState::Remove {
+            return true;
+        }
         match task.stop_reason {
-            _ if task.desired == DesiredState::Remove => true,
             None | Some(StopReason::NodeLost | StopReason::NodeDrained | StopReason::NodeShutDown) => false,
             // A server continues after a restart, an update or a copy of its volume. A job would do its work
             // twice. The reason `Restarted` proves no request: it is also left over if a drain was undone
@@ -64,11 +68,17 @@ impl State {
     /// Returns what a user has to decide about an interrupted task, or `None` for any other task.
     #[must_use]
     pub fn explain_interruption(&self, task: &Task) -> Option<String> {
-        let node = self.node_name(task.node.filter(|_| self.is_interrupted(task))?);
-        let fate = match task.status.state {
-            _ if task.is_recoverable() => format!("node {node} is down, and the program may still run there"),
-            TaskState::Orphaned => "its result is unknown".to_owned(),
-            _ => "it may have done a part of its work".to_owned(),
+        let node = task.node?;
+        if !self.is_interrupted(task) {
+            return None;
+        }
+        let node = self.node_name(node);
+        let fate = if task.is_recoverable() {
+            format!("node {node} is down, and the program may still run there")
+        } else if task.status.state == TaskState::Orphaned {
+            "its result is unknown".to_owned()
+        } else {
+            "it may have done a part of its work".to_owned()
         };
         Some(format!(
             "{fate}; its restart policy allows no second start; to start it anyway: wharf restart {}",

@@ -1,5 +1,8 @@
 //! Finds the task that must end before another task of the same slot may run, so that two tasks of a slot
 //! never write to the same data at the same time.
+//!
+//! The task that is to run *claims* the slot. For example, when a database is updated, the new task of slot 1
+//! is prepared but does not start until the old task of slot 1 has ended.
 
 use super::State;
 use crate::{
@@ -61,25 +64,35 @@ impl State {
             return None;
         }
         let service = self.service(claim.service)?;
-        let same_slot = self.slot_tasks(claim.service, claim.slot).filter(|task| {
+        let in_same_slot = self.slot_tasks(claim.service, claim.slot).find(|task| {
             let is_blocking = self.blocks(service, task, &claim);
             // Below feature level 4, some controllers may have an older version that applies another rule.
             is_blocking
                 || (self.level() < Level::FOURTH && self.blocks_below_level_4(service, task, claim.id))
         });
-        let writes_data = service.writes_data(claim.template_version);
-        let renamed = service.has_directories().then(|| self.removing_services_in(&service.name.stack));
-        let renamed = renamed.into_iter().flatten().filter(|removed| removed.shares_directory(service));
-        let removed_service_tasks = self
-            .removing_services_named(&service.name)
-            .chain(renamed)
-            .filter(|_| writes_data)
-            .flat_map(move |removed| {
-                let tasks =
-                    self.tasks_of(removed.id).filter(move |task| removed.writes_data(task.template_version));
-                tasks.filter(move |task| !task.is_final() && self.may_share_data(removed, task, &claim))
-            });
-        same_slot.chain(removed_service_tasks).next()
+        in_same_slot.or_else(|| self.find_writer_of_removed_service(service, &claim))
+    }
+
+    /// Returns a task of a service that is being removed and may still write to the data of `claim`. That
+    /// service has the name of `service`, or has another name and shares a directory with it.
+    fn find_writer_of_removed_service(&self, service: &Service, claim: &SlotClaim) -> Option<&Arc<Task>> {
+        if !service.writes_data(claim.template_version) {
+            return None;
+        }
+        let find_writer = |removed: &Arc<Service>| {
+            self.tasks_of(removed.id).find(|task| {
+                removed.writes_data(task.template_version)
+                    && !task.is_final()
+                    && self.may_share_data(removed, task, claim)
+            })
+        };
+        let with_same_name = self.removing_services_named(&service.name).find_map(find_writer);
+        if with_same_name.is_some() || !service.has_directories() {
+            return with_same_name;
+        }
+        self.removing_services_in(&service.name.stack)
+            .filter(|removed| removed.shares_directory(service))
+            .find_map(find_writer)
     }
 
     /// Returns whether a task could not start on `node`, because a task on a node that is down may write to

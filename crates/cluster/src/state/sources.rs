@@ -1,4 +1,5 @@
-//! Git sources: the repositories that stacks follow.
+//! Git sources: the repositories from which stacks are deployed. A source has a main stack with its own name,
+//! and may have *previews*: stacks for other branches, whose names begin with the source's name and a `-`.
 
 use super::{
     State,
@@ -28,8 +29,8 @@ impl State {
     /// Returns the source that a stack follows, as its main stack or as a preview.
     #[must_use]
     pub fn find_source_of(&self, stack: &str) -> Option<&Arc<Source>> {
-        let mut beginnings = stack.match_indices('-').filter_map(|(end, _)| self.source(&stack[..end]));
-        self.source(stack).or_else(|| beginnings.find(|source| source.stacks.contains_key(stack)))
+        let mut prefix_sources = stack.match_indices('-').filter_map(|(end, _)| self.source(&stack[..end]));
+        self.source(stack).or_else(|| prefix_sources.find(|source| source.stacks.contains_key(stack)))
     }
 
     /// Returns the source of a stack that is a preview.
@@ -93,8 +94,8 @@ impl Domain for Sources {
             Event::SourceRecorded { source } => {
                 let (action, message) = match (state.source(&source.name), &source.error) {
                     (None, _) => ("added", source.spec.url.as_str()),
-                    (Some(known), _) if known.spec != source.spec => ("changed", source.spec.url.as_str()),
-                    (Some(known), Some(error)) if known.error.is_none() => {
+                    (Some(before), _) if before.spec != source.spec => ("changed", source.spec.url.as_str()),
+                    (Some(before), Some(error)) if before.error.is_none() => {
                         ("unreadable", error.message.as_str())
                     }
                     _ => return None,

@@ -1,5 +1,6 @@
-//! Finds out why the cluster stops a task, so that users see the reason. It follows from the state at the
-//! time of the request: whoever stops a task needs not name it.
+//! Finds out why the cluster stops a task, so that users see the reason. The command that stops a task does
+//! not name a reason. The reason is derived from the state at the time of that command, by checking the
+//! possible causes in order.
 
 use super::{Candidate, State, check_placement_rules};
 use crate::{
@@ -90,10 +91,12 @@ impl State {
                 )
             });
             let is_restart = template.restarted != current.restarted && template.has_same_settings(current);
-            return Some(match is_rollback {
-                true => StopReason::RolledBack,
-                false if is_restart => StopReason::Restarted,
-                false => StopReason::Updated,
+            return Some(if is_rollback {
+                StopReason::RolledBack
+            } else if is_restart {
+                StopReason::Restarted
+            } else {
+                StopReason::Updated
             });
         }
         let node = self.node(task.node?)?;
@@ -128,17 +131,19 @@ impl State {
                 previous.stop_reason,
                 Some(StopReason::NodeLost | StopReason::NodeDrained | StopReason::NodeShutDown)
             );
-            let has_lost_room = matches!(previous.stop_reason, Some(StopReason::Preempted(_)));
-            previous.stopping >= task.created && !is_node_gone && !has_lost_room
+            let was_preempted = matches!(previous.stop_reason, Some(StopReason::Preempted(_)));
+            previous.stopping >= task.created && !is_node_gone && !was_preempted
         })
     }
 
     /// Returns why a task was stopped and how it ended, for users. `message` is what its node has reported.
     #[must_use]
     pub fn explain_end(&self, task: &Task, message: &str) -> String {
-        let reason = task.stop_reason.map(|reason| self.describe_stop_reason(reason, task));
-        let parts = reason.into_iter().chain((!message.is_empty()).then(|| message.to_owned()));
-        parts.collect::<Vec<_>>().join("; ")
+        match task.stop_reason.map(|reason| self.describe_stop_reason(reason, task)) {
+            Some(reason) if message.is_empty() => reason,
+            Some(reason) => format!("{reason}; {message}"),
+            None => message.to_owned(),
+        }
     }
 
     fn describe_stop_reason(&self, reason: StopReason, task: &Task) -> String {

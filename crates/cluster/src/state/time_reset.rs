@@ -1,8 +1,12 @@
 //! Sets the cluster's time back after the controllers' clocks were ahead.
 //!
-//! Decisions compare recorded times with each other, and some use them as identities. So times in the future
-//! move to the milliseconds before the new time, and keep their order. Deadlines keep their distance from the
-//! present instead. The audit log, and times that are compared with the clocks of machines, stay as they are.
+//! The state is rebuilt from its snapshot items, with two kinds of times changed:
+//! * *Recorded times* tell when something has happened. Decisions compare them with each other, and some use
+//!   them as identities. So those that are now in the future move to the milliseconds just before the new
+//!   time, and keep their order. The `visit_*` functions list them.
+//! * *Deadlines* keep their distance from the present.
+//!
+//! The audit log, and times that are compared with the clocks of machines, stay as they are.
 
 use super::{SnapshotItem, State};
 use crate::{
@@ -17,7 +21,7 @@ use std::{
     sync::Arc,
 };
 
-/// Receiver of the times at which something has happened.
+/// Callback that is called with each recorded time, and may change it.
 type Visit<'a> = &'a mut dyn FnMut(&mut Timestamp);
 
 /// Returns the state as it would be at the earlier time `to`.
@@ -40,8 +44,8 @@ pub(super) fn move_times(state: &State, from: Timestamp, to: Timestamp) -> State
 
 /// Returns new values for as few times as possible, so that all keep their order and none is after `to`.
 fn plan_replacements(recorded: BTreeSet<Timestamp>, to: Timestamp) -> BTreeMap<Timestamp, Timestamp> {
-    let free = (0..=to.0).rev().map(Timestamp);
-    recorded.into_iter().rev().zip(free).take_while(|(time, replacement)| time > replacement).collect()
+    let free_times = (0..=to.0).rev().map(Timestamp);
+    recorded.into_iter().rev().zip(free_times).take_while(|(time, replacement)| time > replacement).collect()
 }
 
 fn move_deadlines(item: &mut SnapshotItem, from: Timestamp, to: Timestamp) {
@@ -60,9 +64,11 @@ fn move_deadlines(item: &mut SnapshotItem, from: Timestamp, to: Timestamp) {
             }
         }
         // The next attempt was planned with the wrong clocks, which may also have caused the failure.
-        SnapshotItem::Proxy(ProxyRecord::Certificate(known)) if known.failures + known.postponements > 0 => {
-            let known = Arc::make_mut(known);
-            known.due = known.due.min(to);
+        SnapshotItem::Proxy(ProxyRecord::Certificate(certificate))
+            if certificate.failures + certificate.postponements > 0 =>
+        {
+            let certificate = Arc::make_mut(certificate);
+            certificate.due = certificate.due.min(to);
         }
         _ => {}
     }
@@ -154,7 +160,7 @@ fn visit_service(service: &mut Service, visit: Visit<'_>) {
     }
 }
 
-/// The start and the end of its program have the time of its node.
+/// The times at which the task's program started and ended stay, because they come from its node's clock.
 fn visit_task(task: &mut Task, visit: Visit<'_>) {
     visit_all([&mut task.created, &mut task.stopping, &mut task.status.since], visit);
     visit_all(&mut task.status.running, visit);

@@ -40,7 +40,8 @@ impl State {
     /// secrets.
     #[must_use]
     pub fn active_backup_policy<'a>(&self, volume: &'a Volume) -> Option<&'a BackupPolicy> {
-        volume.spec.backup.as_deref().filter(|_| self.find_declaring_stack(volume).is_some())
+        let policy = volume.spec.backup.as_deref()?;
+        self.find_declaring_stack(volume).is_some().then_some(policy)
     }
 
     /// Returns the nodes that reported data of a volume and do not have to delete it.

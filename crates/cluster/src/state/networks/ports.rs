@@ -35,7 +35,7 @@ pub(crate) fn list_port_numbers(container: &ContainerSpec) -> impl Iterator<Item
 /// ports of the range.
 fn list_possible_ports(container: &ContainerSpec) -> impl Iterator<Item = (u16, Protocol, PortMode)> {
     container.ports.iter().flat_map(|port| {
-        let node_range = port.published_range.filter(|_| port.mode == PortMode::Host);
+        let node_range = if port.mode == PortMode::Host { port.published_range } else { None };
         let range = port.published.map(PortRange::from).or(node_range);
         let numbers = range.into_iter().flat_map(PortRange::numbers);
         numbers.map(|number| (number, port.protocol, port.mode))

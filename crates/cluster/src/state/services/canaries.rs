@@ -1,4 +1,9 @@
 //! Tracks which template versions of a service are canaries.
+//!
+//! A *canary* is a new version that runs next to the old versions, and is compared with them before it
+//! replaces them. When the spec of a service changes, this module sets `Rollout::canary_versions`, and lets
+//! `Rollout::from` name an old version that is running. An update has no canary if nothing runs that it could
+//! be compared with, or if its version is known to work.
 
 use crate::{
     event::NewRollout,
@@ -27,14 +32,14 @@ pub(super) fn follow_change(
     kind: Option<NewRollout>,
 ) {
     let Some(service) = state.service(id) else { return };
-    let has_settings = service.spec.canary.is_some();
-    if has_settings && kind.is_none() {
+    let has_canary_settings = service.spec.canary.is_some();
+    if has_canary_settings && kind.is_none() {
         return;
     }
     let version = service.template_version;
     let mut versions =
         previous.map(|rollout| list_other_versions(service, rollout, version)).unwrap_or_default();
-    let is_update = has_settings && kind == Some(NewRollout::Update);
+    let is_update = has_canary_settings && kind == Some(NewRollout::Update);
     let old_versions =
         if is_update { list_versions_to_compare(state, service, previous) } else { BTreeSet::new() };
     if !old_versions.is_empty() {
@@ -77,7 +82,7 @@ pub(crate) fn list_versions_to_compare(
     let running: BTreeSet<u64> =
         tasks.map(|task| task.template_version).filter(|version| !was_canary(*version)).collect();
     let mut templates = running.iter().filter_map(|version| service.templates.get(version));
-    let is_known =
+    let is_known_to_work =
         is_return || templates.any(|template| template.spec.has_same_settings(&service.spec.template));
-    if is_known { BTreeSet::new() } else { running }
+    if is_known_to_work { BTreeSet::new() } else { running }
 }

@@ -1,4 +1,8 @@
-//! Records which change has given a service its template.
+//! Maintains the `ChangeRecord` of a service, which a rollback of a whole change needs.
+//!
+//! A *change* is one update of a stack, and its *number* is the version that the stack got by it. The record
+//! has the numbers of the changes that the service has not finished yet, its latest finished changes, and its
+//! *baseline*: what it had reached before the unfinished changes. Records exist from feature level 7 on.
 
 use crate::{
     event::NewRollout,
@@ -43,12 +47,17 @@ pub(super) fn record_update(
     let mut record = service.change.clone();
     let has_same_work =
         spec.mode == service.spec.mode && !spec.has_runs() && spec.template.runs_like(&service.spec.template);
-    record.skipped_since.take_if(|_| !has_same_work);
-    match rollout.filter(|_| state.level() >= Level::SEVENTH) {
+    if !has_same_work {
+        record.skipped_since = None;
+    }
+    if state.level() < Level::SEVENTH {
+        return record;
+    }
+    match rollout {
         None => {}
         Some(NewRollout::Update) => {
-            if let Some(baseline) =
-                find_baseline(state, service).filter(|_| !is_ahead_of_its_change(state, service))
+            if let Some(baseline) = find_baseline(state, service)
+                && !is_ahead_of_its_change(state, service)
             {
                 advance_baseline(&mut record, baseline);
             }
@@ -83,7 +92,10 @@ fn advance_baseline(record: &mut ChangeRecord, baseline: Baseline) {
 
 /// Returns the last task that has failed in the last update of a service.
 pub(crate) fn find_failed_task(state: &State, service: &Service) -> Option<RollbackCause> {
-    let update = service.rollout.as_ref().filter(|_| state.level() >= Level::SEVENTH)?;
+    if state.level() < Level::SEVENTH {
+        return None;
+    }
+    let update = service.rollout.as_ref()?;
     let failed = state.tasks_of(service.id).filter(|task| {
         task.template_version == update.to
             && task.created >= update.started

@@ -281,8 +281,8 @@ fn record_execution(service: &mut Service, execution: &Execution) {
     }
     service.handled_until = service.handled_until.max(execution.due.unwrap_or_default());
     let executions = &mut service.executions;
-    if let Some(known) = executions.iter_mut().find(|known| known.number == execution.number) {
-        known.clone_from(execution);
+    if let Some(recorded) = executions.iter_mut().find(|recorded| recorded.number == execution.number) {
+        recorded.clone_from(execution);
         return;
     }
     // Of consecutive skipped executions only the last is kept, so that they do not displace the running one.
@@ -295,11 +295,11 @@ fn record_execution(service: &mut Service, execution: &Execution) {
 /// Records an execution of a job with parameters, and forgets the one that has ended first if there are too
 /// many.
 fn record_queued_execution(executions: &mut Vec<Execution>, execution: &Execution) {
-    match executions.binary_search_by_key(&execution.number, |known| known.number) {
+    match executions.binary_search_by_key(&execution.number, |recorded| recorded.number) {
         Ok(position) => executions[position].clone_from(execution),
         Err(position) => executions.insert(position, execution.clone()),
     }
-    if executions.iter().filter(|known| known.has_ended()).count() > KEPT_PARAMETER_RUNS {
+    if executions.iter().filter(|recorded| recorded.has_ended()).count() > KEPT_PARAMETER_RUNS {
         // The last one stays, because the next number follows from it.
         let ended = (0..executions.len() - 1).filter(|position| executions[*position].has_ended());
         if let Some(oldest) = ended.min_by_key(|position| executions[*position].since) {
@@ -335,10 +335,10 @@ fn update_service(
 ) {
     let now = state.now;
     let versions_in_use: BTreeSet<u64> = state.tasks_of(id).map(|task| task.template_version).collect();
-    let Some(known) = state.service(id) else { return };
-    let record = change_records::record_update(state, known, spec, template_version, rollout);
+    let Some(before) = state.service(id) else { return };
+    let record = change_records::record_update(state, before, spec, template_version, rollout);
     let is_rollback = matches!(rollout, Some(NewRollout::Rollback));
-    let cause = if is_rollback { change_records::find_failed_task(state, known) } else { None };
+    let cause = if is_rollback { change_records::find_failed_task(state, before) } else { None };
     let Some(service) = get_mut(&mut state.services, &id) else { return };
     service.change = record;
     service.version += 1;
@@ -373,9 +373,16 @@ fn update_service(
     });
     template.author = author;
     template.allowed_sources.clone_from(&spec.allowed_sources);
+    service.template_version = template_version;
+    prune_templates(service, &versions_in_use);
+}
+
+/// Deletes the old templates that neither a task nor a rollback needs, with the explanations why their tasks
+/// found no node.
+fn prune_templates(service: &mut Service, versions_in_use: &BTreeSet<u64>) {
+    let template_version = service.template_version;
     let oldest_kept = service.templates.keys().rev().nth(TEMPLATES_KEPT - 1).copied().unwrap_or(0);
     let previous_version = service.rollout.as_ref().map_or(template_version, |rollout| rollout.from);
-    service.template_version = template_version;
     service.templates = service
         .templates
         .iter()

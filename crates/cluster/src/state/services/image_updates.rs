@@ -1,4 +1,6 @@
-//! Keeps the image history of services that follow new images.
+//! Keeps the image history of services that follow new images, that is, update themselves when their registry
+//! has a newer image. The history has the results of the checks for new images, and the *skipped* images:
+//! those that a user or a rollback has replaced, and that must not be installed again automatically.
 
 use crate::{
     event::{Event, NewRollout},
@@ -42,7 +44,9 @@ pub(super) fn note_change(service: &mut Service, next: &ServiceSpec, rollout: Op
     if old == new {
         return;
     }
-    history.skipped.extend(ImageParts::split(old).digest.map(|_| old.clone()));
+    if ImageParts::split(old).digest.is_some() {
+        history.skipped.push(old.clone());
+    }
     history.skipped.retain(|skipped| !has_same_digest(skipped, new));
     history.skipped.drain(..history.skipped.len().saturating_sub(MAX_SKIPPED));
     if rollout != Some(NewRollout::Rollback) {
@@ -76,11 +80,13 @@ impl Domain for ImageUpdates {
 }
 
 fn describe_change(old: &ImageHistory, new: &ImageHistory) -> Option<(&'static str, String)> {
-    if let Some(installed) = new.installed.as_ref().filter(|_| old.installed != new.installed) {
+    if let Some(installed) = &new.installed
+        && old.installed != new.installed
+    {
         return Some(("image updated", format!("{} to {}", installed.replaced, installed.image)));
     }
-    let is_news = |best: &&ImageCandidate| !old.candidates.contains(best) && !new.skips(&best.image);
-    match (new.candidates.first().filter(is_news), &new.unanswered, &new.postponed) {
+    let is_new_candidate = |best: &&ImageCandidate| !old.candidates.contains(best) && !new.skips(&best.image);
+    match (new.candidates.first().filter(is_new_candidate), &new.unanswered, &new.postponed) {
         (Some(best), ..) => Some(("image available", best.image.clone())),
         (_, Some(failure), _) if old.unanswered.is_none() => {
             Some(("image check failed", failure.reason.clone()))

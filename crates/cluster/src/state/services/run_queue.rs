@@ -1,4 +1,5 @@
-//! Finds the waiting runs of a job with parameters that can start now.
+//! Finds the waiting runs of a job with parameters that can start now. Such a job queues its runs (the type
+//! `Execution`). Each run needs one of the job's slots, so the number of slots limits how many run at once.
 
 use crate::{
     model::{Execution, ExecutionState, Mode, NodeState, Service, Slot, Task},
@@ -23,12 +24,12 @@ impl State {
         let active =
             self.tasks_of(job.id).filter(|task| task.is_wanted() || (!task.is_final() && is_reachable(task)));
         let running = job.executions.iter().filter(|run| run.state == ExecutionState::Running);
-        let taken: BTreeSet<Slot> = active
+        let taken_slots: BTreeSet<Slot> = active
             .map(|task| task.slot)
             .chain(running.filter_map(|run| run.slot.map(Slot::Replica)))
             .collect();
         // After the limit was lowered, slots above it may still be taken.
-        let free = (1..=limit).filter(|slot| !taken.contains(&Slot::Replica(*slot)));
-        waiting.zip(free.take((limit as usize).saturating_sub(taken.len()))).collect()
+        let free_slots = (1..=limit).filter(|slot| !taken_slots.contains(&Slot::Replica(*slot)));
+        waiting.zip(free_slots.take((limit as usize).saturating_sub(taken_slots.len()))).collect()
     }
 }

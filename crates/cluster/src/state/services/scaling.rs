@@ -1,4 +1,5 @@
-//! Applies the events of autoscaling, and keeps its history.
+//! Applies the events of autoscaling, and keeps its history. A service that autoscaling has scaled to zero
+//! replicas *sleeps*, until it is needed and *wakes*.
 
 use crate::{
     event::Event,
@@ -15,7 +16,7 @@ use std::sync::Arc;
 /// Number of changes that a service remembers.
 const KEPT_CHANGES: usize = 10;
 
-/// Forgets what no longer applies when a service gets the spec `next`.
+/// Clears the parts of the scaling history that no longer apply when a service gets the spec `next`.
 pub(super) fn note_change(service: &mut Service, next: &ServiceSpec) {
     // An update that ends the sleep may be held up, so the previous version may still have to start.
     let may_wake = next.can_sleep()
@@ -27,7 +28,9 @@ pub(super) fn note_change(service: &mut Service, next: &ServiceSpec) {
         let history = Arc::make_mut(&mut service.scaling);
         history.obstacle = None;
         history.awake_reason.clear();
-        history.changes.retain(|_| next.scale.is_some());
+        if next.scale.is_none() {
+            history.changes.clear();
+        }
     }
 }
 

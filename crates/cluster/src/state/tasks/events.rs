@@ -115,20 +115,20 @@ impl Domain for Tasks {
             // instead.
             Event::TaskReported { report } if report.container.is_some() => {
                 let container = report.container.as_ref()?;
-                let known = state.task(report.task).and_then(|task| task.status.container.as_ref());
-                let has_changed = known.is_none_or(|known| known.phase != container.phase);
+                let before = state.task(report.task).and_then(|task| task.status.container.as_ref());
+                if before.is_some_and(|before| before.phase == container.phase) {
+                    return None;
+                }
                 let message = if container.error.is_empty() { &*report.message } else { &*container.error };
-                has_changed
-                    .then(|| Content::new("task", task(report.task), container.phase.name(), message))?
+                Content::new("task", task(report.task), container.phase.name(), message)
             }
             Event::TaskReported { report } if report.state >= TaskState::Running => {
                 // Below feature level 5, no task has a reason for its stop, and the message is the message of
                 // the report.
-                let known = state.task(report.task).filter(|_| report.state.is_final());
-                let message = known.map_or_else(
-                    || report.message.to_string(),
-                    |task| state.explain_end(task, &report.message),
-                );
+                let message = match state.task(report.task) {
+                    Some(task) if report.state.is_final() => state.explain_end(task, &report.message),
+                    _ => report.message.to_string(),
+                };
                 Content::new("task", task(report.task), report.state.name(), &message)
             }
             Event::TaskConnected { id, network, .. } => Content::new("task", task(*id), "connected", network),
@@ -143,9 +143,9 @@ impl Domain for Tasks {
             }
             Event::TaskLost { id, lost: true } if state.level() >= Level::FIFTH => {
                 let on = state.task(*id).and_then(|task| task.node).map(node).unwrap_or_default();
-                let is_kept = state.level() >= Level::SIXTH
+                let stays_unreplaced = state.level() >= Level::SIXTH
                     && state.task(*id).is_some_and(|task| state.has_no_restarts(task));
-                let result = if is_kept {
+                let result = if stays_unreplaced {
                     "the program may still run there"
                 } else {
                     "another task replaces this one"
@@ -258,21 +258,9 @@ fn create_task(
     hold_until: Option<Timestamp>,
 ) {
     advance_next_id(state, id.0);
-    // The previous task in the slot of a job with parameters or with a schedule may belong to another run.
-    let begins_run = || {
-        let mut runs = state.service(service).into_iter().flat_map(|job| &job.executions);
-        runs.any(|run| match run.slot {
-            Some(_) => run.first_task == Some(id),
-            None => {
-                state.level() >= Level::SEVENTH
-                    && run.first_task.is_some()
-                    && !state.slot_tasks(service, slot).any(|task| run.has_begun_for(task))
-                    && !run.has_ended()
-            }
-        })
-    };
     let restarts = count_restarts(state, service, slot, template_version);
-    let restarts = if restarts > 0 && begins_run() { 0 } else { restarts };
+    // The previous task in the slot of a job with parameters or with a schedule may belong to another run.
+    let restarts = if restarts > 0 && begins_run(state, id, service, slot) { 0 } else { restarts };
     let status = TaskStatus { state: TaskState::New, since: state.now, ..TaskStatus::default() };
     let task = Task {
         id,
@@ -301,6 +289,21 @@ fn create_task(
     state.tasks.insert(id, Arc::new(task));
 }
 
+/// Returns whether the new task `id` is the first task of a job's run in its slot.
+fn begins_run(state: &State, id: TaskId, service: ServiceId, slot: Slot) -> bool {
+    let Some(job) = state.service(service) else { return false };
+    job.executions.iter().any(|run| {
+        // A run of a job with parameters has one slot.
+        if run.slot.is_some() {
+            return run.first_task == Some(id);
+        }
+        let is_in_progress = run.first_task.is_some() && !run.has_ended();
+        state.level() >= Level::SEVENTH
+            && is_in_progress
+            && !state.slot_tasks(service, slot).any(|task| run.has_begun_for(task))
+    })
+}
+
 fn move_task(state: &mut State, id: TaskId, node: NodeId) {
     remove_from_load(state, id);
     let Some(task) = get_mut(&mut state.tasks, &id) else { return };
@@ -315,23 +318,16 @@ fn move_task(state: &mut State, id: TaskId, node: NodeId) {
 }
 
 fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
-    // Below feature level 4, some controllers may have a version without the field `stopping`.
-    let stop_time = (state.level >= Level::FOURTH).then_some(state.now);
+    let Some(task) = state.tasks.get(&id) else { return };
+    let is_first_stop_request = task.desired <= DesiredState::Running && desired > DesiredState::Running;
     // Below feature level 5, some controllers may have a version without the field `stop_reason`.
-    let stopped = state.tasks.get(&id).filter(|task| {
-        state.level >= Level::FIFTH
-            && desired > DesiredState::Running
-            && task.desired <= DesiredState::Running
-            && !task.is_final()
-    });
-    let stop_reason = stopped.map(|task| state.find_stop_reason(task, desired));
+    let records_reason = is_first_stop_request && state.level >= Level::FIFTH && !task.is_final();
+    let stop_reason = records_reason.then(|| state.find_stop_reason(task, desired));
     if let Some(task) = get_mut(&mut state.tasks, &id) {
         task.stop_reason = stop_reason.or(task.stop_reason);
-        // `stopping` is the time of the first request to stop. Later requests do not change it.
-        if let Some(stop_time) =
-            stop_time.filter(|_| task.desired <= DesiredState::Running && desired > DesiredState::Running)
-        {
-            task.stopping = stop_time;
+        // Below feature level 4, some controllers may have a version without the field `stopping`.
+        if is_first_stop_request && state.level >= Level::FOURTH {
+            task.stopping = state.now;
         }
         task.desired = desired;
         if desired > DesiredState::Running {

@@ -1,4 +1,6 @@
-//! Applies events about standalone containers: their reports, names and ports.
+//! Applies events about standalone containers: their reports, names and ports. A standalone container is one
+//! that was created with Docker's API, as by `docker run`. It is stored as a service with a single task, and
+//! can be stopped, started again and renamed without getting a new task.
 
 use crate::{
     command::TaskReport,
@@ -62,9 +64,11 @@ pub(in crate::state) fn rename(
         let Some(task) = get_mut(&mut state.tasks, task) else { continue };
         let connections = task.connections.iter().map(|(network, aliases)| {
             let mut aliases = aliases.clone();
-            let before = local_name(&before.service);
-            let now = local_name(&name.service);
-            replace_alias(aliases.iter_mut().flatten(), before, now);
+            replace_alias(
+                aliases.iter_mut().flatten(),
+                local_name(&before.service),
+                local_name(&name.service),
+            );
             (network.clone(), aliases)
         });
         task.connections = connections.collect();

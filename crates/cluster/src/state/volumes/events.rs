@@ -23,36 +23,7 @@ pub(crate) struct Volumes;
 impl Domain for Volumes {
     fn apply(&self, state: &mut State, event: &Event) {
         match event {
-            Event::VolumeRecorded { name, stack, spec } => {
-                let now = state.now;
-                match get_mut(&mut state.volumes, name) {
-                    Some(volume) => {
-                        // A new schedule causes no backup for the past.
-                        if find_schedule(&volume.spec) != find_schedule(spec) {
-                            volume.backups.handled_until = now;
-                            volume.backups.attempts = 0;
-                        }
-                        if find_repository(&volume.spec) != find_repository(spec) {
-                            volume.backups.check = None;
-                        }
-                        volume.global &= volume.spec.driver == spec.driver;
-                        volume.spec = spec.clone();
-                        // A volume that was known only from a node's report belongs to no stack yet. One with
-                        // backups belongs to the stack that has their secrets.
-                        if std::mem::take(&mut volume.found)
-                            || spec.backup.is_some()
-                            || spec.directory.is_some()
-                        {
-                            volume.stack.clone_from(stack);
-                        }
-                    }
-                    None => {
-                        drop(
-                            state.volumes.insert(name.clone(), Arc::new(new_volume(name, stack, spec, now))),
-                        );
-                    }
-                }
-            }
+            Event::VolumeRecorded { name, stack, spec } => record_volume(state, name, stack, spec),
             Event::VolumePlaced { name, node } => {
                 let node_name = state.node(*node).map_or_else(|| node.to_string(), |node| node.name.clone());
                 let scope = state
@@ -75,7 +46,10 @@ impl Domain for Volumes {
                 }
             }
             Event::VolumeRemoving { name } => {
-                change(&mut state.volumes, name, |volume| (volume.removing, volume.standby) = (true, None));
+                change(&mut state.volumes, name, |volume| {
+                    volume.removing = true;
+                    volume.standby = None;
+                });
             }
             Event::VolumeDeletedOnNode { name, node } => {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
@@ -204,7 +178,8 @@ impl Domain for Volumes {
     }
 
     fn wake(&self, queue: &mut ReconcileQueue, state: &State, event: &Event) {
-        // Tasks on other nodes have to follow a directory.
+        // If the volume is a directory of a project, tasks on other nodes have to move to the directory's
+        // node.
         if let Event::VolumePlaced { name, .. }
         | Event::VolumeUnplaced { name, .. }
         | Event::VolumeRecorded { name, .. } = event
@@ -241,6 +216,31 @@ impl Domain for Volumes {
             | Event::VolumeHeld { .. } => queue.needs_scheduling = true,
             _ => {}
         }
+    }
+}
+
+/// Creates the record of a volume, or gives the existing volume a new spec.
+fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec) {
+    let now = state.now;
+    let Some(volume) = get_mut(&mut state.volumes, name) else {
+        state.volumes.insert(name.clone(), Arc::new(new_volume(name, stack, spec, now)));
+        return;
+    };
+    // A new schedule causes no backup for the past.
+    if find_schedule(&volume.spec) != find_schedule(spec) {
+        volume.backups.handled_until = now;
+        volume.backups.attempts = 0;
+    }
+    if find_repository(&volume.spec) != find_repository(spec) {
+        volume.backups.check = None;
+    }
+    volume.global &= volume.spec.driver == spec.driver;
+    volume.spec = spec.clone();
+    // A volume that was known only from a node's report belongs to no stack yet. A volume with backups
+    // belongs to the stack that has their secrets.
+    let was_only_reported = std::mem::take(&mut volume.found);
+    if was_only_reported || spec.backup.is_some() || spec.directory.is_some() {
+        volume.stack.clone_from(stack);
     }
 }
 
@@ -295,7 +295,7 @@ fn clear_volume_data(state: &mut State, name: &Arc<str>, id: NodeId) {
 
 fn new_volume(name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec, now: Timestamp) -> Volume {
     // Without a schedule, the field keeps its default, which older versions need.
-    let handled_until = find_schedule(spec).map(|_| now).unwrap_or_default();
+    let handled_until = if find_schedule(spec).is_some() { now } else { Timestamp::default() };
     Volume {
         name: name.clone(),
         spec: spec.clone(),
@@ -315,19 +315,20 @@ pub fn describe_pause(name: &str) -> String {
     )
 }
 
-/// Returns the action and the message with which the history shows a change of a record, if users need one.
+/// Returns the action and the message with which the history shows a change of a CSI volume: a new failure of
+/// its driver, an attachment to a node, or a detachment. Returns `None` for other changes.
 pub(crate) fn describe_csi_change(old: &CsiVolume, new: &CsiVolume) -> Option<(&'static str, String)> {
     let mut failures = new.failures.iter().filter(|(purpose, _)| !old.failures.contains_key(*purpose));
     if let Some((purpose, reason)) = failures.next() {
         return Some(("driver failed", format!("cannot {purpose}: {reason}")));
     }
-    let find_only_in = |first: &CsiVolume, second: &CsiVolume| {
+    let find_node_attached_only_in = |first: &CsiVolume, second: &CsiVolume| {
         let is_attached =
             |csi: &CsiVolume, node| csi.attachments.get(node).is_some_and(|found| found.context.is_some());
         let mut attachments = first.attachments.iter();
         let found = attachments.find(|(node, _)| is_attached(first, *node) && !is_attached(second, *node));
         found.map(|(_, attachment)| attachment.node_name.clone())
     };
-    let attached = find_only_in(new, old).map(|node| ("attached", node));
-    attached.or_else(|| Some(("detached", find_only_in(old, new)?)))
+    let attached = find_node_attached_only_in(new, old).map(|node| ("attached", node));
+    attached.or_else(|| Some(("detached", find_node_attached_only_in(old, new)?)))
 }

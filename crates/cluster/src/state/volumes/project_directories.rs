@@ -1,5 +1,6 @@
-//! Volumes that are paths of projects: their nodes, and the files that both the project and a container have
-//! changed.
+//! Queries about *directory volumes*: paths of a stack's project (its uploaded files) that containers mount
+//! and can write to. Like other volumes, they are on a node. A *conflict* is a file that both a new version
+//! of the project and a container have changed.
 
 use crate::{
     ids::NodeId,

@@ -1,4 +1,10 @@
 //! Applies the events about the standbys of volumes.
+//!
+//! A volume with a standby is used on one node, its *writer*, which sends copies to a second node, the
+//! *standby*. The standby becomes the writer by a planned *handover*, or by a *failover* after the writer was
+//! lost. Volumes that are copied together form a *unit*, and an *order* tells both nodes their roles. Copies
+//! are marked with the *epoch* of their order; copies of *abandoned* epochs may have data that no other node
+//! has.
 
 use crate::{
     event::Event,
@@ -15,15 +21,16 @@ use std::sync::Arc;
 /// Largest number of failovers that a volume records.
 const MAX_FAILOVERS: usize = 10;
 
-/// Takes a volume that leaves its writer `node` out of its unit. The remaining copies become snapshots.
+/// Removes a volume from its unit if `node`, which the volume is leaving, is its writer. The remaining copies
+/// become snapshots.
 pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
     let next_epoch = state.next_id;
     domain::change(&mut state.volumes, name, |volume| {
-        let ended = volume.standby.take_if(|record| record.order.writer == node);
+        let ended_record = volume.standby.take_if(|record| record.order.writer == node);
         let history = &mut volume.standby_history;
-        if ended.is_some() || history.expects_data {
+        if ended_record.is_some() || history.expects_data {
             history.abandoned_epochs = 0..next_epoch;
-            history.former_nodes.extend(ended.and_then(|record| record.order.standby));
+            history.former_nodes.extend(ended_record.and_then(|record| record.order.standby));
         }
     });
 }
@@ -96,10 +103,12 @@ impl Domain for Standbys {
                 Some(Content::new("volume", name, "failed over", &message))
             }
             Event::StandbyChanged { name, standby: Some(next) } => {
-                let known = state.volume(name)?.standby.as_ref()?;
+                let previous = state.volume(name)?.standby.as_ref()?;
                 let standby = state.node_name(next.order.standby?);
-                let action = match (known.order.phase, next.order.phase) {
-                    _ if next.has_copy && !known.has_copy => "copied to standby",
+                if next.has_copy && !previous.has_copy {
+                    return Some(Content::new("volume", name, "copied to standby", &standby));
+                }
+                let action = match (previous.order.phase, next.order.phase) {
                     (before, after) if before == after => return None,
                     (_, StandbyPhase::Handover) => "handing over",
                     (_, StandbyPhase::Takeover) => "failing over",

@@ -1,5 +1,9 @@
-//! Queries about units, the sets of volumes that share a standby: which nodes can be their standby, and
+//! Queries about *units*, the sets of volumes that share a standby: which nodes can be their standby, and
 //! whether it can take over.
+//!
+//! The *writer* is the node on which the volumes are used. It sends copies of them to the *standby* node. The
+//! standby becomes the writer by a planned *handover*, or by a *failover* after the writer was lost. The
+//! unit's *order* names both nodes and the current phase.
 
 use super::{check_not_moved_or_held, check_users_start_again};
 use crate::{
@@ -22,7 +26,8 @@ pub struct Unit<'a> {
     pub volumes: Vec<&'a Volume>,
 }
 
-fn check_engine(node: &Node) -> Result<(), Obstacle> {
+/// Checks that a node has the software to keep volumes with a standby.
+fn check_standby_support(node: &Node) -> Result<(), Obstacle> {
     if node.description.keeps_standbys {
         return Ok(());
     }
@@ -33,8 +38,8 @@ fn check_engine(node: &Node) -> Result<(), Obstacle> {
 }
 
 impl Unit<'_> {
-    /// Returns the milliseconds of writes that an automatic failover may lose. A volume without the setting
-    /// consents to none.
+    /// Returns the milliseconds of writes that an automatic failover may lose: the lowest limit of all
+    /// volumes. A volume without standby settings allows no loss.
     #[must_use]
     pub fn find_max_loss(&self) -> u64 {
         let limits =
@@ -42,7 +47,7 @@ impl Unit<'_> {
         limits.min().unwrap_or(0)
     }
 
-    /// Returns the change that takes a step from the present order.
+    /// Returns the change that applies `step` to the current version of the unit's order.
     #[must_use]
     pub fn create_change(&self, step: StandbyStep) -> StandbyChange {
         StandbyChange::Step { unit: self.record.order.unit.clone(), version: self.record.order.version, step }
@@ -113,10 +118,12 @@ impl State {
     /// it.
     #[must_use]
     pub fn find_standby_writer(&self, volume: &Volume) -> Option<NodeId> {
-        let is_wanted = volume.spec.standby.is_some() && !volume.removing && volume.nodes.len() == 1;
-        let node = volume.nodes.keys().next().copied().filter(|_| is_wanted)?;
-        let is_able = self.node(node).is_some_and(|node| node.description.keeps_standbys);
-        (is_able || volume.standby.is_some()).then_some(node)
+        if volume.spec.standby.is_none() || volume.removing || volume.nodes.len() != 1 {
+            return None;
+        }
+        let node = *volume.nodes.keys().next()?;
+        let supports_standbys = self.node(node).is_some_and(|node| node.description.keeps_standbys);
+        (supports_standbys || volume.standby.is_some()).then_some(node)
     }
 
     /// Returns the nodes that may have taken over a volume after a recovered state was written, and have not
@@ -165,9 +172,10 @@ impl State {
         if node.availability != Availability::Active {
             return Err(Obstacle(format!("{} is {}", node.name, node.availability)));
         }
-        check_engine(node)
+        check_standby_support(node)
     }
 
+    /// Checks that a service could move to `node` together with its volumes.
     fn check_follows_standby(&self, service: &Service, node: &Node) -> Result<(), Obstacle> {
         let name = &service.name;
         let template = &service.spec.template;
@@ -218,7 +226,9 @@ impl State {
     /// needs none yet.
     #[must_use]
     pub fn explain_missing_standby(&self, volume: &Volume) -> Option<Obstacle> {
-        volume.spec.standby.filter(|_| !volume.removing)?;
+        if volume.spec.standby.is_none() || volume.removing {
+            return None;
+        }
         let writer = self.node(*volume.nodes.keys().next()?)?;
         if let Err(obstacle) = self.check_writer_known(volume) {
             return Some(obstacle);
@@ -227,7 +237,7 @@ impl State {
             return Some(Obstacle("it has different data on several nodes".to_owned()));
         }
         if volume.standby.is_none()
-            && let Err(obstacle) = check_engine(writer)
+            && let Err(obstacle) = check_standby_support(writer)
         {
             return Some(obstacle);
         }
@@ -236,17 +246,19 @@ impl State {
         if let Some(standby) = standby {
             return self.check_standby_node(&volumes, standby).err();
         }
-        let mut first = None;
+        let mut first_obstacle = None;
         for candidate in self.list_standby_candidates(&volumes, writer.id) {
-            first.get_or_insert(candidate.err()?);
+            let Err(obstacle) = candidate else { return None };
+            first_obstacle.get_or_insert(obstacle);
         }
-        Some(first.unwrap_or_else(|| Obstacle("the cluster has no other node".to_owned())))
+        Some(first_obstacle.unwrap_or_else(|| Obstacle("the cluster has no other node".to_owned())))
     }
 
     /// Checks that the standby of a volume allows a new task on a node.
     pub(crate) fn check_standby_placement(&self, volume: &Volume, node: &Node) -> Result<(), Obstacle> {
         if let Some(order) = volume.standby.as_ref().map(|record| &record.order)
-            && let Some(standby) = order.standby.filter(|_| order.phase != StandbyPhase::Steady)
+            && order.phase != StandbyPhase::Steady
+            && let Some(standby) = order.standby
         {
             let name = &volume.name;
             let standby = self.node_name(standby);
@@ -258,6 +270,6 @@ impl State {
             && self.nodes_with_volume_data(&volume.name).next().is_none();
         let has_choice =
             || self.nodes().any(|other| other.description.keeps_standbys && other.is_schedulable());
-        if is_new && has_choice() { check_engine(node) } else { Ok(()) }
+        if is_new && has_choice() { check_standby_support(node) } else { Ok(()) }
     }
 }
