@@ -90,14 +90,14 @@ impl Call {
             }
             Action::Delete { .. } => {}
             Action::Attach { node, .. } => {
-                change_attachment(csi, *node, |attachment| attachment.needs_detach = true)
+                change_attachment(csi, *node, |attachment| attachment.needs_detach = true);
             }
             Action::Mount { .. } => {
-                change_attachment(csi, self.node, |attachment| attachment.needs_unmount = true)
+                change_attachment(csi, self.node, |attachment| attachment.needs_unmount = true);
             }
             Action::Unmount => change_attachment(csi, self.node, |attachment| attachment.mounted_by = None),
             Action::Detach { node, .. } => {
-                change_attachment(csi, *node, |attachment| attachment.is_leaving = true)
+                change_attachment(csi, *node, |attachment| attachment.is_leaving = true);
             }
         }
     }
@@ -136,7 +136,7 @@ impl Call {
                 attachment.mounted_by = if covers_all_tasks { self.plugin } else { None };
             }),
             Action::Unmount => {
-                change_attachment(csi, self.node, |attachment| attachment.needs_unmount = false)
+                change_attachment(csi, self.node, |attachment| attachment.needs_unmount = false);
             }
             Action::Detach { node, .. } => {
                 change_attachment(csi, *node, |attachment| {

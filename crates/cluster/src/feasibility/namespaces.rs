@@ -106,7 +106,7 @@ impl Locations<'_> {
                     )));
                 }
                 Some(owner) if owner.node == Some(node.id) => {
-                    drop(owners.insert(short_name.to_owned(), owner.id))
+                    owners.insert(short_name.to_owned(), owner.id);
                 }
                 Some(owner) => {
                     let node_name = owner.node.map(|node| self.state.node_name(node)).unwrap_or_default();
