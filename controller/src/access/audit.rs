@@ -1,12 +1,13 @@
 //! The audit log: who has done what, from where, and with which result. Clusters below feature level 5 have
 //! none.
 //!
-//! The entry of a change travels with its command, so it costs no entry of Raft's log. Other entries are
-//! commands of their own.
+//! The audit entry of a change is attached to the change's command, so it needs no Raft entry of its own.
+//! Other audit entries (logins, refusals, interactions with containers) are committed as `RecordAudit`
+//! commands: before the action begins (`record_allowed`), or in batches from a queue (`record_later`).
 //!
 //! * `interactions`: describes what a client asks for, by names and never by values
 //! * `queue`: collects refusals, so that a flood of them causes few writes
-//! * `commit`: has the leader commit what this controller has observed
+//! * `commit`: commits entries, through the leader if this controller is a follower
 //!
 //! The feature `audit_log` reads and exports the entries.
 
@@ -41,7 +42,8 @@ const MAX_NAME_BYTES: usize = 256;
 /// space or save data.
 const EMERGENCY_ACTIONS: [&str; 5] =
     ["cluster.backup", "controller.transfer-leadership", "image.prune", "task.kill", "task.stop"];
-/// Header of a refusal that has an entry already. The gate records all others, but only knows their method.
+/// Header that marks a refusal which its handler has already recorded. The gate records unmarked refusals,
+/// but knows only their gRPC method.
 const RECORDED_HEADER: &str = "wharf-audited";
 
 /// Returns whether the cluster has an audit log.
@@ -82,6 +84,7 @@ pub(crate) fn attribute(mut entry: AuditEntry, user: &str, address: IpAddr) -> A
     entry
 }
 
+/// Truncates a text to `bytes`, and replaces its control characters.
 fn limit(text: &mut String, bytes: usize) {
     if text.len() > bytes {
         text.truncate((0..=bytes).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0));
@@ -136,7 +139,7 @@ pub(crate) async fn record_allowed(core: &Core, entry: AuditEntry) -> Result<(),
     }
 }
 
-/// Has an entry committed within about a second, or as soon as that is possible.
+/// Queues an entry. It is committed within about a second, or as soon as that is possible.
 pub(crate) fn record_later(core: &Core, entry: AuditEntry) {
     if is_enabled(&core.published.state()) {
         core.extension::<AuditQueue>().add(entry);
@@ -172,9 +175,9 @@ pub(crate) fn record_failure(
     status
 }
 
-/// Records a login. `method` is the way in which the caller has tried it, such as `token`. `outcome` has the
-/// name of the account, or the refusal with the name that the caller has proved. Others have no name, because
-/// what they have sent may be a secret.
+/// Records a login. `method` is how the caller has tried to log in, such as `token`. `outcome` is the name of
+/// the account, or a name and the refusal. That name is empty unless the caller has proved it, because
+/// unverified input may be a secret.
 pub(crate) async fn record_login(
     core: &Core,
     address: IpAddr,
@@ -213,7 +216,10 @@ pub(crate) fn record_refused_call(
 
 /// Returns the refusal in the headers of a response, unless it has an entry already.
 pub(crate) fn find_unrecorded_refusal(headers: &http::HeaderMap) -> Option<Status> {
-    let status = Status::from_header_map(headers).filter(|_| !headers.contains_key(RECORDED_HEADER))?;
+    if headers.contains_key(RECORDED_HEADER) {
+        return None;
+    }
+    let status = Status::from_header_map(headers)?;
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated).then_some(status)
 }
 

@@ -1,4 +1,7 @@
-//! Call of a client. Every command that a client causes is checked here, in the form in which it is proposed.
+//! Context of a client's call, through which handlers propose commands.
+//!
+//! `Call::propose` checks a command against the client's roles, permits and quotas, attaches its audit entry,
+//! and proposes it to Raft. Every command that a client causes is checked here, in its final form.
 
 use std::{collections::BTreeMap, ops::Deref, pin::Pin, sync::Arc};
 
@@ -44,7 +47,7 @@ pub(crate) struct Call {
     pub(crate) actor: Actor,
     /// Span of the client, if it is part of a trace.
     pub(crate) trace: Option<SpanContext>,
-    /// `None` for the users of a node.
+    /// `None` for the users of a node's own Docker socket.
     pub(crate) caller: Option<Caller>,
 }
 
@@ -70,8 +73,10 @@ impl Call {
     /// Returns the client in the form in which the cluster stores it, to act in its name later.
     pub(crate) fn to_delegate(&self) -> Delegate {
         let account = self.actor.account.as_deref().map(str::to_owned);
-        let identity = self.caller.as_ref().and_then(Caller::identity).filter(|_| account.is_none());
-        let admin = identity.map(|identity| identity.id.clone()).unwrap_or_default();
+        let admin = match (&account, self.caller.as_ref().and_then(Caller::identity)) {
+            (None, Some(identity)) => identity.id.clone(),
+            _ => String::new(),
+        };
         Delegate { name: self.actor.name.to_string(), account, admin }
     }
 
@@ -104,6 +109,7 @@ impl Call {
     /// result.
     pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
         let state = self.published.state();
+        // No lock is needed if the client is an admin and the cluster has no quotas.
         if self.rights().is_admin()
             && state.quotas().next().is_none()
             && check_command(&state, self.rights(), &command).is_ok()
@@ -111,8 +117,8 @@ impl Call {
             drop(state);
             return self.propose_audited(request, command).await;
         }
-        // Without the lock, two requests could both get the rest of a quota, or the same free name. It is
-        // held by a task of its own, because a client that disconnects does not take its proposal back.
+        // Without the lock, two requests could both pass the check for the rest of a quota, or for the same
+        // free name. A spawned task holds the lock, because the proposal continues if the client disconnects.
         let lock = self.checked_writes.clone().lock_owned().await;
         let call = self.clone();
         let proposal = tokio::spawn(async move {
@@ -125,11 +131,13 @@ impl Call {
 
     async fn check_and_propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
         let view = self.published.view();
-        // The first attempt may have changed what the check depends on.
+        // A retry returns the stored result. Its first attempt may have changed what the check depends on.
         if let Some(outcome) = view.state.request_outcome(request) {
             return Ok(Committed { index: view.index, reply: outcome.clone().map_err(WriteError::from)? });
         }
-        // The checks pass a command that would be rejected. It must not succeed unchecked in a later state.
+        // The permission checks let a command pass if the state machine would reject it now. Such a command
+        // must not be proposed, because it could succeed unchecked in a later state. So it is also tried on
+        // this state.
         let checked = self.check(&view.state, &command).and_then(|()| {
             derive_events(&view.state, &command).map(drop).map_err(|error| WriteError::Rejected(error).into())
         });
@@ -139,11 +147,11 @@ impl Call {
     }
 
     async fn propose_audited(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
-        let describe = |state: &State| {
-            audit::is_enabled(state)
-                .then(|| Box::new(self.attribute(audit::describe_command(state, &command))))
+        let entry = {
+            let state = self.published.state();
+            audit::is_enabled(&state)
+                .then(|| Box::new(self.attribute(audit::describe_command(&state, &command))))
         };
-        let entry = describe(&self.published.state());
         let traced = TracedRequest::begin(self, self.trace, &self.actor.name, &command);
         let command = match self.find_delegation().and_then(|delegation| delegation.enclose.as_ref()) {
             Some(enclose) if matches!(command, Command::ApplyStack { .. }) => enclose(command),
@@ -179,8 +187,9 @@ impl Call {
         audit::record_allowed(self, self.attribute(entry)).await
     }
 
-    /// Records in the new spec of a service its author, what its routes need, and whose rights its containers
-    /// have through Docker's socket. `networks` are the networks that its stack is about to declare.
+    /// Completes the new spec of a service: sets its author, whether its routes need the ingress network, and
+    /// the account as which its containers use Docker's socket. `networks` are the networks that its stack is
+    /// about to declare.
     pub(crate) fn prepare_spec(
         &self,
         state: &State,

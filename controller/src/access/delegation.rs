@@ -11,21 +11,21 @@ use crate::{access::gate::Gate, core::Core};
 use wharf_client::{Client, Transport};
 use wharf_cluster::{command::Command, model::Delegate};
 
-/// Function that returns a command which contains the given one.
+/// Function that wraps a command in another command.
 type Enclosure = Box<dyn Fn(Command) -> Command + Send + Sync>;
 
 /// Purpose of the calls that the leader makes for a user.
 pub(crate) struct Delegation {
     /// Beginning of the detail of each entry in the audit log.
     pub(crate) note: String,
-    /// Replaces an `ApplyStack` that has passed the checks. So the change and the record of its cause are one
-    /// entry of the log.
+    /// Wraps an `ApplyStack` that has passed the checks, so that the change and the record of its cause are
+    /// committed in one Raft entry.
     pub(crate) enclose: Option<Enclosure>,
     /// Set if the calls deploy a preview. They then have no role in another stack.
     pub(crate) preview: Option<Preview>,
 }
 
-/// Stack of a branch.
+/// Stack that is deployed from a branch of a Git source.
 pub(crate) struct Preview {
     pub(crate) source: Arc<str>,
     pub(crate) stack: String,
@@ -44,7 +44,7 @@ impl fmt::Debug for Delegation {
     }
 }
 
-/// Extension of the requests of such a client. No request from the network can have it.
+/// HTTP extension that marks the requests of `create_client`. A request from the network cannot have it.
 #[derive(Clone, Debug)]
 pub(crate) struct DelegatedCall {
     pub(crate) cluster: String,

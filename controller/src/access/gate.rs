@@ -54,7 +54,7 @@ pub struct Gate<S> {
     throttles: Arc<Throttles>,
 }
 
-/// Limits for each address.
+/// Rate limits for each remote IP address.
 #[derive(Default)]
 struct Throttles {
     /// Calls that need no certificate.
@@ -115,7 +115,8 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                     return Ok(response);
                 }
             };
-            // The controller that a stranger calls limits it, before it reads the request.
+            // Calls that need no certificate are throttled by the controller that first receives them, before
+            // it reads the request.
             let login = match caller.peer() {
                 Some(peer) if rule.callers == Callers::Everybody && !caller.is_forwarded() => {
                     Some((peer.clone(), throttles.logins.acquire(peer.remote_addr().ip()).await))
@@ -131,19 +132,23 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
             {
                 request = request.map(|body| CheckedBody::wrap(body, Direction::Request, check));
             }
-            // The controller that a client calls records its refusal. Handlers for callers without a
-            // certificate do it themselves.
-            let origin = (!caller.is_forwarded() && rule.callers != Callers::Everybody)
+            // Refusals are recorded by the controller that first receives the call, except that handlers of
+            // calls without a certificate record their own.
+            let audited_caller = (!caller.is_forwarded() && rule.callers != Callers::Everybody)
                 .then(|| (caller.clone(), actor.clone()));
-            let certificate =
-                caller.identity().filter(|_| matches!(rule.callers, Callers::Certificates(_))).cloned();
+            let certificate = match rule.callers {
+                Callers::Certificates(_) => caller.identity().cloned(),
+                _ => None,
+            };
             let check_again = || match (&check, &certificate) {
                 (Some(check), _) => check.check(),
                 (None, Some(identity)) => check_not_revoked(&core.published.state(), identity),
                 (None, None) => Ok(()),
             };
             request.extensions_mut().insert(caller);
-            actor.map(|actor| request.extensions_mut().insert(actor));
+            if let Some(actor) = actor {
+                request.extensions_mut().insert(actor);
+            }
             let response = match rule.handler {
                 Handler::ThisController => services.call(request).await?,
                 Handler::Leader => forwarder.forward(services, request, check_again).await,
@@ -151,7 +156,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 Handler::LeaderStream => forwarder.forward_stream(services, request).await,
             };
             if let (Some(status), Some((caller, actor))) =
-                (audit::find_unrecorded_refusal(response.headers()), origin)
+                (audit::find_unrecorded_refusal(response.headers()), audited_caller)
             {
                 audit::record_refused_call(&core, &caller, actor.as_ref(), uri.path(), status);
             }
@@ -167,9 +172,9 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
     }
 }
 
-/// Frees a caller from the limits for strangers if its token or code was accepted.
+/// Lifts the limits for unauthenticated callers if the caller's token or code was accepted.
 fn finish_login(peer: &Peer, permit: AttemptPermit, path: &str, response: &http::HeaderMap) {
-    // Only a response without a message has its status in the headers.
+    // An error has its status in the headers. A successful `ListProviders` proves nothing about the caller.
     if !path.ends_with("/ListProviders") && Status::from_header_map(response).is_none() {
         peer.mark_authenticated();
         permit.mark_successful();

@@ -16,8 +16,9 @@ use crate::{
 use wharf_cluster::{command::Command, model::HolderRole, state::State};
 use wharf_identity::{Identity, Role};
 
-/// Time after which another use is recorded: from the same address, and from another address.
+/// Time after which another use of a certificate from the same address is recorded.
 const USE_INTERVAL: Duration = Duration::from_secs(3600);
+/// Time after which a use from a different address is recorded.
 const NEW_ADDRESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Admin id of the clients of the Docker socket in the controller's data directory.
@@ -47,10 +48,13 @@ pub(crate) fn check_not_revoked(state: &State, identity: &Identity) -> Result<()
     Err(Status::unauthenticated(format!("the certificate of {identity} was revoked; {advice}")))
 }
 
-/// Has the use of an admin's or a registry's certificate recorded, unless a recent one is.
+/// Queues a record that an admin's or a registry's certificate was used, unless a recent use is recorded.
 pub(crate) fn note_use(core: &Core, caller: &Caller) {
     let has_certificate = caller.container().is_none() && caller.delegation().is_none();
-    let Some(identity) = caller.identity().filter(|_| has_certificate) else { return };
+    if !has_certificate {
+        return;
+    }
+    let Some(identity) = caller.identity() else { return };
     let role = to_holder_role(identity.role);
     if !role.is_revocable() || (role == HolderRole::Admin && identity.id == SOCKET_ADMIN_ID) {
         return;
@@ -67,8 +71,8 @@ pub(crate) fn note_use(core: &Core, caller: &Caller) {
     }
 }
 
-/// Records that an identity has a certificate of the authority with this hash, if that is the new one of a
-/// rotation.
+/// During a CA rotation, records that an identity has a certificate of the new CA. Does nothing if `hash`
+/// belongs to another CA.
 pub(crate) async fn record_new_authority(
     core: &Core,
     role: HolderRole,

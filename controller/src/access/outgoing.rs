@@ -1,5 +1,6 @@
-//! Connections to servers that a user has named, such as a repository or a notification channel. Each one is
-//! checked when it is made, with the rights that the user has then.
+//! Protects against server-side request forgery (SSRF) when a controller connects to a server that a user has
+//! named, such as a repository or a notification channel. Each connection is checked when it is made, with
+//! the permissions that the user has then.
 
 use std::{
     net::{SocketAddr, UdpSocket},
@@ -49,8 +50,8 @@ pub(crate) struct Destination {
     pub(crate) pinned: Vec<SocketAddr>,
 }
 
-/// Checks that a user may make this controller connect to a server. Without a stack, the permits of all
-/// stacks count in which the user may deploy.
+/// Checks that a user may make this controller connect to a server. If `stack` is `None`, the permits of all
+/// stacks in which the user may deploy apply.
 pub(crate) async fn admit(
     state: &State,
     rights: &Rights,
@@ -76,7 +77,8 @@ pub(crate) async fn admit(
     Ok(Destination { host, port, pinned })
 }
 
-/// Returns whether this machine has an address: the kernel would then send from it. This sends no packet.
+/// Returns whether `address` belongs to this machine. In that case the kernel also chooses it as the source
+/// address of a socket that is connected to it. No packet is sent.
 fn is_own(address: SocketAddr) -> bool {
     let find_source = || {
         let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
@@ -118,7 +120,7 @@ pub(crate) async fn prepare_request(
 /// Returns the body of a response, as far as it arrives, and stops reading at about `limit` bytes.
 pub(crate) async fn read_body(mut response: reqwest::Response, limit: usize) -> Vec<u8> {
     let mut body = Vec::new();
-    // The status counts also if the rest does not arrive.
+    // Errors are ignored, because the response's status is valid even if the body is incomplete.
     while body.len() < limit
         && let Ok(Some(chunk)) = response.chunk().await
     {

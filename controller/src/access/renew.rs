@@ -1,7 +1,9 @@
-//! Renews this controller's certificate, and the one in the admin's context in its data directory. Each
-//! controller has such a context, so that an admin whose own certificate has expired finds another
-//! certificate. If a certificate expired while the controller was off, or the cluster's certificate authority
-//! changes, the controller signs a new one itself.
+//! Renews this controller's certificate, and the certificate in the admin context (`admin.json`, the
+//! addresses and credentials for `wharf`) in its data directory.
+//!
+//! Each controller keeps a valid admin context, so that an admin whose own certificate has expired can copy
+//! it. The controller renews its own certificate through the API, like every member. It signs a new one
+//! itself if the certificate expired while the controller was off, or if the cluster's CA is rotated.
 
 use std::{
     path::Path,
@@ -97,9 +99,9 @@ fn list_controller_addresses(core: &Core) -> Vec<String> {
         .collect()
 }
 
-/// Signs a new certificate for this controller if a rotation has begun or ended, or its own has expired or
-/// lacks its address or one of `added_names`. Other members reject an expired one, and this controller has
-/// the certificate authority's key.
+/// Signs a new certificate for this controller if a CA rotation has begun or ended, or if the current
+/// certificate has expired or lacks the advertised address or one of `added_names`. The controller signs it
+/// locally with the CA's key, because other members reject an expired certificate.
 pub(crate) fn update_own_certificate(core: &Core, added_names: &[SubjectName]) {
     let credentials = &core.own_certificate.cell;
     let directory = core.own_certificate.directory.lock();
@@ -166,6 +168,7 @@ fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller:
             && identity.id != SHARED_ADMIN_ID
             && check_not_revoked(&state, identity).is_ok()
     });
+    // Keep the stored credentials, renew them, or create a new admin identity.
     let (credentials, is_new) = match usable {
         Some(current)
             if current.is_past_half_life(SystemTime::now()) || !current.is_issued_by(&authority.hashes()) =>

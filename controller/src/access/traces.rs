@@ -37,7 +37,10 @@ impl TracedRequest {
         user: &str,
         command: &Command,
     ) -> Option<Box<Self>> {
-        let exporter = core.traces.clone().filter(|_| parent.is_none_or(|parent| parent.is_sampled))?;
+        if parent.is_some_and(|parent| !parent.is_sampled) {
+            return None;
+        }
+        let exporter = core.traces.clone()?;
         let (name, scope) = Scope::of_command(command)?;
         let attributes = vec![("user.name", user.to_owned())];
         let span =
@@ -64,6 +67,7 @@ impl TracedRequest {
     }
 }
 
+/// Updates the deployment's spans after each change of the state, and exports them, until all have ended.
 async fn follow(core: Arc<Core>, exporter: Arc<Exporter>, mut deployment: Deployment) {
     let mut changes = core.published.subscribe();
     let mut exports = tokio::time::interval(EXPORT_INTERVAL);

@@ -1,4 +1,4 @@
-//! Counts and durations that this process records while it works.
+//! Prometheus metrics of this process: gRPC calls, writes to Raft's log, and decisions of the scheduler.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -39,10 +39,12 @@ static INSTRUMENTS: LazyLock<Option<Instruments>> = LazyLock::new(|| {
 pub(crate) fn record_call(path: Option<&str>, response: &http::HeaderMap, duration: Duration) {
     let Some(instruments) = &*INSTRUMENTS else { return };
     let code = response.get("grpc-status").map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
-    // Callers choose the path, and must not be able to create series with it.
-    let path =
-        path.filter(|_| !matches!(code, Code::Unimplemented | Code::Unavailable | Code::ResourceExhausted));
-    let method = path.and_then(|path| path.strip_prefix("/wharf.v1.")).unwrap_or("other");
+    // Callers choose the path, and must not be able to create new series with it. With these codes, the path
+    // may not be that of a real method.
+    let method = match code {
+        Code::Unimplemented | Code::Unavailable | Code::ResourceExhausted => "other",
+        _ => path.and_then(|path| path.strip_prefix("/wharf.v1.")).unwrap_or("other"),
+    };
     instruments.calls.with_label_values(&[method, name_code(code)]).inc();
     instruments.call_durations.with_label_values(&[method]).observe(duration.as_secs_f64());
 }

@@ -32,7 +32,7 @@ impl OwnCertificate {
 /// When the certificate is not a controller's.
 pub fn get_controller_id(credentials: &Credentials) -> Result<ControllerId> {
     let identity = credentials.identity();
-    let id = identity.id.parse().ok().filter(|_| identity.role == Role::Controller);
+    let id = if identity.role == Role::Controller { identity.id.parse().ok() } else { None };
     id.with_context(|| {
         format!(
             "the identity in the data directory is {identity}, not a controller; give the controller a directory of its \

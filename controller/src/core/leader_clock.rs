@@ -6,11 +6,10 @@ use wharf_cluster::ids::Timestamp;
 
 use crate::base::clock::millis;
 
-/// While the cluster's time is ahead of the controllers' clocks, it passes more slowly: by a tenth, if this
-/// is 10.
+/// While the cluster's time is ahead of the controllers' clocks, it passes 10 % more slowly than real time.
 const SLOWDOWN_DIVISOR: u32 = 10;
-/// A jump of the clocks by more than this is followed only after it has lasted for [`JUMP_DELAY`], because
-/// only an admin can take back time that has run ahead.
+/// If the clocks jump ahead by more than this, the cluster's time follows only after `JUMP_DELAY`. The jump
+/// may be a mistake, and only an admin can set the cluster's time back.
 const MAX_JUMP: Duration = Duration::from_secs(24 * 3600);
 const JUMP_DELAY: Duration = Duration::from_secs(600);
 
@@ -30,7 +29,7 @@ pub struct LeaderClock {
     clocks: ClockTrust,
 }
 
-/// Relation of the leader to the controllers' clocks.
+/// Whether the cluster's time currently follows the controllers' clocks.
 ///
 /// ```text
 /// Unread --first reading--> Followed --ahead by more than MAX_JUMP--> Jumped

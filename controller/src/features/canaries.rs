@@ -1,5 +1,8 @@
-//! Loop that collects the figures of canaries, and proposes the verdicts of [`wharf_cluster::canary`]. The
-//! proxies keep the figures, so the next leader reads the same figures.
+//! Loop of the leader that decides whether canary deployments are promoted or rolled back.
+//!
+//! Each second, it asks the proxies on all nodes for their request counters ("figures") of the new and the
+//! old version, adds them up, and proposes the verdict of [`wharf_cluster::canary`]. The proxies keep the
+//! counters, so a new leader continues with the same numbers.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,12 +24,12 @@ use wharf_proto::v1::{GetMetricsRequest, open_stream::What, stream_data::Data};
 use wharf_routes::control::Counters;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Additional pause for each node that was asked, so that a canary costs a large cluster no more in each
-/// second.
+/// Additional pause for each node that was asked, so that the queries per second stay limited in a large
+/// cluster.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
-/// The figures in the state are renewed when the update has become older by this part.
+/// While the verdict is open, its message is proposed at most once in this fraction of the rollout's age.
 const RENEWAL_DIVISOR: u64 = 10;
-/// A canary is promoted only if at most one of this many nodes has not answered.
+/// A canary is promoted only if at most this fraction (a tenth) of the nodes has not answered.
 const MISSING_DIVISOR: usize = 10;
 
 pub(super) struct Hooks;
@@ -38,13 +41,13 @@ impl Feature for Hooks {
 }
 
 async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
-    let mut renewed: BTreeMap<ServiceId, Timestamp> = BTreeMap::new();
+    let mut last_proposed: BTreeMap<ServiceId, Timestamp> = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let state = core.published.state();
         let services: Vec<&Arc<Service>> =
             state.services().filter(|service| service.runs_canary() && !service.is_paused()).collect();
-        renewed.retain(|id, _| services.iter().any(|service| service.id == *id));
+        last_proposed.retain(|id, _| services.iter().any(|service| service.id == *id));
         if services.is_empty() {
             continue;
         }
@@ -62,11 +65,12 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
             // A canary may wait for days, and each command is written to the disks of all controllers.
             if let Command::JudgeCanary { verdict: CanaryVerdict::Open, message, .. } = &command {
                 let interval = now.millis_since(rollout.started) / RENEWAL_DIVISOR;
-                let is_due = renewed.get(&service.id).is_none_or(|last| last.plus_millis(interval) <= now);
+                let is_due =
+                    last_proposed.get(&service.id).is_none_or(|last| last.plus_millis(interval) <= now);
                 if !is_due || *message == rollout.message {
                     continue;
                 }
-                renewed.insert(service.id, now);
+                last_proposed.insert(service.id, now);
             }
             commands.push(command);
         }

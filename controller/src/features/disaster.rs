@@ -1,5 +1,5 @@
-//! Ways back after the loss of controllers: [`restore`] and [`replacement`] load a backup, [`recover`] makes
-//! one controller the only one, and [`inspect`] reads the log of a stopped controller.
+//! Disaster recovery after the loss of controllers: [`restore`] and [`replacement`] load a backup,
+//! [`recover`] makes one controller the only one, and [`inspect`] reads the log of a stopped controller.
 
 pub(crate) mod api;
 pub(crate) mod backup_file;

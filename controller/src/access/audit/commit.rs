@@ -1,4 +1,5 @@
-//! Commits what this controller has observed. A follower has the leader do it.
+//! Commits audit entries and uses of certificates, at once or from the `AuditQueue`. The leader proposes them
+//! to Raft, and a follower sends them to the leader.
 
 use std::{sync::Arc, time::Duration};
 

@@ -29,9 +29,8 @@ pub(crate) fn describe_interaction(
         What::Kill(kill) => ("task.kill", format!("signal {}", kill.signal)),
         What::Pause(pause) => (if pause.paused { "task.pause" } else { "task.unpause" }, String::new()),
         What::Update(_) => ("task.update", String::new()),
-        What::Checkpoint(checkpoint) => {
-            checkpoint.action.as_ref().map(|_| ("task.checkpoint", String::new()))?
-        }
+        What::Checkpoint(checkpoint) if checkpoint.action.is_none() => return None,
+        What::Checkpoint(_) => ("task.checkpoint", String::new()),
         What::Build(build) => return Some(describe("image.build", &build.name)),
         What::Image(image) => return describe_image_action(image.what.as_ref()?),
         // The command of a run has its own entry.

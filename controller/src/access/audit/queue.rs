@@ -1,5 +1,8 @@
-//! Entries and uses of certificates that wait until they are committed. Repetitions are counted, and each
-//! caller has only a few places, so a flood of refusals costs one small write each second.
+//! Queue of audit entries and uses of certificates, which `commit` empties about once a second.
+//!
+//! A flood of refused calls must cause only one small write each second. So equal entries are merged into one
+//! entry with a counter, and the number of different entries is limited, for each caller and in total.
+//! Entries beyond a limit are counted in a summary entry with the action `other`.
 
 use std::collections::BTreeMap;
 
@@ -43,22 +46,26 @@ struct Waiting {
 }
 
 impl Waiting {
+    /// Returns the position of the queued entry that equals `entry`, apart from its number of repetitions.
+    fn find_equal(&self, entry: &AuditEntry) -> Option<usize> {
+        let mut positions = self.positions.get(&entry.user)?.iter().copied();
+        positions.find(|position| AuditEntry { repeated: 0, ..self.entries[*position].clone() } == *entry)
+    }
+
+    /// Adds an entry, or counts it as a repetition of an equal entry or of the summary entry.
     fn add(&mut self, mut entry: AuditEntry) {
         let count = std::mem::take(&mut entry.repeated).saturating_add(1);
-        let find = |waiting: &Self, entry: &AuditEntry| {
-            let mut own = waiting.positions.get(&entry.user).into_iter().flatten().copied();
-            own.find(|position| AuditEntry { repeated: 0, ..waiting.entries[*position].clone() } == *entry)
-        };
+
         let is_full = self.entries.len() >= MAX_ENTRIES;
-        // A caller must not be able to hide a success behind its own refusals.
-        let has_no_place = !entry.result.is_success()
+        // Only failures are limited, so that a caller cannot hide a success behind its own refusals.
+        let exceeds_caller_limit = !entry.result.is_success()
             && self.positions.get(&entry.user).is_some_and(|own| own.len() >= MAX_ENTRIES_OF_CALLER);
-        if (is_full || has_no_place) && find(self, &entry).is_none() {
+        if (is_full || exceeds_caller_limit) && self.find_equal(&entry).is_none() {
             let user = if is_full { String::new() } else { entry.user };
             let result = if entry.result.is_success() { AuditResult::Done } else { AuditResult::Refused };
             entry = AuditEntry { user, action: "other".to_owned(), result, ..AuditEntry::default() };
         }
-        match find(self, &entry) {
+        match self.find_equal(&entry) {
             Some(position) => {
                 self.entries[position].repeated = self.entries[position].repeated.saturating_add(count);
             }
@@ -76,11 +83,11 @@ impl AuditQueue {
         self.added.notify_one();
     }
 
-    /// Adds that an identity has a certificate, and the address from which it was used, if it was.
+    /// Queues the fact that an identity has a certificate. `address` is set if the certificate was used.
     pub(crate) fn add_certificate(&self, role: HolderRole, id: &str, address: Option<String>) {
         let mut waiting = self.waiting.lock();
-        let known = waiting.certificates.entry((role, id.to_owned())).or_default();
-        *known = address.or(known.take());
+        let latest_address = waiting.certificates.entry((role, id.to_owned())).or_default();
+        *latest_address = address.or(latest_address.take());
         self.added.notify_one();
     }
 

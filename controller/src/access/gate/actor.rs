@@ -45,18 +45,22 @@ impl Actor {
 pub fn find_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Actor, Status> {
     let mut actor = find_unconfined_actor(state, caller, now)?;
     let delegated = caller.delegation().and_then(|delegation| delegation.preview.as_ref());
-    // A container of a preview may have got Docker's socket below feature level 7.
-    let find_own_preview = || {
-        let service = state.service(state.task(caller.container()?)?.service)?;
-        let stack = find_service_owner(&service.name, &service.spec);
-        state.find_source_of_preview(stack).map(|_| stack)
-    };
-    if let Some(stack) = delegated.map(|preview| preview.stack.as_str()).or_else(find_own_preview) {
+    let preview_stack = delegated.map(|preview| preview.stack.as_str());
+    if let Some(stack) = preview_stack.or_else(|| find_legacy_preview_stack(state, caller)) {
         actor.rights = actor.rights.confine_to(stack);
     }
     Ok(actor)
 }
 
+/// Returns the stack of a calling container, if that stack is a preview (the deployment of a Git branch).
+/// Below feature level 7, a container of a preview could mount Docker's socket.
+fn find_legacy_preview_stack<'a>(state: &'a State, caller: &Caller) -> Option<&'a str> {
+    let service = state.service(state.task(caller.container()?)?.service)?;
+    let stack = find_service_owner(&service.name, &service.spec);
+    state.find_source_of_preview(stack).is_some().then_some(stack)
+}
+
+/// Returns the actor with all rights of its account, before they are confined to a preview's stack.
 fn find_unconfined_actor(state: &State, caller: &Caller, now: Timestamp) -> Result<Actor, Status> {
     let address = caller.remote_address().ip();
     if let Some(task) = caller.container() {

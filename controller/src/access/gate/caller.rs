@@ -25,8 +25,8 @@ const FORWARDED_TASK: HeaderName = HeaderName::from_static("wharf-forwarded-task
 /// Header with the hash of a login, if that caller is a browser at the host name of the console.
 const FORWARDED_SESSION: HeaderName = HeaderName::from_static("wharf-forwarded-session");
 
-/// Marks the requests of this controller's own endpoint of Docker's API and of its console, which name their
-/// clients as a forwarding controller does.
+/// HTTP extension that marks requests from this controller's own Docker API endpoint or console. They name
+/// their original caller in the same headers as a forwarding controller.
 #[derive(Clone, Debug)]
 pub struct OwnEndpoint {
     /// Id of the cluster.
@@ -64,8 +64,8 @@ fn parse_header<T: FromStr>(value: Option<HeaderValue>) -> Result<Option<T>, Sta
 }
 
 impl Caller {
-    /// Identifies the caller of a request. The header for forwarded requests counts only if the peer is a
-    /// controller that is still a member.
+    /// Identifies the caller of a request, and removes the `wharf-forwarded-*` headers. These headers are
+    /// trusted only from an `OwnEndpoint`, or from a controller that is still a member.
     ///
     /// # Errors
     /// Fails when a controller that is no longer a member forwards the request, or the header is malformed.
@@ -168,7 +168,7 @@ impl Caller {
         Caller { peer: None, forwarded: Some(forwarded) }
     }
 
-    /// Returns the hash of the login of a caller that is such a browser.
+    /// Returns the hash of the console login, if the caller is a browser.
     pub(crate) fn browser_session(&self) -> Option<&str> {
         self.forwarded.as_ref()?.browser_session.as_deref()
     }
@@ -240,12 +240,15 @@ impl Caller {
             None => None,
         };
         headers.insert(FORWARDED_FOR, caller.unwrap_or(HeaderValue::from_static(NO_CERTIFICATE)));
-        let task = self.container().map(|task| (FORWARDED_TASK, task.to_string()));
-        let session = self.browser_session().map(|hash| (FORWARDED_SESSION, hash.to_owned()));
-        for (name, text) in
-            std::iter::once((FORWARDED_ADDRESS, self.remote_address().to_string())).chain(task).chain(session)
-        {
+        let mut add_header = |name: HeaderName, text: String| {
             headers.extend(HeaderValue::try_from(text).ok().map(|value| (name, value)));
+        };
+        add_header(FORWARDED_ADDRESS, self.remote_address().to_string());
+        if let Some(task) = self.container() {
+            add_header(FORWARDED_TASK, task.to_string());
+        }
+        if let Some(hash) = self.browser_session() {
+            add_header(FORWARDED_SESSION, hash.to_owned());
         }
     }
 

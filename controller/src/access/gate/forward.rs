@@ -181,7 +181,8 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Returns whether the call must not be forwarded: it has been already, or it is work of a former leader.
+    /// Returns whether the call must not be forwarded: it was already forwarded once, or this controller made
+    /// it for a user while it was the leader.
     fn must_stay(&self) -> bool {
         let caller = self.parts.extensions.get::<Caller>();
         caller.is_some_and(|caller| caller.is_forwarded() || caller.delegation().is_some())

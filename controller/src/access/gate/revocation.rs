@@ -1,4 +1,8 @@
 //! Ends open streams and connections when their client loses rights.
+//!
+//! The gate checks a caller once, but a stream such as `docker logs -f` can stay open for days. `CheckedBody`
+//! wraps a gRPC stream, and `CheckedConnection` a connection to Docker's API. Both poll through a
+//! `RightsCheck`, which compares the client's current rights with its initial rights twice a second.
 
 use std::{
     io,
@@ -96,8 +100,8 @@ pub(super) struct CheckedBody {
     body: Option<Body>,
     direction: Direction,
     check: RightsCheck,
-    /// True if the stream ends when no leader is known. This controller would not learn that the account was
-    /// removed.
+    /// True if the stream ends when no leader is known. Without a leader, this controller would not learn
+    /// that the user's account was removed.
     needs_leader: bool,
 }
 
@@ -132,19 +136,25 @@ impl HttpBody for CheckedBody {
             };
             polled.unwrap_or_else(|status| {
                 this.body = None;
-                let mut trailers = http::HeaderMap::new();
-                Some(match this.direction {
-                    Direction::Request => Err(status),
-                    Direction::Response => {
-                        status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
-                    }
-                })
+                Some(create_last_frame(this.direction, status))
             })
         })
     }
 
     fn is_end_stream(&self) -> bool {
         self.body.as_ref().is_none_or(HttpBody::is_end_stream)
+    }
+}
+
+/// Ends a stream with `status`: a request fails, and a response sends the status in its trailers.
+fn create_last_frame(direction: Direction, status: Status) -> Result<Frame<Bytes>, Status> {
+    match direction {
+        Direction::Request => Err(status),
+        Direction::Response => {
+            let mut trailers = http::HeaderMap::new();
+            status.add_header(&mut trailers)?;
+            Ok(Frame::trailers(trailers))
+        }
     }
 }
 

@@ -1,5 +1,14 @@
-//! Turns the states that follow a request into spans: one for each changed service, its new tasks, and their
-//! steps.
+//! Builds the trace of a deployment by comparing the successive cluster states after a request:
+//!
+//! ```text
+//! apply stack              the request
+//!   deploy shop/web        one span for each changed service (`ServiceChange`)
+//!     start shop/web.1     one span for each new task, until it runs or ends (`TaskStart`)
+//!       pending, ...       one span for each state of the task
+//! ```
+//!
+//! While a service's span is open, its `end` holds the time of the latest activity. The span is closed when
+//! no task has been starting for `QUIET_TIME`.
 
 use std::{
     collections::BTreeMap,
@@ -112,34 +121,12 @@ impl Deployment {
     /// Records what has changed. Returns whether all spans have ended.
     pub(super) fn update(&mut self, state: &State, now: SystemTime) -> bool {
         let ended = &mut self.ended;
-        self.services.retain(|id, change| {
-            let error = match state.service(*id) {
-                Some(service) if service.spec == change.spec => {
-                    match change.update(state, service, now, ended) {
-                        Progress::Continues if now < change.span.start + MAX_DURATION => return true,
-                        Progress::Continues => Some("the trace has reached its longest duration".to_owned()),
-                        Progress::Ended(error) => error,
-                    }
-                }
-                Some(service) => match &service.rollout {
-                    Some(rollout)
-                        if rollout.is_automatic_rollback() && rollout.from == change.template_version =>
-                    {
-                        Some(format!("rolled back: {}", rollout.message))
-                    }
-                    _ => change.is_starting().then(|| "another change has replaced this one".to_owned()),
-                },
-                None => change.is_starting().then(|| "the service was removed".to_owned()),
-            };
-            for task in change.tasks.values_mut().filter_map(Option::take) {
-                change.span.end = now;
-                ended.extend([
-                    Span { end: now, ..task.step },
-                    Span { end: now, error: error.clone(), ..task.span },
-                ]);
+        self.services.retain(|id, change| match change.advance(state, *id, now, ended) {
+            Progress::Continues => true,
+            Progress::Ended(error) => {
+                change.end_spans(error, now, ended);
+                false
             }
-            ended.push(Span { error: error.or(change.span.error.take()), ..change.span.clone() });
-            false
         });
         self.services.is_empty()
     }
@@ -156,6 +143,40 @@ enum Progress {
 }
 
 impl ServiceChange {
+    /// Updates the spans, and decides whether the change has ended. It also ends if the service was changed
+    /// again, rolled back or removed.
+    fn advance(&mut self, state: &State, id: ServiceId, now: SystemTime, ended: &mut Vec<Span>) -> Progress {
+        let Some(service) = state.service(id) else {
+            return Progress::Ended(self.is_starting().then(|| "the service was removed".to_owned()));
+        };
+        if service.spec == self.spec {
+            return match self.update(state, service, now, ended) {
+                Progress::Continues if now >= self.span.start + MAX_DURATION => {
+                    Progress::Ended(Some("the trace has reached its longest duration".to_owned()))
+                }
+                progress => progress,
+            };
+        }
+        Progress::Ended(match &service.rollout {
+            Some(rollout) if rollout.is_automatic_rollback() && rollout.from == self.template_version => {
+                Some(format!("rolled back: {}", rollout.message))
+            }
+            _ => self.is_starting().then(|| "another change has replaced this one".to_owned()),
+        })
+    }
+
+    /// Ends the spans of the tasks that are still starting, and then the span of the service.
+    fn end_spans(&mut self, error: Option<String>, now: SystemTime, ended: &mut Vec<Span>) {
+        for task in self.tasks.values_mut().filter_map(Option::take) {
+            self.span.end = now;
+            ended.extend([
+                Span { end: now, ..task.step },
+                Span { end: now, error: error.clone(), ..task.span },
+            ]);
+        }
+        ended.push(Span { error: error.or(self.span.error.take()), ..self.span.clone() });
+    }
+
     fn is_starting(&self) -> bool {
         self.tasks.values().any(Option::is_some)
     }
@@ -180,13 +201,9 @@ impl ServiceChange {
         }
         // A task without a node is deleted at once if it is no longer needed.
         for (_, start) in self.tasks.iter_mut().filter(|(id, _)| state.task(**id).is_none()) {
-            ended.extend(
-                start
-                    .take()
-                    .into_iter()
-                    .flat_map(|task| [task.step, task.span])
-                    .map(|span| Span { end: now, ..span }),
-            );
+            if let Some(task) = start.take() {
+                ended.extend([Span { end: now, ..task.step }, Span { end: now, ..task.span }]);
+            }
         }
         // A busy leader may take a while to create the first tasks.
         let lacks_tasks = self.tasks.is_empty()
@@ -203,6 +220,7 @@ impl ServiceChange {
         }
     }
 
+    /// Begins a new step if the task's state has changed, and ends the task's span once it runs or has ended.
     fn update_task(&mut self, state: &State, task: &Task, now: SystemTime, ended: &mut Vec<Span>) {
         let parent = self.span.context;
         let reached = task.status.state;

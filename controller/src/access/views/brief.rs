@@ -23,12 +23,16 @@ pub(super) fn convert_task(state: &State, service: &Service, task: &Task) -> v1:
 
 pub(super) fn convert_service(service: &Service) -> v1::Service {
     // A standalone container has a single template, which is the template of its spec.
-    let templates = service.templates.iter().filter(|_| !service.is_standalone());
-    let versions = templates.map(|(version, template)| v1::TemplateVersion {
-        version: *version,
-        template: Some(convert_template(&template.spec)),
-        ..v1::TemplateVersion::default()
-    });
+    let history = if service.is_standalone() {
+        Vec::new()
+    } else {
+        let versions = service.templates.iter().map(|(version, template)| v1::TemplateVersion {
+            version: *version,
+            template: Some(convert_template(&template.spec)),
+            ..v1::TemplateVersion::default()
+        });
+        versions.collect()
+    };
     let spec = v1::ServiceSpec {
         labels: service.spec.labels.clone(),
         template: Some(convert_template(&service.spec.template)),
@@ -41,7 +45,7 @@ pub(super) fn convert_service(service: &Service) -> v1::Service {
         name: service.name.to_string(),
         spec: Some(spec),
         template: service.template_version,
-        history: versions.collect(),
+        history,
         removing: service.removing,
         ..v1::Service::default()
     }
@@ -57,7 +61,10 @@ fn convert_container(container: &ContainerSpec) -> v1::ContainerSpec {
     let has_summary =
         container.lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.summary.bytes().is_empty());
     let words = |words: &Option<Vec<String>>| {
-        words.as_ref().filter(|_| !has_summary).map(|items| v1::StringList { items: items.clone() })
+        if has_summary {
+            return None;
+        }
+        words.as_ref().map(|items| v1::StringList { items: items.clone() })
     };
     let network_mode = match container.network_mode {
         NetworkMode::Bridge => "bridge",

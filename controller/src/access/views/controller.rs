@@ -1,4 +1,5 @@
-//! Controllers, as clients read them, with their Raft states and the statuses that they report.
+//! Controllers, as clients read them (`wharf get controllers`). The result combines the replicated list of
+//! controllers with what only this controller knows: its Raft status, and the status reports of the others.
 
 use std::time::Instant;
 
@@ -77,8 +78,8 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
         let report = reports.get(&id);
         let last_index = last_log_index(id);
         let wrong_address = core.peer_search.describe_wrong_address(id, now);
-        // Raft counts a controller as active whenever a message of it arrives, even if none reaches it.
-        let answers = wrong_address.is_none() && peer.is_some_and(|peer| peer.active);
+        // Raft marks a peer as active whenever a message from it arrives, even if messages to it are lost.
+        let is_responding = wrong_address.is_none() && peer.is_some_and(|peer| peer.active);
         let message = if is_own {
             let is_fresh = true;
             describe_problems(raft_status.low_disk_free_bytes, is_fresh, Some(own_time), cluster_time)
@@ -87,12 +88,12 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
         } else {
             report.map_or_else(String::new, |report| describe_peer_problems(report, cluster_time, now))
         };
-        let (free_bytes, controller_time) = match report {
-            _ if is_own => (raft_status.low_disk_free_bytes, Some(own_time)),
-            Some(report) => {
-                (report.status.short_of_space, report.clock(now).filter(|_| report.is_fresh(now)))
-            }
-            None => (None, None),
+        let (free_bytes, controller_time) = if is_own {
+            (raft_status.low_disk_free_bytes, Some(own_time))
+        } else if let Some(report) = report {
+            (report.status.short_of_space, read_fresh_clock(report, now))
+        } else {
+            (None, None)
         };
         let clock_error =
             controller_time.zip(cluster_time).and_then(|(own, all)| describe_clock_error(own, all));
@@ -103,7 +104,7 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
             role: role.to_owned(),
             // The leader knows which controllers respond. Another controller knows this only of the leader.
             reachable: is_own
-                || answers
+                || is_responding
                 || (raft_status.role != Role::Leader && raft_status.leader == Some(id)),
             // The message has the last known log index under this name.
             matched: last_index,
@@ -136,10 +137,15 @@ pub(crate) fn convert_controllers(core: &Core, state: &State) -> Vec<v1::Control
     state.controllers().map(controller_view).collect()
 }
 
+/// Returns the time on another controller's clock, unless its last report is old.
+fn read_fresh_clock(report: &ReceivedStatus, now: Instant) -> Option<Timestamp> {
+    if report.is_fresh(now) { report.clock(now) } else { None }
+}
+
 /// Describes the problems that another controller has reported. The clock in an old report is ignored.
 fn describe_peer_problems(report: &ReceivedStatus, cluster_time: Option<Timestamp>, now: Instant) -> String {
     let is_fresh = report.is_fresh(now);
-    let controller_time = report.clock(now).filter(|_| is_fresh);
+    let controller_time = read_fresh_clock(report, now);
     let low_disk_free_bytes = report.status.short_of_space;
     describe_problems(low_disk_free_bytes, is_fresh, controller_time, cluster_time)
 }

@@ -111,15 +111,13 @@ impl<'a> EventConverter<'a> {
         };
         let is_slot = |slot: &str| slot.parse::<u32>().is_ok() || self.state.node_named(slot).is_some();
         let splits = || task.rmatch_indices('.').map(|(dot, _)| (&task[..dot], &task[dot + 1..]));
-        let find = |condition: &dyn Fn(&str, &str) -> bool| {
-            splits().find(|(service, slot)| condition(service, slot)).map(|(service, _)| service)
-        };
-        find(&|service, slot| is_service(service) && is_slot(slot))
-            // The node has been removed since.
-            .or_else(|| find(&|service, _| is_service(service)))
-            // The service has been removed since.
-            .or_else(|| find(&|_, slot| is_slot(slot)))
-            .unwrap_or_default()
+        splits()
+            .find(|(service, slot)| is_service(service) && is_slot(slot))
+            // The slot's node may have been removed since the event.
+            .or_else(|| splits().find(|(service, _)| is_service(service)))
+            // The service may have been removed since the event.
+            .or_else(|| splits().find(|(_, slot)| is_slot(slot)))
+            .map_or("", |(service, _)| service)
     }
 }
 

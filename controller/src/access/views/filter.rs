@@ -49,7 +49,8 @@ pub(crate) struct Filter {
     pub(crate) names: BTreeSet<String>,
     /// Stack of the objects. Empty for all stacks.
     pub(crate) stack: String,
-    /// True if `stack` is the one whose roles apply to an object, instead of the one that declares it.
+    /// True if `stack` is compared with an object's owner (the stack whose roles apply to it), instead of the
+    /// stack that declares the object.
     pub(crate) is_by_owner: bool,
     pub(crate) service: Option<ServiceName>,
     /// Name or id of the node to which the objects belong. Empty for all nodes.
@@ -68,8 +69,10 @@ impl Filter {
     /// Returns the ids in the request if it selects services or tasks only by id. Returns `None` if the
     /// request has names, which contain a slash, or selects all objects.
     pub(crate) fn parse_ids<T: FromStr>(&self) -> Option<Vec<T>> {
-        let has_names = self.names.is_empty() || self.names.iter().any(|name| name.contains('/'));
-        (!has_names).then(|| self.names.iter().filter_map(|id| id.parse().ok()).collect())
+        if self.names.is_empty() || self.names.iter().any(|name| name.contains('/')) {
+            return None;
+        }
+        Some(self.names.iter().filter_map(|id| id.parse().ok()).collect())
     }
 
     pub(super) fn selects_name(&self, name: &str) -> bool {
@@ -96,11 +99,13 @@ impl Filter {
         declaring: Option<&str>,
         find_owner: impl FnOnce() -> &'a str,
     ) -> bool {
-        self.stack.is_empty()
-            || if self.is_by_owner { self.stack == find_owner() } else { Some(&*self.stack) == declaring }
+        if self.stack.is_empty() {
+            return true;
+        }
+        if self.is_by_owner { self.stack == find_owner() } else { Some(&*self.stack) == declaring }
     }
 
-    /// Returns whether the request selects the stack of a service, and no other service.
+    /// Returns whether a service matches the request's `stack` and `service`.
     pub(super) fn selects_service(&self, service: &model::Service) -> bool {
         self.selects_stack(Some(&service.name.stack), || find_service_owner(&service.name, &service.spec))
             && self.service.as_ref().is_none_or(|wanted| *wanted == service.name)

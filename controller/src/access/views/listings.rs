@@ -1,4 +1,9 @@
-//! Describes routes, certificates and proxies for clients.
+//! Describes the state of the built-in reverse proxy for clients: routes, their certificates, DNS records,
+//! and the proxy on each node.
+//!
+//! `Routing` is the routing table that is derived from the labels of services. A route is *shadowed* if
+//! another route receives its requests. An *entrance* is a kind of port of the proxies, such as HTTP or
+//! HTTPS. The functions that take `rights` return only what the caller may read.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +30,8 @@ use wharf_routes::{
     table::{Route, RouteTarget},
 };
 
-/// Returns the routes of one stack, or with an empty name of all that the caller may see.
+/// Returns the routes of a stack, the problems in its labels, and its services that routes of other stacks
+/// use. An empty `stack` selects all stacks that the caller may read.
 pub(crate) fn list_routes(
     state: &State,
     routing: &Routing,
@@ -67,7 +73,7 @@ pub(crate) fn list_routes(
     Routes { routes, problems: problems.collect(), helpers }
 }
 
-/// Describes the routes of one stack, or with an empty name of all that the caller may see.
+/// Describes the routes of a stack. An empty `stack` selects all stacks that the caller may read.
 pub(crate) fn describe_routes(
     state: &State,
     routing: &Routing,
@@ -76,21 +82,51 @@ pub(crate) fn describe_routes(
     now: Timestamp,
 ) -> Vec<v1::Route> {
     let entrances = list_entrances(state, routing);
-    let mut broken = BTreeSet::new();
-    let all = routing.table.routes.iter().zip(&routing.sources).zip(routing.find_shadows());
-    all.filter(|((route, _), _)| {
-        (stack.is_empty() || stack == route.stack) && rights.allows(Action::Read, &route.stack)
-    })
-    // A barrier can stand before several routes.
-    .filter(|((route, source), _)| {
-        !matches!(route.target, RouteTarget::Broken(_))
-            || broken.insert((&route.stack, &route.name, &source.router.rule_text))
-    })
-    .map(|((route, source), shadow)| {
+    let mut listed_broken_routes = BTreeSet::new();
+    let mut described = Vec::new();
+    for ((route, source), shadow) in
+        routing.table.routes.iter().zip(&routing.sources).zip(routing.find_shadows())
+    {
+        let is_selected = stack.is_empty() || stack == route.stack;
+        if !is_selected || !rights.allows(Action::Read, &route.stack) {
+            continue;
+        }
+        // The table can contain the same broken route several times. It is listed once.
+        if matches!(route.target, RouteTarget::Broken(_))
+            && !listed_broken_routes.insert((&route.stack, &route.name, &source.router.rule_text))
+        {
+            continue;
+        }
         let shadow = shadow.map(|shadow| describe_shadow(shadow, rights.allows(Action::Read, &shadow.stack)));
-        describe_route(state, &entrances, route, source, shadow, now)
-    })
-    .collect()
+        described.push(describe_route(state, &entrances, route, source, shadow, now));
+    }
+    described
+}
+
+/// Returns the entrance for the URLs that are shown for a route, or `None` if no proxy serves the route.
+fn choose_entrance(entrances: &BTreeSet<Entrance>, route: &Route, source: &RouteSource) -> Option<Entrance> {
+    let serves_https = route.serves_https && entrances.contains(&Entrance::Https);
+    let serves_http = route.serves_http && entrances.contains(&Entrance::Http);
+    // Unless the route asks for HTTPS, browsers do not trust its certificate.
+    let asks_for_https = source.router.redirects || source.router.tls == wharf_routes::labels::Tls::Public;
+    if serves_https && (asks_for_https || !serves_http) {
+        Some(Entrance::Https)
+    } else {
+        serves_http.then_some(Entrance::Http)
+    }
+}
+
+/// Returns a URL for each host name of a route.
+fn list_urls(state: &State, entrance: Entrance, source: &RouteSource) -> Vec<String> {
+    let options = &state.proxy_settings().options;
+    let (scheme, port, default_port) = if entrance == Entrance::Https {
+        ("https", options.https_port, 443)
+    } else {
+        ("http", options.http_port, 80)
+    };
+    let port = if port == default_port { String::new() } else { format!(":{port}") };
+    let hosts = BTreeSet::from_iter(source.router.rule.list_hosts());
+    hosts.into_iter().map(|host| format!("{scheme}://{host}{port}")).collect()
 }
 
 /// Describes one route. `shadow` says why another route gets its requests.
@@ -102,27 +138,8 @@ pub(crate) fn describe_route(
     shadow: Option<String>,
     now: Timestamp,
 ) -> v1::Route {
-    let options = &state.proxy_settings().options;
-    let choices = [
-        (route.serves_https, Entrance::Https, "https", options.https_port, 443),
-        (route.serves_http, Entrance::Http, "http", options.http_port, 80),
-    ];
-    let mut served: Vec<_> = choices
-        .into_iter()
-        .filter(|(serves, entrance, ..)| *serves && entrances.contains(entrance))
-        .collect();
-    // Without a request for HTTPS, the certificate is one that browsers do not trust.
-    served.sort_by_key(|(_, entrance, ..)| {
-        *entrance == Entrance::Https
-            && !source.router.redirects
-            && source.router.tls != wharf_routes::labels::Tls::Public
-    });
-    let urls = served.first().into_iter().flat_map(|(.., scheme, port, default)| {
-        let port = if port == default { String::new() } else { format!(":{port}") };
-        BTreeSet::from_iter(source.router.rule.list_hosts())
-            .into_iter()
-            .map(move |host| format!("{scheme}://{host}{port}"))
-    });
+    let entrance = choose_entrance(entrances, route, source);
+    // The target port of each healthy task.
     let mut ports = Vec::new();
     let mut asleep = false;
     if let RouteTarget::Tasks(backend) = &route.target {
@@ -139,10 +156,10 @@ pub(crate) fn describe_route(
         let mut services = backend.pool.services.iter().filter_map(|id| state.service(ServiceId(*id)));
         asleep = ports.is_empty() && services.any(|service| state.activity(service) == Activity::Asleep);
     }
-    let unusable = !served.is_empty() && (shadow.is_some() || matches!(route.target, RouteTarget::Broken(_)));
+    let unusable = entrance.is_some() && (shadow.is_some() || matches!(route.target, RouteTarget::Broken(_)));
     let problem = match &route.target {
         RouteTarget::Broken(reason) => reason.clone(),
-        _ if served.is_empty() => "no proxy has its port; see: wharf proxy show".to_owned(),
+        _ if entrance.is_none() => "no proxy has its port; see: wharf proxy show".to_owned(),
         _ if unusable => shadow.unwrap_or_default(),
         RouteTarget::Tasks(_)
             if ports.is_empty() && !asleep && route.stack != wharf_routes::table::CONSOLE_STACK =>
@@ -161,7 +178,7 @@ pub(crate) fn describe_route(
         name: route.name.clone(),
         service: source.service.to_string(),
         rule: source.router.rule_text.clone(),
-        urls: urls.collect(),
+        urls: entrance.map(|entrance| list_urls(state, entrance, source)).unwrap_or_default(),
         priority: source.router.priority,
         middlewares: source
             .router
@@ -187,26 +204,31 @@ pub(crate) fn list_certificates(
 ) -> SiteCertificates {
     let wanted = list_wanted(state, routing, now);
     let entrances = list_entrances(state, routing);
-    let mut all = wanted.clone();
-    for known in state.site_certificates() {
-        let stacks = all.entry((known.issuer, known.name.to_string())).or_default();
-        stacks.extend(list_deprived_stacks(state, &wanted, known, now));
+    let mut stacks_by_certificate = wanted.clone();
+    for stored in state.site_certificates() {
+        let stacks = stacks_by_certificate.entry((stored.issuer, stored.name.to_string())).or_default();
+        stacks.extend(list_deprived_stacks(state, &wanted, stored, now));
     }
     let mut certificates = Vec::new();
-    for ((issuer, name), mut stacks) in all.into_iter().filter(|((_, name), _)| name != FALLBACK_NAME) {
+    for ((issuer, name), mut stacks) in
+        stacks_by_certificate.into_iter().filter(|((_, name), _)| name != FALLBACK_NAME)
+    {
         stacks.retain(|stack| rights.allows(Action::Read, stack));
-        let known = state.site_certificate(issuer, &name);
-        let issued = known.and_then(|known| known.issued.as_ref());
+        let stored = state.site_certificate(issuer, &name);
+        let issued = stored.and_then(|stored| stored.issued.as_ref());
         if stacks.is_empty() && (!rights.is_admin() || issued.is_none()) {
             continue;
         }
         let is_renewed = issuer != Issuer::User && !stacks.is_empty();
-        let obstacle = choose_challenge(state, &entrances, &name)
-            .err()
-            .or_else(|| check_renewal(state, known?, now).err())
-            .filter(|_| is_renewed && issuer == Issuer::Acme);
+        let obstacle = if is_renewed && issuer == Issuer::Acme {
+            choose_challenge(state, &entrances, &name)
+                .err()
+                .or_else(|| check_renewal(state, stored?, now).err())
+        } else {
+            None
+        };
         let problem =
-            obstacle.map(str::to_owned).or(known.map(|known| known.problem.clone())).unwrap_or_default();
+            obstacle.map(str::to_owned).or(stored.map(|stored| stored.problem.clone())).unwrap_or_default();
         let condition = match issued {
             Some(issued) if issued.expires <= now => "expired",
             Some(_) if stacks.is_empty() => "unused",
@@ -224,10 +246,10 @@ pub(crate) fn list_certificates(
             state: condition.to_owned(),
             hosts: issued.map_or_else(|| vec![name.clone()], |issued| issued.names.clone()),
             name,
-            expires_soon: !stacks.is_empty() && known.is_some_and(|known| expires_soon(known, now)),
+            expires_soon: !stacks.is_empty() && stored.is_some_and(|stored| expires_soon(stored, now)),
             stacks: stacks.into_iter().collect(),
             expires: issued.map(|issued| issued.expires.0),
-            renews: known.filter(|_| is_renewed && obstacle.is_none()).map(|known| known.due.0),
+            renews: if is_renewed && obstacle.is_none() { stored.map(|stored| stored.due.0) } else { None },
             problem,
             fingerprint: issued.map(|issued| issued.fingerprint.clone()).unwrap_or_default(),
         });

@@ -10,13 +10,14 @@ const NAMED_NODES: usize = 3;
 
 impl View for v1::Node {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
-        let all = filter.names.is_empty().then(|| state.nodes()).into_iter().flatten();
-        let named = filter
-            .names
-            .iter()
-            .flat_map(|name| [state.node_named(name), name.parse().ok().and_then(|id| state.node(id))]);
-        let selected = all
-            .chain(named.flatten())
+        let candidates: Box<dyn Iterator<Item = _>> = if filter.names.is_empty() {
+            Box::new(state.nodes())
+        } else {
+            let look_up =
+                |name: &String| [state.node_named(name), name.parse().ok().and_then(|id| state.node(id))];
+            Box::new(filter.names.iter().flat_map(look_up).flatten())
+        };
+        let selected = candidates
             .filter(|node| filter.selects_node(node) && filter.selects_name_or_id(&node.name, &node.id));
         selected.map(|node| {
             (SortKey { number: node.id.0, ..SortKey::from_name(&node.name) }, convert_node(state, node))
@@ -65,11 +66,17 @@ fn explain_node(state: &State, node: &model::Node) -> String {
             description.address
         );
     }
-    match (node.status.message.as_str(), description.trouble.as_str(), description.taken_ports.join(", ")) {
-        ("", "", ports) if ports.is_empty() => explain_unreached_nodes(state, node),
-        ("", "", ports) => format!("does not publish {ports}, which another program of the node has"),
-        ("", message, _) | (message, ..) => message.to_owned(),
+    if !node.status.message.is_empty() {
+        return node.status.message.clone();
     }
+    if !description.trouble.is_empty() {
+        return description.trouble.clone();
+    }
+    let ports = description.taken_ports.join(", ");
+    if !ports.is_empty() {
+        return format!("does not publish {ports}, which another program of the node has");
+    }
+    explain_unreached_nodes(state, node)
 }
 
 /// Names the nodes whose containers a node does not reach; empty if there are none. Both ends of a broken

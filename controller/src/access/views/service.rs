@@ -1,4 +1,9 @@
-//! Services, as clients read them, with the numbers of their tasks.
+//! Services, as clients read them (`wharf get services`, `docker service ls`).
+//!
+//! Besides the stored spec, the message contains derived values: the numbers of tasks (`count_tasks`), why
+//! the service waits or cannot be placed, and the state of its rollout and of its runs. A *run* (`Execution`
+//! in the state) is one execution of a job that has a schedule or parameters. A version is *unplaced* if the
+//! scheduler finds no node for its tasks.
 
 use std::{
     cmp::Reverse,
@@ -118,16 +123,18 @@ fn select_service(
     service: &model::Service,
 ) -> Option<(SortKey, v1::Service)> {
     let name = service.name.to_string();
-    (filter.selects_service(service) && filter.selects_name_or_id(&name, &service.id)).then(|| {
-        let mut view =
-            if filter.is_brief { brief::convert_service(service) } else { convert_service(state, service) };
-        if filter.names.is_empty() {
-            omit_request(&mut view);
-        }
-        (SortKey { name, number: service.id.0, id: Some(Reverse(service.id.0)) }, view)
-    })
+    if !filter.selects_service(service) || !filter.selects_name_or_id(&name, &service.id) {
+        return None;
+    }
+    let mut view =
+        if filter.is_brief { brief::convert_service(service) } else { convert_service(state, service) };
+    if filter.names.is_empty() {
+        omit_request(&mut view);
+    }
+    Some((SortKey { name, number: service.id.0, id: Some(Reverse(service.id.0)) }, view))
 }
 
+/// Masks the values that may be secret. `shows_hashes` keeps the labels that contain password hashes.
 fn redact_service(service: &mut v1::Service, shows_hashes: bool) {
     service.runs.iter_mut().flat_map(|run| run.values.values_mut()).for_each(|value| MASK.clone_into(value));
     let mut current = None;
@@ -254,13 +261,18 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
     // Failed tasks that are not replaced, because the restart policy allows no other attempt.
     let given_up = if has_too_few_tasks { find_unreplaced_tasks(state, service) } else { Vec::new() };
     let describe_lost_attempt = || {
-        let tasks = has_too_few_tasks.then(|| state.tasks_of(service.id))?;
+        if !has_too_few_tasks {
+            return None;
+        }
+        let tasks = state.tasks_of(service.id);
         tasks.filter(|task| task.is_recoverable()).find_map(|task| state.explain_interruption(task))
     };
     // During a canary or a held update, slots still get tasks of the previous version.
     let describe_previous_without_node = || {
-        let is_reported = service.unplaced.contains_key(&service.template_version);
-        let mut reasons = service.unplaced.iter().filter(|_| !is_reported);
+        if service.unplaced.contains_key(&service.template_version) {
+            return None;
+        }
+        let mut reasons = service.unplaced.iter();
         let (version, reason) = reasons.find(|(version, _)| !service.waits.contains(version))?;
         Some(format!("waiting for a node for version {version}: {reason}"))
     };
@@ -338,8 +350,8 @@ fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::
     })
 }
 
-/// Returns the first time of a job's schedule that is not handled. It has passed if the run waits for the
-/// previous one.
+/// Returns the next scheduled time of a job that has not been handled yet. This time is in the past if the
+/// run waits for the previous run.
 fn find_next_run(service: &model::Service) -> Option<Timestamp> {
     Timetable::parse(service.spec.active_schedule()?).ok()?.find_next(service.handled_until)
 }

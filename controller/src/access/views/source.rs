@@ -1,4 +1,5 @@
-//! Sources, as clients read them.
+//! Sources, as clients read them. A source is a Git repository from which the cluster deploys a stack, and
+//! optionally a preview stack for each branch.
 
 use super::{Affected, Filter, SortKey, View};
 use crate::core::Core;
@@ -39,7 +40,7 @@ impl View for v1::Source {
     }
 
     fn add_affected(event: &Event, _: &State, affected: &mut Affected) {
-        // Changes of stacks and services may be changes by hand.
+        // A source lists the manual changes of its stacks, so changes of stacks and services affect it too.
         affected.everything |= matches!(
             event,
             Event::SourceRecorded { .. }

@@ -1,4 +1,4 @@
-//! Tasks, as clients read them.
+//! Tasks, as clients read them, with a message that explains why a task waits or has ended.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -39,7 +39,9 @@ impl View for v1::Task {
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         let stack = find_owner_by_id(state, &self.service_id);
-        if let Some(listed) = self.listed.as_mut().filter(|_| !rights.allows(Action::ReadValues, stack)) {
+        if let Some(listed) = &mut self.listed
+            && !rights.allows(Action::ReadValues, stack)
+        {
             let shows_hashes = rights.allows_password_labels(stack);
             listed.posted = redact_written_settings(&listed.posted);
             listed.spec.iter_mut().for_each(|container| redact_container(container, shows_hashes));
@@ -97,8 +99,8 @@ fn add_slot(id: TaskId, state: &State, affected: &mut Affected) {
 
 fn select_task(filter: &Filter, state: &State, task: &model::Task) -> Option<(SortKey, v1::Task)> {
     let service = state.service(task.service).filter(|service| filter.selects_service(service))?;
-    if !filter.node.is_empty() {
-        state.node(task.node?).filter(|node| filter.selects_node(node))?;
+    if !filter.node.is_empty() && !filter.selects_node(state.node(task.node?)?) {
+        return None;
     }
     let is_listed = || filter.includes_old_tasks || is_current(state, task);
     let is_selected = if filter.names.is_empty() {
@@ -107,21 +109,17 @@ fn select_task(filter: &Filter, state: &State, task: &model::Task) -> Option<(So
         filter.names.contains(&task.id.to_string())
             || (filter.names.contains(&state.task_name(task)) && is_listed())
     };
-    is_selected.then(|| {
-        let number = match task.slot {
-            Slot::Replica(number) => u64::from(number),
-            Slot::Node(node) => node.0,
-        };
-        let key = SortKey { name: service.name.to_string(), number, id: Some(Reverse(task.id.0)) };
-        (
-            key,
-            if filter.is_brief {
-                brief::convert_task(state, service, task)
-            } else {
-                convert_task(state, task)
-            },
-        )
-    })
+    if !is_selected {
+        return None;
+    }
+    let number = match task.slot {
+        Slot::Replica(number) => u64::from(number),
+        Slot::Node(node) => node.0,
+    };
+    let key = SortKey { name: service.name.to_string(), number, id: Some(Reverse(task.id.0)) };
+    let view =
+        if filter.is_brief { brief::convert_task(state, service, task) } else { convert_task(state, task) };
+    Some((key, view))
 }
 
 /// Returns whether a task represents the current state of its slot: it is active, or it ended by itself and
@@ -216,9 +214,10 @@ fn convert_networks(state: &State, task: &model::Task) -> BTreeMap<String, v1::N
 
 /// Returns the task's address in each of its networks.
 fn convert_addresses(state: &State, task: &model::Task) -> Vec<v1::TaskAddress> {
-    let Some(template) = state.template_of(task).filter(|_| !task.status.addresses.is_empty()) else {
+    if task.status.addresses.is_empty() {
         return Vec::new();
-    };
+    }
+    let Some(template) = state.template_of(task) else { return Vec::new() };
     let networks = task.network_names(&template.container).filter_map(|name| state.network(name));
     let address = |network: &std::sync::Arc<model::Network>| {
         let (_, address) = task.status.addresses.iter().find(|(vni, _)| *vni == network.vni)?;
@@ -240,7 +239,9 @@ fn explain_state(state: &State, task: &model::Task) -> String {
         None if explained.is_empty() => {}
         None => return explained,
     }
-    if let Some(node) = task.node.filter(|_| task.is_recoverable()) {
+    if let Some(node) = task.node
+        && task.is_recoverable()
+    {
         let result = if state.has_no_restarts(task) && !has_successor(state, task) {
             "the program may still run there"
         } else {

@@ -1,5 +1,5 @@
-//! Rules for non-admin users that several kinds share: who owns an object, and which values the role view
-//! does not show.
+//! Rules for non-admin users that the views of several kinds share: which stack owns an object, and which
+//! values are masked for users without the permission `ReadValues`.
 
 use std::collections::BTreeMap;
 use wharf_cluster::{
@@ -44,6 +44,8 @@ pub(super) fn mask_password_labels(labels: &mut BTreeMap<String, String>) {
         .for_each(|(_, value)| MASK.clone_into(value));
 }
 
+/// Masks the environment variables, and the secrets among the logging options and in the Docker request that
+/// created the container. `shows_hashes` keeps the labels that contain password hashes.
 pub(super) fn redact_container(container: &mut v1::ContainerSpec, shows_hashes: bool) {
     if !shows_hashes {
         mask_password_labels(&mut container.labels);

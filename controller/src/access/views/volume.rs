@@ -47,8 +47,9 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         node: node.name.clone(),
         state: node.status.state.to_string(),
     });
-    let attachments = volume.csi.iter().flat_map(|csi| &csi.attachments).filter(|(_, own)| own.is_active());
-    let attached = attachments.map(|(id, own)| (id, own.node_name.as_str()));
+    let attachments =
+        volume.csi.iter().flat_map(|csi| &csi.attachments).filter(|(_, attachment)| attachment.is_active());
+    let attached = attachments.map(|(id, attachment)| (id, attachment.node_name.as_str()));
     let homes = volume.nodes.iter().map(|(id, name)| (id, &**name)).chain(attached).map(|(id, name)| {
         let node = state.node(*id);
         v1::VolumeHome {
@@ -76,17 +77,19 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
     }
 }
 
-/// Converts only the name, the stack and the backups of a volume. Its users would cost time for each service.
+/// Converts only the name, the stack and the backups of a volume. This is cheap, because it does not search
+/// the services that use the volume.
 pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volume {
     let backups_declared = state.active_backup_policy(volume).is_some();
-    // Nobody can repeat a backup whose settings have gone with their stack.
+    // A failed backup is hidden once the stack with its settings is removed, because it cannot be retried.
     let have_backups_ended = volume.spec.backup.is_some() && !backups_declared;
+    let failure = if have_backups_ended { None } else { volume.backups.failure.as_ref() };
     v1::Volume {
         name: volume.name.to_string(),
         stack: volume.stack.as_deref().unwrap_or_default().to_owned(),
         removing: volume.removing,
         last_backup: volume.backups.last_good.as_ref().map(Into::into),
-        failed_backup: volume.backups.failure.as_ref().filter(|_| !have_backups_ended).map(Into::into),
+        failed_backup: failure.map(Into::into),
         backups_paused: volume.backups.paused,
         backups_declared,
         repository_check: volume.backups.check.as_ref().map(|check| v1::BackupResult {
@@ -98,16 +101,19 @@ pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volu
     }
 }
 
+/// Returns the status of the volume's standby copy on another node, if the volume should have one.
 fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyStatus> {
-    volume.spec.standby.filter(|_| !volume.nodes.is_empty() && !volume.removing)?;
+    if volume.spec.standby.is_none() || volume.nodes.is_empty() || volume.removing {
+        return None;
+    }
     let record = volume.standby.as_deref();
     let node = record.and_then(|record| state.node(record.order.standby?));
-    let word = match record.filter(|_| node.is_some()) {
+    let word = match record.zip(node) {
         None => "missing",
-        Some(_) if node.is_some_and(|node| node.status.state != model::NodeState::Ready) => "unreachable",
-        Some(record) if record.order.phase != model::StandbyPhase::Steady => "taking over",
-        Some(record) if !record.has_copy => "copying",
-        Some(record) if record.delay.is_some() => "behind",
+        Some((_, node)) if node.status.state != model::NodeState::Ready => "unreachable",
+        Some((record, _)) if record.order.phase != model::StandbyPhase::Steady => "taking over",
+        Some((record, _)) if !record.has_copy => "copying",
+        Some((record, _)) if record.delay.is_some() => "behind",
         Some(_) => "ready",
     };
     let (node_id, node) = node.map(|node| (node.id.to_string(), node.name.clone())).unwrap_or_default();

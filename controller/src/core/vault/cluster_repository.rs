@@ -1,4 +1,7 @@
-//! Encrypts the secrets of the cluster's repository, and gives nodes only the secrets of one section.
+//! Encrypts the secrets of the cluster's shared backup repository, and decrypts them for a node.
+//!
+//! The repository is divided into sections, each with its own password, which is derived from the
+//! repository's key. A node receives only the password of the section that it works on, and never the key.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +18,7 @@ use wharf_cluster::{
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::{NewClusterRepository, OpenRepository};
 
-/// Purpose under which the key is encrypted. No credential has it.
+/// Name under which the repository's key is encrypted. No storage credential has this name.
 const KEY: &str = "key";
 
 impl Vault {
@@ -88,6 +91,7 @@ impl Vault {
     }
 }
 
+/// Returns the additional authenticated data that binds a ciphertext to its purpose.
 fn create_context(purpose: &str) -> String {
     format!("cluster-repository/{purpose}")
 }

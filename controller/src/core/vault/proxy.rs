@@ -1,4 +1,5 @@
-//! Encrypts the keys of certificates for host names, and what the leader needs to get them.
+//! Encrypts the secrets of the reverse proxy: the private keys of its certificates and issuers, and the
+//! credentials for ACME and DNS providers.
 
 use tonic::Status;
 
@@ -64,24 +65,38 @@ impl Vault {
         plain.map_err(|error| Status::internal(format!("cannot decrypt {}: {error}", purpose.name())))
     }
 
-    /// Decrypts the secrets among the files of a table. Removes the secrets that cannot be decrypted.
+    /// Decrypts the secrets among the files that a routing table refers to. Removes the secrets that cannot
+    /// be decrypted.
     pub fn decrypt_proxy_files(&self, state: &State, files: &mut Vec<ProxyFile>) {
         files.retain_mut(|file| {
             let kind = if file.kind == "secret" { FileKind::Secret } else { FileKind::Config };
-            let plain = self.decode_content(state, kind, &file.name, &file.version, &file.data);
-            let plain = plain.inspect_err(|status| {
-                tracing::warn!(name = file.name, reason = status.message(), "skipped a file of users");
-            });
-            plain.map(|plain| file.data = plain.into()).is_ok()
+            match self.decode_content(state, kind, &file.name, &file.version, &file.data) {
+                Ok(plain) => {
+                    file.data = plain.into();
+                    true
+                }
+                Err(status) => {
+                    tracing::warn!(name = file.name, reason = status.message(), "skipped a file of users");
+                    false
+                }
+            }
         });
     }
 
     /// Decrypts the keys of certificates. Removes certificates whose keys cannot be decrypted.
     pub fn decrypt_site_keys(&self, state: &State, certificates: &mut Vec<ProxyCertificate>) {
         certificates.retain_mut(|certificate| {
-            let plain = self.decrypt_for_proxy(state, ProxySecret::SiteKey(&certificate.id), &certificate.key);
-            let plain = plain.inspect_err(|status| tracing::warn!(names = ?certificate.names, reason = status.message(), "skipped a certificate"));
-            plain.map(|plain| certificate.key = plain.into()).is_ok()
+            match self.decrypt_for_proxy(state, ProxySecret::SiteKey(&certificate.id), &certificate.key) {
+                Ok(plain) => {
+                    certificate.key = plain.into();
+                    true
+                }
+                Err(status) => {
+                    let reason = status.message();
+                    tracing::warn!(names = ?certificate.names, reason, "skipped a certificate");
+                    false
+                }
+            }
         });
     }
 }

@@ -1,4 +1,5 @@
-//! Encrypts the keys, tokens and variables of sources, and their plans that wait for approval.
+//! Encrypts the secrets of sources (Git repositories from which stacks are deployed): their keys, tokens and
+//! variables, and their plans that wait for approval.
 
 use prost::Message;
 use tonic::Status;

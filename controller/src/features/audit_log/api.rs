@@ -1,4 +1,5 @@
-//! gRPC service of the audit log.
+//! gRPC service of the audit log: admins read and follow its entries and set the log server, and followers
+//! send their entries to the leader.
 
 use std::{fmt::Write, sync::Arc, time::Duration};
 
@@ -75,7 +76,8 @@ fn is_selected(request: &ReadAuditRequest, AuditRecord { at, entry, .. }: &Audit
         && request.until.is_none_or(|until| at.0 <= until)
 }
 
-/// Returns the messages with the selected entries of a state, which are at least one.
+/// Returns the selected entries, split into messages. There is always at least one message, and the last
+/// message has the position from which the client continues.
 fn select_entries(state: &State, request: &ReadAuditRequest) -> Vec<AuditEntries> {
     let newest_first =
         state.audit_records_after(request.after).rev().filter(|record| is_selected(request, record));
@@ -104,12 +106,13 @@ async fn send_entries(
             request.after = message.position;
             client.send(Ok(message)).await.ok()?;
         }
+        if !request.follow {
+            return Some(());
+        }
         request.tail = None;
-        while core.published.state().last_audit_sequence() <= request.after || !request.follow {
-            if !request.follow
-                || request.until.is_some_and(|until| clock::now().0 > until)
-                || client.is_closed()
-            {
+        // Wait for new entries.
+        while core.published.state().last_audit_sequence() <= request.after {
+            if request.until.is_some_and(|until| clock::now().0 > until) || client.is_closed() {
                 return Some(());
             }
             if core.stopping.is_cancelled() || core.leadership.borrow().leader.is_none() {

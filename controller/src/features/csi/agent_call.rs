@@ -1,4 +1,5 @@
-//! Has an agent call a plugin on its node, and waits for the result.
+//! Makes one call to a CSI plugin: sends the call through a stream to the agent on the plugin's node, and
+//! waits for the reply. A failure on the way there is reported as a temporary error.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -80,7 +81,10 @@ fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall> 
     let mut spec: CsiSpec = volume.spec.csi.as_deref().map(Into::into).unwrap_or_default();
     let handle = volume.csi.as_ref().and_then(|csi| csi.storage.handle.as_ref());
     let is_creating = matches!(call.action, Action::Create { .. });
-    if let Some(handle) = handle.filter(|_| spec.fs_type.is_empty() && !is_creating) {
+    if let Some(handle) = handle
+        && spec.fs_type.is_empty()
+        && !is_creating
+    {
         spec.fs_type.clone_from(&handle.fs_type);
     }
     Ok(CsiCall {
@@ -92,7 +96,7 @@ fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall> 
         context: call.context.clone(),
         spec: Some(spec),
         secrets: match read_secrets(core, volume) {
-            // The plugin gets none for an unmount. The agent only removes them from its errors.
+            // An unmount needs no secrets. The agent uses them only to redact its error messages.
             Err(_) if call.action == Action::Unmount => BTreeMap::new(),
             secrets => secrets?,
         },

@@ -1,5 +1,9 @@
-//! Takes the next step of each CSI volume. A volume has one step at a time, and never waits for another
-//! volume. The steps end with this loop, and the next leader continues from the records.
+//! Loop of the leader that reconciles CSI volumes: it creates, attaches, mounts and deletes them.
+//!
+//! In each round, `plan_volume` decides the next *step* of each idle volume. A step is either a command to
+//! propose or a call to the CSI plugin, and runs as a task of its own. A volume has at most one step at a
+//! time, and never waits for another volume. Steps are aborted when this loop ends. Their progress is in the
+//! replicated state, from which the next leader continues.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -36,7 +40,7 @@ enum Activity {
 pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
     // Each step returns the retries of its volume.
     let mut steps: JoinSet<Retries> = JoinSet::new();
-    let mut busy: HashMap<Id, Arc<str>> = HashMap::new();
+    let mut volume_by_step: HashMap<Id, Arc<str>> = HashMap::new();
     let mut activities: BTreeMap<Arc<str>, Activity> = BTreeMap::new();
     loop {
         let state = core.published.state();
@@ -49,44 +53,46 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         for &volume in &volumes {
             let entry =
                 activities.entry(volume.name.clone()).or_insert_with(|| Activity::Idle(Retries::default()));
-            let Activity::Idle(mut own) = std::mem::replace(entry, Activity::StepRunning) else { continue };
+            let Activity::Idle(mut retries) = std::mem::replace(entry, Activity::StepRunning) else {
+                continue;
+            };
             let users = users.get(&*volume.name).map_or(&[][..], Vec::as_slice);
-            // This is read after the state. A job that ends in between has changed the record, so the plan
-            // has no effect.
+            // The lock is read after the state. If a job ends in between, it has changed the volume's record,
+            // so a command that was planned from the old record has no effect.
             let has_job = core.extension::<ResourceLocks>().is_volume_busy(&volume.name);
             let Plan { command, calls, .. } = plan_volume(&state, volume, users, has_job, now);
             // After a change of the leader, agents need some time to connect.
-            let mut due = own.select_due(&state, volume, &calls, now).into_iter();
+            let mut due = retries.select_due(&state, volume, &calls, now).into_iter();
             let core = core.clone();
             let sessions = sessions.clone();
             let step = match (command, due.find(|call| sessions.is_responding(call.node))) {
                 (Some(command), _) => steps.spawn(async move {
                     propose(&core, command).await;
-                    own
+                    retries
                 }),
                 (None, Some(call)) => {
                     let state = state.clone();
                     let volume = volume.clone();
                     let call = call.clone();
                     steps.spawn(async move {
-                        make_call(&core, &sessions, (&state, &volume), &call, &mut own).await;
-                        own
+                        make_call(&core, &sessions, (&state, &volume), &call, &mut retries).await;
+                        retries
                     })
                 }
                 (None, None) => {
-                    *entry = Activity::Idle(own);
+                    *entry = Activity::Idle(retries);
                     continue;
                 }
             };
-            busy.insert(step.id(), volume.name.clone());
+            volume_by_step.insert(step.id(), volume.name.clone());
         }
         let mut ended = tokio::select! {
             Some(ended) = steps.join_next_with_id() => Some(ended),
             () = tokio::time::sleep(if volumes.is_empty() { IDLE_INTERVAL } else { INTERVAL }) => None,
         };
         while let Some(step) = ended {
-            let (id, own) = step.unwrap_or_else(|panic| (panic.id(), Retries::default()));
-            activities.extend(busy.remove(&id).map(|name| (name, Activity::Idle(own))));
+            let (id, retries) = step.unwrap_or_else(|panic| (panic.id(), Retries::default()));
+            activities.extend(volume_by_step.remove(&id).map(|name| (name, Activity::Idle(retries))));
             ended = steps.try_join_next_with_id();
         }
     }
@@ -101,7 +107,7 @@ async fn propose(core: &Core, command: Command) -> bool {
     is_applied
 }
 
-/// Records a call that was planned for this state of a volume, makes it, and records its result.
+/// Records that a planned call starts, makes the call, and records its result.
 async fn make_call(
     core: &Core,
     sessions: &Sessions,
@@ -112,7 +118,8 @@ async fn make_call(
     let Some(planned) = volume.csi.as_deref() else { return };
     let mut started = planned.clone();
     call.record_start(&mut started);
-    // Also without a change, this proves that the record is current, and that this controller still leads.
+    // Even if the record does not change, this command proves that the plan is based on the current record,
+    // and that this controller still leads.
     let name = volume.name.to_string();
     if !propose(core, Command::UpdateCsiVolume { name: name.clone(), csi: Arc::new(started) }).await {
         return;
