@@ -1,9 +1,11 @@
-//! Measurements and logs of the past. The agents store them, and the leader merges them for each request.
+//! Historical usage metrics, and the logs of removed tasks. The agents store both. For each request, the
+//! leader asks the agents and merges their answers.
 //!
-//! * `api`: the gRPC service; `readable`: the part of the past that a user may read
-//! * `reported`: what agents send without being asked
-//! * `usage`: the steps of a graph, and the sum of the nodes' answers; `removed_logs`: finds the logs of
-//!   removed tasks
+//! * `api`: the gRPC service
+//! * `readable`: the stacks whose history a user may read
+//! * `reported`: recent measurements, which agents send without being asked
+//! * `usage`: the time steps of a graph, and the sum of the nodes' answers
+//! * `removed_logs`: finds the logs of removed tasks
 
 mod api;
 mod readable;

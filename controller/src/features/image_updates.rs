@@ -1,9 +1,12 @@
-//! Loop of the leader that looks for new images, and updates the services that follow them.
-//! [`wharf_cluster::image_updates`] decides. All results are in the state, so the next leader goes on where
-//! this one has stopped.
+//! Automatic image updates: the leader's loop checks registries for new images, and updates the services that
+//! have an update policy.
+//!
+//! For each service whose check is due, a `Job` asks the registry, records the result, and, if an update is
+//! due, backs up the volumes that need it and proposes the update. [`wharf_cluster::image_updates`] makes the
+//! decisions. All results are replicated, so the next leader continues where this one has stopped.
 //!
 //! * `check`: asks a registry for new images
-//! * `settings`: the labels of other tools that count
+//! * `settings`: which labels of other tools, such as Watchtower, enable updates
 
 mod check;
 pub(crate) mod settings;
@@ -70,7 +73,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
                 continue;
             }
             let Ok(permit) = permits.clone().try_acquire_owned() else { break };
-            // Agents need a moment to connect to a new leader.
+            // Agents send the requests to the registry, and need a moment to connect to a new leader.
             let is_connected = |node: &NodeId| sessions.is_responding(*node);
             let trusted = choose_nodes(&state, None);
             if trusted.iter().any(is_connected)
@@ -128,27 +131,24 @@ impl Job {
 
     async fn update(&self) -> Result<(), WriteError> {
         let core = &self.core;
-        let due = {
+        let (image, volumes) = {
             let state = core.published.state();
             let service =
                 state.service(self.service.id).filter(|service| service.version == self.service.version);
-            service.and_then(|service| {
-                Some((
-                    find_due_image(&state, service, core.proposer.now())?,
-                    list_volumes_to_back_up(&state, service),
-                ))
-            })
+            let Some(service) = service else { return Ok(()) };
+            let Some(image) = find_due_image(&state, service, core.proposer.now()) else { return Ok(()) };
+            (image, list_volumes_to_back_up(&state, service))
         };
-        let Some((image, volumes)) = due else { return Ok(()) };
         if let Err(error) = volume_jobs::back_up_before_update(core, &self.sessions, &volumes).await {
             return self.record(ImageCheckResult::Postponed(shorten(&error))).await;
         }
         // An admin may have taken a permit away during the backup, or turned the labels off.
         let state = core.published.state();
         let is_wanted = find_policy(&state, &self.service.spec).is_some_and(|policy| !policy.report_only);
-        let Some(command) = create_update(&state, &self.service, &image).ok().filter(|_| is_wanted) else {
+        if !is_wanted {
             return Ok(());
-        };
+        }
+        let Ok(command) = create_update(&state, &self.service, &image) else { return Ok(()) };
         let entry = audit::attribute(command.describe(&state), AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
         core.proposer.propose_audited(None, command, Some(Box::new(entry))).await.map(drop)
     }

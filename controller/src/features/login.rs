@@ -105,8 +105,8 @@ pub(crate) async fn authenticate(
 
 async fn record_attempt(core: &Core, attempt: &Attempt, refusal: Option<&Status>) {
     log_login(attempt, refusal);
-    let name =
-        attempt.account.as_deref().filter(|_| attempt.is_identified || refusal.is_none()).unwrap_or_default();
+    let is_name_proven = attempt.is_identified || refusal.is_none();
+    let name = if is_name_proven { attempt.account.as_deref().unwrap_or_default() } else { "" };
     let outcome = refusal.map_or(Ok(name), |status| Err((name, status)));
     audit::record_login(core, attempt.address.ip(), &attempt.method, outcome).await;
 }
@@ -145,7 +145,9 @@ async fn exchange_proof(
         .ok_or_else(|| Status::aborted("the account has just been changed; log in again"))?;
     let RenewResponse { cert_pem, ca_pem, .. } = sign_certificate(core, &state, account, &request.csr_pem)?;
     // Clients of providers never renew or confirm their certificates. They log in again.
-    if let Some(rotation) = state.rotation().filter(|_| account.kind == AccountKind::Login) {
+    if let Some(rotation) = state.rotation()
+        && account.kind == AccountKind::Login
+    {
         record_new_authority(core, HolderRole::User, &id, &rotation.authority.hash).await?;
     }
     Ok(AuthenticateResponse {
@@ -167,8 +169,8 @@ pub(crate) fn find_token_account<'a>(
     secrets::find_account(state, &text.parse().ok()?, AccountKind::Token, now)
 }
 
-/// Signs the next certificate of the account with this id. Only users renew theirs. The others show their
-/// proof again, so that a stolen certificate ends after some hours.
+/// Signs the next certificate of the account with this id. Only accounts of the kind `User` may renew.
+/// Tokens and provider logins must authenticate again, so that a stolen certificate expires after some hours.
 ///
 /// # Errors
 /// When the account does not belong to a user, was removed or has expired, or the certificate request is

@@ -1,4 +1,12 @@
-//! The gRPC service through which nodes find the neighbours that have their images. [`ImageSpread`] decides.
+//! Peer-to-peer distribution of images: the leader's gRPC service through which a node finds other nodes
+//! (*neighbours*) from which it can download layers.
+//!
+//! * Each agent sends an *offer* in its session: the images that it has.
+//! * During a pull, a node keeps a `FollowPull` stream open. It asks for a source of each blob and reports
+//!   what it has stored. [`ImageSpread`] chooses the sources.
+//! * If two nodes cannot reach each other, the leader relays the blob (`RelayBlob`).
+//!
+//! The calls for standby volumes belong to the same gRPC service, and are handled by `standbys`.
 
 mod image_spread;
 
@@ -47,8 +55,8 @@ const MAX_RELAYS: usize = 16;
 const RELAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of messages that wait to be sent to a node.
 const QUEUE_LENGTH: usize = 2;
-/// Longest time after an election in which offers are awaited. The largest clusters need that for all their
-/// sessions.
+/// Longest time after an election for which the leader waits for offers before it answers that no node has a
+/// blob. In the largest clusters, the agents need this long to connect.
 const MAX_OFFER_DELAY: Duration = Duration::from_secs(25);
 /// Largest number of layers in one pull. A tag may move between the attempts at several mirrors.
 const MAX_LAYERS: usize = 512;
@@ -252,7 +260,7 @@ impl FollowedPull {
         Ok(())
     }
 
-    /// The node repeats a question after the code `Unavailable`.
+    /// Chooses the source of a blob. After the code `Unavailable`, the node repeats its question.
     fn answer(&mut self, question: &FindNeighbour) -> Result<FoundNeighbour, Status> {
         if !Arc::ptr_eq(&find_sessions(&self.core)?, &self.sessions) {
             return Err(create_leader_error());
@@ -267,12 +275,14 @@ impl FollowedPull {
         if !spread.has_offer(self.node) {
             return Err(Status::unavailable("the offer of this node has not arrived yet"));
         }
-        if question.is_layer
-            && let Some(previous) =
-                self.layers.insert(blob.digest.clone(), (question.key, blob.digest.clone()))
-            && previous.0 != question.key
-        {
-            spread.leave_layer(self.node, &previous);
+        if question.is_layer {
+            let previous = self.layers.insert(blob.digest.clone(), (question.key, blob.digest.clone()));
+            // The node has asked for the same layer as part of another image.
+            if let Some(previous) = previous
+                && previous.0 != question.key
+            {
+                spread.leave_layer(self.node, &previous);
+            }
         }
         let now = images.started.elapsed();
         let found = spread.choose_source(&state, self.node, blob, question, now);

@@ -1,8 +1,11 @@
-//! Notifications about problems and deployments. The crate `wharf-notify` decides, and the leader's loop here
-//! records the decisions and starts the deliveries.
+//! Notifications about problems and deployments. A *target* is a notification channel, such as a Slack
+//! webhook or a mail server. A heartbeat target gets no messages; its URL is called at intervals.
+//!
+//! Twice a second, the leader's loop asks the crate `wharf-notify` which messages to add to each target's
+//! replicated queue, and starts a delivery task for each target that has work.
 //!
 //! * `api`: the gRPC service
-//! * `delivery`: sends the waiting messages of one target, or calls its URL at intervals
+//! * `delivery`: the task of one target
 
 mod api;
 mod delivery;
@@ -42,14 +45,15 @@ impl Feature for Hooks {
     }
 }
 
-/// Tasks that serve targets. Each has its own, so that a slow one delays no other.
+/// Delivery tasks. Each target has its own task, so that a slow target delays no other.
 #[derive(Default)]
 struct Deliveries {
     tasks: JoinSet<Result<(), WriteError>>,
     targets: BTreeMap<Arc<str>, Delivery>,
 }
 
-/// Task of a target with these settings. It ends when no message waits, and the next one gets its memory.
+/// Delivery task of a target with these settings. It ends when the queue is empty. `memory` is passed on to
+/// the target's next task.
 struct Delivery {
     spec: Arc<TargetSpec>,
     memory: Arc<Mutex<DeliveryState>>,
@@ -109,9 +113,9 @@ impl Deliveries {
             state.targets().filter(|target| target.spec.is_heartbeat() || !target.waiting.is_empty())
         {
             let spec = target.spec.clone();
-            let known = self.targets.get(&target.spec.name);
-            if known.is_none_or(|known| known.task.is_finished()) {
-                let memory = known.map(|known| known.memory.clone()).unwrap_or_default();
+            let previous = self.targets.get(&target.spec.name);
+            if previous.is_none_or(|previous| previous.task.is_finished()) {
+                let memory = previous.map(|previous| previous.memory.clone()).unwrap_or_default();
                 let task = self.tasks.spawn(delivery::run(core.clone(), spec.clone(), memory.clone()));
                 self.targets.insert(spec.name.clone(), Delivery { spec, memory, task });
             }

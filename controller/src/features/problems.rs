@@ -1,12 +1,14 @@
-//! The leader's list of problems. The crate `wharf-problems` decides what counts as a problem. Nothing about
-//! them is replicated.
+//! The list of problems that `wharf status` shows, such as a failing service or a full disk.
 //!
-//! * `queue`: the parts of the cluster that have to be examined, because of events or because their time has
-//!   come
-//! * `examiner`: examines these parts; `services`, `routes`, `timing`: collect the facts about them
+//! The leader keeps the list in memory and updates it in *rounds*. The crate `wharf-problems` decides what
+//! counts as a problem; this module collects the facts for it.
+//!
+//! * `rounds`: the leader's loop; `api`: serves the list on every controller
+//! * `queue`: the parts of the cluster that have to be examined, after an event or when a timer expires
+//! * `examiner`: examines these parts
+//! * `services`, `routes`, `directories`, `standbys`, `timing`: collect the facts about each kind of part
 //! * `node_loss`: simulates the loss of each node; `log_tails`: reads the logs of failed tasks
 //! * `registries`: checks the cluster's registries; `removed_nodes`: removed nodes that still try to connect
-//! * `rounds`: the leader's loop; `api`: serves the list on every controller
 
 mod api;
 mod directories;
@@ -78,7 +80,7 @@ impl PublishedProblems {
         self.list.subscribe()
     }
 
-    /// Asks for a round soon. The result tells when it has ended.
+    /// Asks the leader's loop to start a round soon. The receiver completes when that round has ended.
     fn request_round(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut readers = self.readers.lock();

@@ -1,12 +1,17 @@
-//! Files of Compose projects, and the gRPC service for their contents.
+//! Files of Compose projects. `wharf apply` uploads the files that a stack mounts by relative paths, such as
+//! `./conf`, and agents fetch them for their tasks. This file has the gRPC service for both.
 //!
-//! * `contents`: encrypts and decrypts the chunks and listings of a stack
-//! * `limits`: limits the files that nodes keep in memory
-//! * `directories`: turns writable relative paths into volumes; `existing_data` plans the upload of their
-//!   data, and `uploads` receives it; `in_place` uses a directory that a node has instead
-//! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks; `versions`:
-//!   compares and dates their files
+//! Files are stored encrypted in the replicated state, as *chunks*. A *listing* is a tree of files with their
+//! chunks, and its id is the *version* of these files.
+//!
 //! * `staging`: prepares the project of a request for a plan, or for applying it
+//! * `contents`: encrypts and decrypts the chunks and listings of a stack
+//! * `versions`: compares files with their previous version
+//! * `limits`: limits the files that nodes keep in memory
+//! * `directories`: turns writable relative paths into volumes
+//! * `existing_data`, `uploads`: plan and receive the one-time upload of the data in such a path
+//! * `in_place`: uses a directory that is already on a node, instead of uploading it
+//! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks
 
 mod contents;
 mod directories;

@@ -1,10 +1,11 @@
-//! The controllers' part of routes by host name. The dispatcher sends the routes to the nodes.
+//! The controllers' part of the built-in reverse proxy, which routes HTTP requests by host name. The
+//! dispatcher sends the routes to the proxies on the nodes.
 //!
 //! * `api`: requests of clients; `settings`: the settings as text
 //! * `networks`: loop that adds the nodes with a proxy to the networks of routes
-//! * `renewal`: loop that gets certificates, from the cluster's `authority` or by `acme`
-//! * `addresses`: loop that keeps the A and AAAA records of routes; `dns`: the providers of these records and
-//!   of DNS-01
+//! * `renewal`: loop that gets TLS certificates, from the cluster's own CA (`authority`) or through `acme`
+//! * `addresses`: loop that maintains the A and AAAA records of routes
+//! * `dns`: clients of the DNS providers, for these records and for DNS-01 challenges
 //! * `pem`: reads and checks certificates
 
 mod acme;

@@ -1,4 +1,5 @@
-//! gRPC service for measurements and logs of the past. The leader answers all calls.
+//! gRPC service for historical usage metrics and the logs of removed tasks. The leader handles all calls: it
+//! asks the agents that may have the data, and merges their answers.
 
 use std::sync::Arc;
 
@@ -46,7 +47,8 @@ impl HistoryService {
         HistoryApiServer::new(HistoryService(core))
     }
 
-    /// Checks that the caller may take an action in some stack.
+    /// Checks that the caller may take an action in some stack, and returns its rights and the agents'
+    /// sessions.
     fn begin<T>(&self, request: &Request<T>, action: Action) -> Result<(Rights, Arc<Sessions>), Status> {
         let rights = Call::from_request(&self.0, request)?.rights().clone();
         rights.check_anywhere(action).map_err(refuse)?;
@@ -95,14 +97,14 @@ impl HistoryApi for HistoryService {
         };
         let question = What::UsageHistory(query.clone());
         let mut sum = UsageSum::default();
-        let mut take = |node: NodeId, answer: Data| {
+        let mut add_answer = |node: NodeId, answer: Data| {
             let Data::UsageHistory(mut part) = answer else { return };
             if is_for_nodes {
                 part.series.iter_mut().for_each(|series| series.name = state.node_name(node));
             }
             sum.add(&query, part);
         };
-        let missing_nodes = ask_agents(&sessions, &state, nodes, &question, &mut take).await;
+        let missing_nodes = ask_agents(&sessions, &state, nodes, &question, &mut add_answer).await;
         Ok(Response::new(sum.finish(&query, missing_nodes)))
     }
 

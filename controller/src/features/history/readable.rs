@@ -1,5 +1,8 @@
-//! Decides which part of the past a user may read. Roles name stacks, and the name of a removed stack can go
-//! to other people. So a role for some stacks only covers the stacks that have these names now.
+//! Decides which historical metrics and logs a user may read.
+//!
+//! Roles refer to stacks by name, and other people can reuse the name of a removed stack. They must not see
+//! the data of the removed stack. So a user gets each readable stack with its creation time, and may not read
+//! the data of services that were created before it.
 
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
@@ -8,7 +11,7 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::ReadableStacks;
 
-/// Returns the stacks in whose past a user may take an action.
+/// Returns the stacks in which a user may take an action, each with its creation time.
 pub(super) fn list_readable_stacks(state: &State, rights: &Rights, action: Action) -> ReadableStacks {
     let mut readable = ReadableStacks { all: rights.allows(action, "*"), ..ReadableStacks::default() };
     if readable.all {

@@ -25,10 +25,10 @@ pub(crate) async fn list_removed_logs(
     name: &str,
 ) -> RemovedLogs {
     let readable = list_readable_stacks(state, rights, Action::Logs);
-    let names = Vec::from_iter((!name.is_empty()).then(|| name.to_owned()));
+    let names = if name.is_empty() { Vec::new() } else { vec![name.to_owned()] };
     let nodes = sessions.extension::<Reported>().select_nodes(state, &names);
     let mut logs: BTreeMap<TaskId, RemovedLog> = BTreeMap::new();
-    let mut take = |node: NodeId, answer: Data| {
+    let mut add_answer = |node: NodeId, answer: Data| {
         let Data::RemovedLogs(answer) = answer else { return };
         for log in answer.logs.into_iter().filter(|log| readable.allows(&log.stack, log.service_created)) {
             if let Some(id) = log.task_id.parse().ok().filter(|id| state.task(*id).is_none()) {
@@ -40,15 +40,17 @@ pub(crate) async fn list_removed_logs(
         }
     };
     let question = What::RemovedLogs(RemovedLogsRequest { name: name.to_owned() });
-    let missing_nodes = ask_agents(sessions, state, nodes, &question, &mut take).await;
+    let missing_nodes = ask_agents(sessions, state, nodes, &question, &mut add_answer).await;
     RemovedLogs { logs: logs.into_values().collect(), missing_nodes }
 }
 
-/// Keeps the logs that a name means. As for objects that exist, a service has precedence over a stack.
+/// Keeps only the logs that `name` refers to. If it is the name of both a service and a stack, the service
+/// has precedence, as it has for existing objects.
 ///
 /// # Errors
 /// If it is the name of services in several stacks.
 pub(crate) fn select_named_logs(logs: &mut Vec<RemovedLog>, name: &str) -> Result<(), Status> {
+    // `list_names` returns the names of a log in the order of precedence.
     let rank = |log: &RemovedLog| log.list_names().iter().position(|known| *known == name);
     let best = logs.iter().filter_map(rank).min();
     logs.retain(|log| best.is_some() && rank(log) == best);

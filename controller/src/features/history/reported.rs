@@ -1,5 +1,13 @@
-//! Latest measurements of all nodes, and the names for which each node stores a history. Agents send both in
-//! their sessions.
+//! The leader's in-memory view of the measurements that agents send periodically in their sessions.
+//!
+//! * `set_usage` stores a node's latest report: its resources, its clock, and the requests of its proxy for
+//!   each route. The list of problems and rebalancing use these reports. A report expires after
+//!   `LIFETIME`.
+//! * `set_names` stores hashes of the names for which a node has a history, so that a query goes only to the
+//!   nodes that may have data.
+//!
+//! The *outcomes* of a route are the times of its last success and of the consecutive failures since then
+//! (the *streak*). Reports come from agents, so the sizes of all lists and names are limited here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,8 +48,7 @@ pub struct Recent {
     pub nodes: BTreeMap<NodeId, Arc<NodeUse>>,
     /// Sums of all nodes for the routes that have had requests, by their stack and name.
     pub routes: BTreeMap<RouteName, RouteRequests>,
-    /// Latest results at all nodes, for the routes whose last request at some node has failed, or a recent
-    /// one.
+    /// Merged outcomes of all nodes, for the routes with a recent failed request at some node.
     pub outcomes: BTreeMap<RouteName, RouteOutcomes>,
     /// Milliseconds by which the clock of each node is ahead of the controllers' clocks.
     pub clock_offsets: BTreeMap<NodeId, i64>,
@@ -50,7 +57,8 @@ pub struct Recent {
 }
 
 impl Recent {
-    /// Returns the routes with failed requests. Older agents report only numbers.
+    /// Returns the routes with failed requests. Older agents report counters but no outcomes, so routes that
+    /// have only counted errors are included too.
     pub(crate) fn list_failing_routes(
         &self,
     ) -> impl Iterator<Item = (&RouteName, RouteRequests, RouteOutcomes)> {
@@ -83,18 +91,18 @@ struct Measurements {
     sums: Recent,
     /// Time of each node's report, and its part of the sums.
     parts: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
-    /// Older agents do not report this.
+    /// Each node's report for rebalancing. Older agents send none.
     balance: BTreeMap<NodeId, NodeReport>,
-    /// Time of each route's last successful request. It outlives the report, so that the loss of a node
-    /// revives no failures of others.
+    /// Time of each route's last successful request. It is kept when the node's report is removed. Otherwise,
+    /// older failures at other nodes would be part of the streak again.
     successes: BTreeMap<RouteName, u64>,
     /// Results of each node, for the routes of `Recent::outcomes`.
     failures: BTreeMap<NodeId, Vec<(RouteName, RouteOutcomes)>>,
 }
 
 impl Measurements {
-    /// Adds or subtracts the requests of a node. Sums wrap, so that they are right again after a report of
-    /// absurd numbers.
+    /// Adds or subtracts the request counters of a node. The arithmetic wraps, so that subtracting a report
+    /// with absurdly large numbers restores the correct sums.
     fn change_sums(&mut self, routes: &[RecentRoute], change: fn(u64, u64) -> u64) {
         for route in routes {
             let key = (route.stack.clone(), route.name.clone());
@@ -114,7 +122,7 @@ impl Measurements {
         }
     }
 
-    /// Takes the outcomes out of a node's report.
+    /// Moves the outcomes from a node's report to `successes` and `failures`.
     fn take_outcomes(&mut self, node: NodeId, routes: &mut [RecentRoute]) {
         for route in routes {
             let Some(mut outcomes) = route.outcomes.take() else { continue };
@@ -176,7 +184,9 @@ impl Reported {
         measurements.remove(node);
         measurements.change_sums(&routes, u64::wrapping_add);
         measurements.take_outcomes(node, &mut routes);
-        if let Some(clocks) = clocks.filter(|_| usage.clock > 0) {
+        if let Some(clocks) = clocks
+            && usage.clock > 0
+        {
             measurements.sums.clock_offsets.insert(node, usage.clock.wrapping_sub(clocks.0).cast_signed());
         }
         let volumes = usage.largest_volumes.into_iter().filter(|(name, _)| name.len() <= MAX_NAME_LENGTH);

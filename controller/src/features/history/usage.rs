@@ -1,4 +1,8 @@
-//! Chooses the steps of a history, and adds up the answers of the nodes.
+//! Computes a usage graph: chooses the time step between its points, and adds up the series of all nodes.
+//!
+//! Agents store older measurements at a coarser resolution (`RESOLUTIONS` lists each resolution with its
+//! maximum age), so the step depends on how far back a request reaches. A *mark* is an event that is shown in
+//! the graph, such as a deployment. Times are in milliseconds, and 0 in a request selects the default.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +14,8 @@ use wharf_proto::{
 /// Lengths of steps in minutes.
 const STEPS: [u64; 12] = [1, 2, 5, 10, 20, 30, 60, 120, 180, 360, 720, 1440];
 
-/// Returns a query with the shortest steps that the nodes still have for the requested time. Returns `None`
-/// if this time is empty.
+/// Returns a query with the shortest step for which the nodes still have data, and which does not exceed the
+/// number of points. Returns `None` if the requested period is empty.
 pub(super) fn choose_steps(request: &UsageRequest, now: u64) -> Option<UsageQuery> {
     let until = if request.until == 0 { now } else { request.until.min(now) };
     let since = request.since.max(now.saturating_sub(RESOLUTIONS[2].1));

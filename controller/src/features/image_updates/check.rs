@@ -1,5 +1,9 @@
-//! Asks the registry of a service for new images. [`crate::features::registry_lookup`] decides who sends the
-//! requests.
+//! Asks the registry of a service for new images.
+//!
+//! `choose_images` is a pure function. When it lacks a fact, it returns a `Question`: the digest of a tag, or
+//! the *variants* of an image (its manifests for each platform). `Check` gets the answer from the registry
+//! and calls the function again, until it has a result. [`crate::features::registry_lookup`] chooses the node
+//! that sends the requests.
 
 use std::{
     collections::BTreeMap,
@@ -31,14 +35,14 @@ type VariantsKey = (String, Vec<String>);
 /// Expensive answers of registries, which one leader keeps between checks.
 #[derive(Default)]
 pub(super) struct AnswerCache {
-    /// They never change, and each question counts as a pull.
+    /// The variants of a digest never change, and registries count each request for them as a pull.
     variants: Mutex<BTreeMap<VariantsKey, Variants>>,
     /// Slow lists with the time of their arrival, by image and range.
     tags: Mutex<BTreeMap<(String, String), (Instant, ImageTags)>>,
 }
 
-/// Answer to the question for the variants of an image.
-enum Described {
+/// Result of asking for the variants of an image.
+enum VariantsReply {
     Variants(Variants),
     /// The registry has no such image for the cluster.
     Refused(String),
@@ -71,10 +75,10 @@ impl Check<'_> {
         found.ok().filter(|found| found.images.iter().any(|image| !history.skips(image))).ok_or(error)
     }
 
-    /// Answers the questions of the choice until it has a result.
+    /// Calls `choose_images`, and answers its questions until it has a result.
     async fn choose(&self, policy: &ImagePolicy, mut answers: RegistryAnswers) -> Result<ImageFindings> {
         let platforms = list_platforms(&self.core.published.state(), self.service);
-        let mut absence = None;
+        let mut missing_reason = None;
         loop {
             match choose_images(self.service, policy, &platforms, &answers) {
                 Err(Question::Digest(name)) => {
@@ -82,7 +86,7 @@ impl Check<'_> {
                     let digest = match reply {
                         Reply::Resolved(digest) => Some(digest),
                         Reply::Error(reason) => {
-                            absence = Some(reason);
+                            missing_reason = Some(reason);
                             None
                         }
                         _ => bail!(UNEXPECTED),
@@ -98,17 +102,18 @@ impl Check<'_> {
                         answers.digests.get(name).and_then(Option::as_deref) == Some(digest)
                     });
                     let variants = match self.find_variants(&image, &platforms).await? {
-                        Described::Variants(variants) => Some(variants),
-                        Described::Refused(reason) if is_offered => bail!(reason),
+                        VariantsReply::Variants(variants) => Some(variants),
+                        VariantsReply::Refused(reason) if is_offered => bail!(reason),
                         // The registry may have deleted the running image, or an earlier candidate.
-                        Described::Refused(_) | Described::Unsupported => None,
+                        VariantsReply::Refused(_) | VariantsReply::Unsupported => None,
                     };
                     answers.variants.insert(image, variants);
                 }
                 Ok(findings) => {
-                    return match absence.filter(|_| answers.digests.values().all(Option::is_none)) {
-                        Some(reason) => Err(anyhow!(reason)),
-                        None => Ok(findings),
+                    // The check fails if the registry has none of the tags.
+                    return match missing_reason {
+                        Some(reason) if answers.digests.values().all(Option::is_none) => Err(anyhow!(reason)),
+                        _ => Ok(findings),
                     };
                 }
             }
@@ -137,31 +142,32 @@ impl Check<'_> {
         Ok(tags)
     }
 
-    async fn find_variants(&self, image: &str, platforms: &[String]) -> Result<Described> {
+    async fn find_variants(&self, image: &str, platforms: &[String]) -> Result<VariantsReply> {
         if platforms.is_empty() {
-            return Ok(Described::Unsupported);
+            return Ok(VariantsReply::Unsupported);
         }
         let key = (image.to_owned(), platforms.to_vec());
         if let Some(known) = self.cache.variants.lock().get(&key) {
-            return Ok(Described::Variants(known.clone()));
+            return Ok(VariantsReply::Variants(known.clone()));
         }
         let request = ProbeImage { name: key.0.clone(), versions: String::new(), platforms: key.1.clone() };
         let variants = match self.ask(request).await? {
             Reply::Variants(reply) => {
                 reply.variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
             }
-            Reply::Error(reason) => return Ok(Described::Refused(reason)),
-            Reply::Resolved(_) => return Ok(Described::Unsupported),
+            Reply::Error(reason) => return Ok(VariantsReply::Refused(reason)),
+            Reply::Resolved(_) => return Ok(VariantsReply::Unsupported),
             _ => bail!(UNEXPECTED),
         };
         let mut cached = self.cache.variants.lock();
         if cached.len() >= MAX_CACHED_IMAGES {
             cached.clear();
         }
-        Ok(Described::Variants(cached.entry(key).or_insert(variants).clone()))
+        Ok(VariantsReply::Variants(cached.entry(key).or_insert(variants).clone()))
     }
 
-    /// Returns the registry's answer. It is an error only if the registry has no such image for the cluster.
+    /// Returns the registry's answer. `Reply::Error` means that the registry has no such image for the
+    /// cluster.
     async fn ask(&self, request: ProbeImage) -> Result<Reply> {
         let reply = probe(self.core, self.sessions, self.service, request).await?;
         reply.reply.ok_or_else(|| anyhow!(UNEXPECTED))

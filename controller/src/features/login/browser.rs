@@ -1,6 +1,11 @@
-//! Logins of browsers at a provider, for the console: the flow with a code and PKCE (RFC 7636). The
-//! controller stores nothing until the provider has confirmed a person, because the browser keeps the only
-//! secret of its attempt.
+//! Console login with OpenID Connect: the authorization code flow with PKCE (RFC 7636).
+//!
+//! 1. `begin` returns the URL of the provider's login page, to which the browser is redirected.
+//! 2. The provider sends the browser back with a code. `finish` exchanges the code for an identity token, and
+//!    logs its holder in.
+//!
+//! The controller stores nothing between the steps. The browser keeps a random secret, from which `state`,
+//! `nonce` and the PKCE challenge are derived.
 
 use std::{
     collections::BTreeMap,
@@ -24,8 +29,8 @@ use wharf_cluster::{model::Provider, state::State};
 use wharf_identity::oidc::{IdToken, ProviderClient, Url};
 use wharf_proto::v1::IdentityToken;
 
-/// Time for which the addresses of a provider are kept, or the failure to read them. Strangers cannot cause
-/// more requests for them.
+/// Time for which the result of OIDC discovery is cached, also a failure. This limits the requests that
+/// unauthenticated callers can cause.
 const DISCOVERY_TIME: Duration = Duration::from_secs(30);
 /// Largest number of codes that are exchanged at the same time.
 const MAX_EXCHANGES: usize = 16;
@@ -41,7 +46,7 @@ pub(crate) struct BrowserLogin {
 }
 
 impl BrowserLogin {
-    /// Returns a value that belongs to this attempt, and may be known to others.
+    /// Derives a value from the secret of this attempt. The value does not reveal the secret.
     fn derive(&self, purpose: &str) -> String {
         hash(&format!("{purpose} {} {}", self.provider, self.secret))
     }
@@ -59,8 +64,13 @@ struct Discovered {
     token_url: Url,
 }
 
-/// Version of a provider's record, and time and result of the request for its addresses.
-type Discovery = (u64, Instant, Result<Arc<Discovered>, String>);
+/// Cached result of OIDC discovery for one provider.
+struct Discovery {
+    /// Version of the provider's record.
+    version: u64,
+    time: Instant,
+    result: Result<Arc<Discovered>, String>,
+}
 
 /// Connections of this controller to the providers.
 pub(crate) struct BrowserLogins {
@@ -124,13 +134,13 @@ impl BrowserLogins {
         fields: &BTreeMap<String, String>,
     ) -> Result<IdentityToken, Status> {
         let refuse = |reason: &str| Status::unauthenticated(format!("the login has failed: {reason}"));
-        // Any page can send a browser here, with the code of somebody else.
+        // Prevents login CSRF: any page can send a browser here with the code of somebody else.
         if fields.get("state") != Some(&login.derive("state")) {
             return Err(refuse("the answer belongs to another attempt; try again"));
         }
         let provider = self.discover(state, &login.provider).await?;
         let Provider { issuer, client_id, client_secret, .. } = &provider.settings;
-        // Another provider of the same person could otherwise get this one's code (RFC 9207).
+        // Prevents a mix-up attack, in which a code is sent to the wrong provider (RFC 9207).
         if fields.get("iss").is_some_and(|named| named != issuer) {
             return Err(refuse("the browser has returned from another issuer"));
         }
@@ -147,10 +157,12 @@ impl BrowserLogins {
             ("code_verifier", login.secret.as_str()),
             ("client_id", client_id.as_str()),
         ];
-        form.extend((!client_secret.is_empty()).then_some(("client_secret", client_secret.as_str())));
+        if !client_secret.is_empty() {
+            form.push(("client_secret", client_secret.as_str()));
+        }
         let reply = provider.client.post(&provider.token_url, &form).await;
         let reply = reply.map_err(|error| refuse(&error.to_string()))?;
-        let token = reply.body["id_token"].as_str().filter(|_| reply.is_success);
+        let token = if reply.is_success { reply.body["id_token"].as_str() } else { None };
         let token = token.ok_or_else(|| describe_refusal(reply.body["error"].as_str()))?;
         let parsed = token.parse::<IdToken>().map_err(|error| refuse(&error.to_string()))?;
         if parsed.find_text("nonce") != Some(login.derive("nonce").as_str()) {
@@ -164,15 +176,17 @@ impl BrowserLogins {
         let found = find_provider(state, name).filter(|(_, provider)| !provider.is_for_jobs);
         let (version, settings) = found.ok_or_else(|| Status::not_found("there is no such provider"))?;
         let mut discoveries = self.discoveries.lock().await;
-        discoveries.retain(|_, (_, time, _)| time.elapsed() < DISCOVERY_TIME);
-        let known =
-            discoveries.get(name).filter(|(known, ..)| *known == version).map(|(.., result)| result.clone());
-        let result = match known {
-            Some(result) => result,
+        discoveries.retain(|_, cached| cached.time.elapsed() < DISCOVERY_TIME);
+        let cached = discoveries.get(name).filter(|cached| cached.version == version);
+        let result = match cached {
+            Some(cached) => cached.result.clone(),
             None => {
                 let result =
                     read_addresses(settings).await.map(Arc::new).map_err(|error| format!("{error:#}"));
-                discoveries.insert(name.to_owned(), (version, Instant::now(), result.clone()));
+                discoveries.insert(
+                    name.to_owned(),
+                    Discovery { version, time: Instant::now(), result: result.clone() },
+                );
                 result
             }
         };

@@ -1,4 +1,8 @@
-//! Decides from the claims of a verified identity token which account its holder gets, and with which roles.
+//! Maps the claims of a verified OpenID Connect identity token to an account and its roles.
+//!
+//! Each rule of the provider that matches the claims, such as `groups=dev`, adds its roles and groups. The
+//! account is named `PROVIDER:NAME`, but identified by its *subject*, a hash of the claims that never change.
+//! A provider is either for people or for *jobs* of a CI system, such as GitHub Actions.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +22,7 @@ const JOB_CLAIMS: [&str; 2] = ["run_id", "pipeline_id"];
 /// Claims that describe the token and not its holder.
 const PROTOCOL_CLAIMS: [&str; 12] =
     ["iss", "aud", "azp", "exp", "iat", "nbf", "auth_time", "nonce", "at_hash", "c_hash", "jti", "sid"];
-/// Longest descriptions of a claim and of all claims, in characters. They travel in a header.
+/// Longest descriptions of a claim and of all claims, in characters. They are sent in a gRPC header.
 const MAX_CLAIM_LENGTH: usize = 600;
 const MAX_DESCRIPTION_LENGTH: usize = 1800;
 /// Longest part of an account's name that comes from a claim, in characters.
@@ -84,8 +88,8 @@ impl Applicant {
     }
 
     /// Returns the name of this holder's account, and the account if it exists. If the name belongs to
-    /// another subject, this one gets it with a suffix. So nobody takes over or ends an account by choosing
-    /// its name at the provider. A person whose name has changed keeps the account.
+    /// another subject, this holder's name gets a suffix. So nobody can take over or end an account by
+    /// choosing its name at the provider. A person whose name has changed keeps the existing account.
     pub(super) fn find_account<'a>(
         &self,
         state: &'a State,
@@ -121,7 +125,8 @@ impl Applicant {
     }
 }
 
-/// At many providers, people enter any address.
+/// Returns whether the provider has not verified the claim `email`. At many providers, people can enter any
+/// address.
 fn has_unverified_email(claims: &Claims) -> bool {
     claims.contains_key("email")
         && !claims.get("email_verified").is_some_and(|verified| has_value(verified, "true"))
@@ -158,8 +163,8 @@ pub(super) fn describe_claims(provider: &Provider, claims: &Claims) -> String {
     format!("these claims have arrived: {}{note}", shorten(&shown.join(" "), MAX_DESCRIPTION_LENGTH))
 }
 
-/// Returns the start of a text, without control characters. Other characters beyond ASCII count as they do in
-/// a header.
+/// Returns the start of a text, without control characters. `limit` applies to the percent-encoded length in
+/// a gRPC header, where each byte of a non-ASCII character takes three.
 fn shorten(text: &str, limit: usize) -> String {
     let mut length = 0;
     let fits = |c: &char| {

@@ -1,5 +1,5 @@
-//! Loop of the leader that removes the accounts of logins that ended long ago. Each branch of a repository
-//! gets its own.
+//! Loop of the leader that removes the accounts of provider logins that expired long ago. They would pile up,
+//! because the CI jobs of each branch of a repository get an account of their own.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -23,10 +23,11 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     }
 }
 
-/// Keeps the accounts whose rights a container has through Docker's socket, also after a rollback.
+/// Returns the commands that remove the old accounts. An account is kept if it owns a notification channel or
+/// a source, or if any template of a service (to which a rollback could return) uses it for Docker's socket.
 fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
     let templates = state.services().flat_map(|service| service.templates.values());
-    let used: BTreeSet<&str> =
+    let socket_accounts: BTreeSet<&str> =
         templates.filter_map(|version| version.spec.container.socket_account.as_deref()).collect();
     let old = state.access_records(AccessKind::Account).filter(|record| {
         let AccessValue::Account(account) = &record.value else { return false };
@@ -34,11 +35,8 @@ fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
         let has_target = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
         let has_source =
             || state.sources().any(|source| source.author.account.as_deref() == Some(&*account.id));
-        account.kind == AccountKind::Login
-            && is_old
-            && !used.contains(&*account.id)
-            && !has_target()
-            && !has_source()
+        let is_in_use = || socket_accounts.contains(&*account.id) || has_target() || has_source();
+        account.kind == AccountKind::Login && is_old && !is_in_use()
     });
     old.map(|record| Command::RemoveAccess { kind: AccessKind::Account, name: record.name.to_string() })
         .collect()
@@ -59,8 +57,10 @@ mod tests {
     fn old_logins_are_removed_unless_a_container_has_their_rights() {
         let provider = create_provider(false, &[]);
         let mut state = create_state(&provider);
-        let [used, unused] = ["1", "2"].map(|sub| log_in(&mut state, &provider, &json!({"sub": sub})));
-        let AccessValue::Account(account) = &state.access_record(AccessKind::Account, &used).unwrap().value
+        let [socket_accounts, unused] =
+            ["1", "2"].map(|sub| log_in(&mut state, &provider, &json!({"sub": sub})));
+        let AccessValue::Account(account) =
+            &state.access_record(AccessKind::Account, &socket_accounts).unwrap().value
         else {
             panic!()
         };

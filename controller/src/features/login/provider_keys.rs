@@ -1,5 +1,8 @@
-//! Cache of the keys with which providers sign. Everybody can send tokens, so the requests to a provider are
-//! limited: one at a time, with a pause between them, and its result serves all logins that were waiting.
+//! Cache of the public keys (JWKS) with which OpenID Connect providers sign identity tokens.
+//!
+//! A token that no cached key verifies causes a new fetch, because the provider may have rotated its keys.
+//! Anybody can send such tokens, so fetches are rate-limited: one at a time, with a pause in between, and all
+//! logins that were waiting share the result.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Logins with the identity token of a provider: checks the token, and creates or updates its account.
+//! Logins with an identity token of an OpenID Connect provider. `log_in` verifies the token, applies the
+//! provider's rules to its claims (`claims`), and creates, updates or removes the holder's account.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,8 +28,8 @@ use wharf_identity::{
 };
 use wharf_proto::v1::{IdentityToken, PublicProvider};
 
-/// Time by which a login may be shorter than its provider allows. Each command of a job logs in, and this
-/// saves most of them a write.
+/// A stored expiry time is kept if a new login would extend it by at most this. A CI job logs in for each
+/// command, and most of these logins then need no write.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(60);
 /// Greatest age of a person's identity token. Clients use it at once, but Entra ID dates it back by 5
 /// minutes. Microsoft does not document that; see <https://github.com/openid/AppAuth-iOS/issues/264>.
@@ -85,6 +86,7 @@ pub(super) async fn log_in(
     let (version, provider) = find_provider(&state, name)
         .ok_or_else(|| Status::unauthenticated(format!("there is no provider {name:.80?}")))?;
     attempt.method = format!("provider {name}");
+    // Verify the token.
     let refuse = |error: IdTokenError| Status::unauthenticated(error.to_string());
     let token: IdToken = proof.token.parse().map_err(refuse)?;
     // This comes first, so that stray tokens cause no requests to the provider.
@@ -92,12 +94,13 @@ pub(super) async fn log_in(
     let issued = token.read_issue_time(SystemTime::now()).map_err(refuse)?;
     let issued = Timestamp(u64::try_from(issued.as_millis()).unwrap_or(u64::MAX));
     keys.check_signature(name, provider, &token).await?;
+    // Collect the claims, and apply the provider's rules.
     let mut claims = token.claims;
-    let mut unread = None;
+    let mut user_info_error = None;
     if !proof.access_token.is_empty() && lacks_claims(provider, &claims) {
         // The identity token alone may be enough. Fewer claims never give more roles.
         let result = add_user_info(provider, &proof.access_token, &mut claims).await;
-        unread = result
+        user_info_error = result
             .err()
             .map(|cause| format!("the leader cannot read UserInfo of provider {name}: {cause:#}"));
     }
@@ -105,24 +108,25 @@ pub(super) async fn log_in(
         .map_err(|error| Status::permission_denied(format!("{error:#}")))?;
 
     let state = core.published.state();
-    let (account_name, known) = applicant.find_account(&state);
+    // Store the account, or refuse the login.
+    let (account_name, existing) = applicant.find_account(&state);
     attempt.account = Some(account_name.clone());
     attempt.is_identified = true;
     check_issue_time(&state, provider, &applicant, issued, clock::now())?;
     if !applicant.is_admitted() {
-        // The provider has taken the groups away, so earlier certificates end, too. An outage must not have
-        // that effect.
-        if known.is_some() && unread.is_none() {
+        // The holder has lost its groups at the provider. Removing the account also invalidates its earlier
+        // certificates. But claims that are missing only because UserInfo is unreachable must not remove it.
+        if existing.is_some() && user_info_error.is_none() {
             remove_account(core, &account_name).await?;
         }
         return Err(Status::permission_denied(format!(
             "no rule of provider {name} gives {account_name} a role; {}{}; an admin lists the rules with: wharf auth rule ls {name}",
-            unread.map(|cause| format!("{cause}; ")).unwrap_or_default(),
+            user_info_error.map(|cause| format!("{cause}; ")).unwrap_or_default(),
             describe_claims(provider, &claims)
         )));
     }
-    attempt.warnings.extend(unread.map(|cause| format!("roles may be missing, because {cause}")));
-    if known.is_none() && applicant.lacks_name {
+    attempt.warnings.extend(user_info_error.map(|cause| format!("roles may be missing, because {cause}")));
+    if existing.is_none() && applicant.lacks_name {
         attempt.warnings.push(format!(
             "the account is not named by the claim {}, which is missing or not verified; {}",
             provider.name_claim,
@@ -130,8 +134,8 @@ pub(super) async fn log_in(
         ));
     }
     let id = store_account(core, &state, (name, provider), &applicant, issued).await?;
-    // A change of the provider has ended the accounts that existed then. It has missed one that was stored
-    // afterwards.
+    // A change of the provider removes the affected accounts that exist at that moment. If the provider was
+    // changed during this login, this account may have been stored after that, under the old rules.
     if find_provider(&core.published.state(), name).is_none_or(|(current, _)| current != version) {
         remove_account(core, &account_name).await?;
         return Err(Status::unavailable(format!("provider {name} has just been changed; try again")));
@@ -139,8 +143,8 @@ pub(super) async fn log_in(
     Ok(id)
 }
 
-/// Refuses a kept identity token, which would bring back a removed account or the roles of an earlier login.
-/// Jobs that share an account have the same roles, and use one token for all their commands.
+/// Refuses a replayed identity token, which would bring back a removed account or the roles of an earlier
+/// login. Tokens of jobs have no maximum age, because a job uses one token for all its commands.
 fn check_issue_time(
     state: &State,
     provider: &Provider,
@@ -163,6 +167,7 @@ fn check_issue_time(
     )))
 }
 
+/// Creates or updates the applicant's account, unless the stored account is up to date. Returns its id.
 async fn store_account(
     core: &Core,
     state: &State,
@@ -170,20 +175,22 @@ async fn store_account(
     applicant: &Applicant,
     issued: Timestamp,
 ) -> Result<ProvenId, Status> {
-    let (name, known) = applicant.find_account(state);
-    let id = match known {
+    let (name, existing) = applicant.find_account(state);
+    let id = match existing {
         Some((_, account)) => account.id.clone(),
         None => generate_account_id().map_err(|error| Status::internal(error.to_string()))?.into(),
     };
     let end = clock::now().plus_millis(provider.lifetime);
     let tolerance = EXPIRY_TOLERANCE.min(Duration::from_millis(provider.lifetime / 10));
-    let known_end = known.and_then(|(_, account)| account.expires);
+    let known_end = existing.and_then(|(_, account)| account.expires);
     let account = Account {
         id: id.clone(),
         kind: AccountKind::Login,
         grants: applicant.grants.clone(),
         groups: applicant.groups.clone(),
-        expires: known_end.filter(|known| *known <= end && end <= known.plus(tolerance)).or(Some(end)),
+        expires: known_end
+            .filter(|existing| *existing <= end && end <= existing.plus(tolerance))
+            .or(Some(end)),
         secret: Some(AccountSecret {
             hash: applicant.subject.clone(),
             expires: None,
@@ -191,10 +198,10 @@ async fn store_account(
         }),
         provider: provider_name.to_owned(),
     };
-    if known.is_some_and(|(_, known)| *known == account) {
+    if existing.is_some_and(|(_, existing)| *existing == account) {
         return Ok(id);
     }
-    let expected_version = known.map_or(0, |(record, _)| record.version);
+    let expected_version = existing.map_or(0, |(record, _)| record.version);
     let command =
         Command::StoreAccess { name, value: Box::new(AccessValue::Account(account)), expected_version };
     match core.proposer.propose(None, command).await {

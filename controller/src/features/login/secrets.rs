@@ -19,9 +19,12 @@ use wharf_cluster::{
 };
 use wharf_identity::{AccessToken, OneTimeCode};
 
-/// Hash of no secret. A missing secret is compared with it, which takes as long as a real comparison.
+/// Dummy hash that is compared when there is no secret, so that the timing does not reveal which accounts
+/// exist.
 const NO_HASH: &str = "----------------------------------------------------------------";
 
+/// Returns the account of a token or code with its name, if the secret is right, and the account has this
+/// kind, has not expired and is not locked out.
 pub(super) fn find_account<'a>(
     state: &'a State,
     token: &AccessToken,
@@ -36,7 +39,7 @@ pub(super) fn find_account<'a>(
         .and_then(|(_, account)| account.secret.as_ref())
         .filter(|secret| !has_ended(secret.expires, now));
     let is_right = token.matches(secret.map_or(NO_HASH, |secret| &secret.hash));
-    found.filter(|_| is_right)
+    if is_right { found } else { None }
 }
 
 pub(super) async fn check_token(core: &Core, text: &str, attempt: &mut Attempt) -> Result<ProvenId, Status> {

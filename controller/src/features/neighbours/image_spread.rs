@@ -1,9 +1,16 @@
-//! Decides from where each node gets the layers of an image
-//! (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
+//! Decides from where each node downloads the layers of an image, so that many nodes do not all pull from the
+//! registry (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
 //!
-//! Nodes pass a layer on while it arrives. So every question is answered at once, and the nodes that want a
-//! layer form a tree. Its root reads from the registry, or from a node that has the image. An answer looks at
-//! a fixed number of nodes.
+//! Each node *offers* the images that it has, as 64-bit *keys*. A node that needs a blob sends a *question*,
+//! and `choose_source` answers at once with another node or with the registry. Nodes pass a layer on while
+//! they are still receiving it, so the nodes that need a layer form a `Tree`:
+//!
+//! ```text
+//! registry, or a node with the image --> a1 --> a2 --> a4
+//!                                           \-> a3
+//! ```
+//!
+//! The cost of an answer is constant, because it compares only a sample of the nodes.
 
 #[cfg(test)]
 mod tests;
@@ -31,8 +38,8 @@ use wharf_proto::{
 const READERS_PER_NODE: u32 = 2;
 /// Number of nodes with the image, and of nodes that are getting the layer, among which a source is chosen.
 const SAMPLE_SIZE: usize = 48;
-/// Number of downloads from the registry before a layer travels between sites, where links are often slow or
-/// cost money. This leaves one of three for a failure.
+/// Number of downloads of a layer from the registry after which nodes also read it from other sites. Links
+/// between sites are often slow or cost money.
 const REGISTRY_READS_BEFORE_OTHER_SITES: u32 = 2;
 /// Largest number of failed nodes that are read from a question.
 const MAX_FAILED: usize = 16;
@@ -44,7 +51,8 @@ const MAX_TREES: usize = 10_000;
 /// Key of an image as nodes offer it, and the digest of one of its layers.
 pub type LayerKey = (u64, String);
 
-/// Position of a node in an order that has nothing to do with the order in which nodes ask.
+/// Position of a node on a hash ring. Each node samples the nodes that follow it on the ring, which spreads
+/// the load independently of the order in which nodes ask.
 type Place = (u64, NodeId);
 
 fn find_place(node: NodeId) -> Place {
@@ -81,7 +89,7 @@ struct Tree {
     members: BTreeMap<Place, Stage>,
     /// Number of members that read from each node.
     readers: HashMap<NodeId, u32>,
-    /// Nodes that a reader has given up. They are chosen last.
+    /// Nodes from which a download has failed. They are chosen last.
     suspects: BTreeSet<NodeId>,
     registry_reads: u32,
     last_question: Duration,
@@ -130,7 +138,7 @@ struct Candidate {
     is_complete: bool,
 }
 
-/// Properties of a source, of which the least is the best.
+/// Properties of a source, in the order of importance. The source with the smallest rank is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_in_other_site: bool,
@@ -229,15 +237,17 @@ impl ImageSpread {
         let previous = tree.set_stage(node, None);
         tree.suspects.extend(previous.filter(|source| failed.contains(source)));
 
-        // Without the registry, the sender of the first document vouches that the repository has the image.
-        // All other blobs follow from its digests.
+        // The first manifest proves that the repository has this image, so it must come from a trusted node.
+        // All other blobs are verified by the digests in it.
         let is_vouching = !question.is_layer && blob.digest == blob.target;
         let is_allowed =
             |source: NodeId| !is_vouching || state.node(source).is_some_and(|found| state.is_trusted(found));
         let candidates = self.list_candidates(&tree, node, question.key, is_allowed);
         let prefers_registry =
             !question.lacks_registry && tree.registry_reads < REGISTRY_READS_BEFORE_OTHER_SITES;
-        let direct = candidates.iter().filter(|_| !question.is_isolated).filter_map(|candidate| {
+        // An isolated node reaches no other node directly.
+        let reachable = if question.is_isolated { &[][..] } else { &candidates[..] };
+        let direct = reachable.iter().filter_map(|candidate| {
             let (rank, address) = self.rank_source(state, &tree, node, candidate.node, &failed)?;
             (!(rank.is_in_other_site && prefers_registry)).then_some((rank, *candidate, address))
         });
@@ -245,7 +255,8 @@ impl ImageSpread {
         let can_relay = |candidate: &&Candidate| {
             question.lacks_registry && candidate.is_complete && !failed_relayed.contains(&candidate.node)
         };
-        // Among equals, the first is chosen, which differs from node to node.
+        // In the order of preference: another node, a relay through the leader, the registry. Among equal
+        // ranks the first candidate is chosen, which differs from node to node.
         let (stage, found) = if let Some((_, source, address)) = direct.min_by_key(|(rank, ..)| *rank) {
             let found = self.describe_source(state, node, blob, source);
             (Some(Stage::ReadsFrom(source.node)), FoundNeighbour { address: address.to_string(), ..found })
@@ -300,7 +311,7 @@ impl ImageSpread {
         let address: IpAddr = to.description.address.parse().ok()?;
         // Relays carry only the packets of containers.
         let way = Some(Relays::default().choose_path(from, to)).filter(|way| way.has_fixed_endpoint())?;
-        // What reads from a failed node would fail, too.
+        // Rejects a source that reads, even indirectly, from `reader` (a cycle) or from a failed node.
         let depth = tree
             .list_upstream(source)
             .try_fold(0, |depth, node| (node != reader && !failed.contains(&node)).then_some(depth + 1))?;

@@ -1,4 +1,7 @@
-//! gRPC service for notification channels and for silences.
+//! gRPC service for notification channels (*targets*) and for silences, which mute problems for some time.
+//!
+//! A target with an `interval` is a heartbeat: its URL is called periodically, and it gets no messages. URLs
+//! can contain tokens, so they are stored encrypted and never quoted in errors.
 
 use std::{sync::Arc, time::Duration};
 
@@ -66,14 +69,15 @@ impl NotifyService {
 /// Returns the owner of a caller's notification channels. Admins' channels belong to the cluster, so that
 /// notifications continue when an admin leaves.
 fn find_owner(call: &Call) -> Option<Arc<str>> {
-    call.actor.account.clone().filter(|_| !call.rights().is_admin())
+    if call.rights().is_admin() { None } else { call.actor.account.clone() }
 }
 
 fn may_manage(call: &Call, target: &NotifyTarget) -> bool {
     call.rights().is_admin() || (target.spec.owner.is_some() && target.spec.owner == call.actor.account)
 }
 
-/// The error quotes a name, but must not quote a URL that was given in its place.
+/// Checks a name. A URL in place of the name is rejected first, because the error of `check_name` would quote
+/// it.
 fn check_target_name(name: &str) -> Result<(), Status> {
     if name.contains([':', '/']) {
         return Err(Status::invalid_argument(
@@ -221,12 +225,11 @@ fn create_silence(call: &Call, request: &SetSilenceRequest) -> Result<Silence, S
     if Duration::from_millis(*duration) > MAX_SILENCE {
         return Err(Status::invalid_argument("duration: a silence lasts at most 90 days"));
     }
-    // The silences of users need a stack, and most ids tell it.
-    let named = name
-        .split_once('/')
-        .map(|(stack, _)| stack)
-        .filter(|_| stack.is_empty() && !call.rights().is_admin());
-    let stack = named.unwrap_or(stack);
+    // The silence of a non-admin user needs a stack. Most problem ids contain it: `KIND:STACK/NAME`.
+    let stack = match name.split_once('/') {
+        Some((stack_in_id, _)) if stack.is_empty() && !call.rights().is_admin() => stack_in_id,
+        _ => stack.as_str(),
+    };
     if !stack.is_empty() {
         check_name("stack", stack)?;
     }

@@ -1,5 +1,9 @@
-//! Sends the waiting messages of a target in their order, or calls its URL at intervals. A message leaves the
-//! state only after the target has accepted it, so it arrives at least once.
+//! Delivery task of one notification channel (*target*).
+//!
+//! It sends the target's queued messages in order, and retries with backoff. A message is removed from the
+//! replicated queue only after the target has accepted it, so it arrives at least once. A target with a
+//! non-zero interval is a heartbeat instead: its URL is called at that interval while the leader has a
+//! quorum.
 
 use std::{sync::Arc, time::Duration};
 
@@ -62,7 +66,7 @@ pub(super) async fn run(
             add_dropped_note(&mut message, target.dropped);
             message
         } else if core.read_latest().await.is_ok() {
-            // A call sends none of this text.
+            // A heartbeat sends no text, so this message is only a placeholder. Its number is 0.
             Message { number: 0, ..write_test(&spec.name, "", clock::now()) }
         } else {
             // A leader without a majority must not say that the cluster is alive.
@@ -104,8 +108,11 @@ async fn record(
     if is_new && !reason.is_empty() {
         tracing::warn!(name, reason, "cannot reach a target of messages");
     }
+    // A repeated failure, and a heartbeat (number 0) with the same result, need no write.
+    if !is_new && (result.is_err() || number == 0) {
+        return Ok(());
+    }
     let change = match result {
-        _ if !is_new && (result.is_err() || number == 0) => return Ok(()),
         Ok(Delivered::Partly(_)) if core.published.state().level() >= Level::SEVENTH => {
             NotifyChange::PartialDelivery { name, number, reason: reason.to_owned() }
         }

@@ -1,4 +1,5 @@
-//! Collects the facts about paths that should have one place.
+//! Finds problems of mounted paths that should be on one node, but exist on several (they are *split*), so
+//! that containers on different nodes see different data.
 
 use std::time::Duration;
 
@@ -41,7 +42,9 @@ impl Examination {
             && (is_split || !state.list_conflicts(volume).is_empty())
         {
             let view = convert_volume(state, volume);
-            self.problems.extend(find_split_problem(&view).filter(|_| is_split));
+            if is_split {
+                self.problems.extend(find_split_problem(&view));
+            }
             self.problems.extend(find_conflict_problem(&view));
             self.repeat_soon(now);
         }
@@ -58,6 +61,6 @@ impl Examination {
     }
 
     fn repeat_soon(&mut self, now: Timestamp) {
-        self.deadline = self.deadline.into_iter().chain([now.plus(INTERVAL)]).min();
+        self.repeat_by(now.plus(INTERVAL));
     }
 }

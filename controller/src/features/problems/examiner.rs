@@ -1,5 +1,9 @@
-//! Examines the parts of the cluster that are due, and keeps their problems. This needs neither a clock nor
-//! the network.
+//! Keeps the list of problems up to date incrementally, without I/O or a clock.
+//!
+//! The cluster is divided into `Part`s, such as a node, a service or a volume. Events and timers put parts
+//! into the queue. The leader's loop (`rounds`) calls `Examiner::examine` for each round, which takes parts
+//! from the queue until its budget is used up, and replaces the recorded problems of each part. A new leader
+//! examines all parts once, and marks its list as incomplete until then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +33,8 @@ use wharf_problems::{
 };
 use wharf_proto::v1::{self, Problem};
 
-/// Number of tasks and other objects after which a round ends, so that a lost node need not wait for a
-/// million tasks.
+/// Amount of work after which a round ends, counted in examined tasks. With this limit, the problem of a lost
+/// node does not wait for the examination of a million tasks.
 const ROUND_BUDGET: usize = 50_000;
 /// Cost of a part without its tasks, in that unit.
 const PART_COST: usize = 20;
@@ -48,9 +52,9 @@ pub struct Facts {
     pub timing: Timing,
     /// `None` in most rounds.
     pub measurements: Option<Measurements>,
-    /// True once agents and controllers have had the time to connect to this leader, and to send their
-    /// measurements.
+    /// True once agents and controllers have had the time to connect to this leader.
     pub has_connections: bool,
+    /// True once agents have had the time to send their measurements.
     pub has_measurements: bool,
     pub now: Timestamp,
 }
@@ -61,7 +65,7 @@ pub struct Measurements {
     /// Use of the nodes, and results of the routes.
     pub recent: Recent,
     pub(super) proxy_failures: Vec<(NodeId, String)>,
-    /// Problems that were found beside the rounds: of registries, of removed nodes, and by the simulated loss
+    /// Problems that background tasks have found: of registries, of removed nodes, and by the simulated loss
     /// of each node.
     pub(super) observed: Vec<Problem>,
 }
@@ -76,6 +80,13 @@ pub(super) struct Examination {
     pub(super) tasks: usize,
 }
 
+impl Examination {
+    /// Makes sure that the part is examined again at `time` or earlier.
+    pub(super) fn repeat_by(&mut self, time: Timestamp) {
+        self.deadline = Some(self.deadline.map_or(time, |deadline| deadline.min(time)));
+    }
+}
+
 impl From<Vec<Problem>> for Examination {
     fn from(problems: Vec<Problem>) -> Self {
         Examination { problems, ..Examination::default() }
@@ -88,10 +99,17 @@ pub struct Examiner {
     pub(super) queue: Queue,
     tracker: ProblemTracker<Part>,
     routes: RouteIndex,
-    /// Number of examinations until each part has had one.
+    /// Number of examinations that remain until every part has been examined once.
     unexamined: usize,
-    /// Values of `is_complete` and `has_measurements` in the last list.
-    completeness: (bool, bool),
+    /// Completeness of the last returned list.
+    completeness: Completeness,
+}
+
+/// Flags of a `ProblemList` that tell which facts it includes.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Completeness {
+    is_complete: bool,
+    has_measurements: bool,
 }
 
 impl Examiner {
@@ -125,21 +143,29 @@ impl Examiner {
                 self.routes.list_routes_of(id).for_each(|name| self.queue.add(Part::Route(name.clone())));
             }
             cost += PART_COST + tasks;
-            // A node that comes first has not been waiting since the beginning.
-            self.unexamined = self.unexamined.saturating_sub(usize::from(!matches!(part, Part::Node(_))));
+            // Nodes jump the queue, so examining a node is no progress of the first pass.
+            if !matches!(part, Part::Node(_)) {
+                self.unexamined = self.unexamined.saturating_sub(1);
+            }
             self.queue.set_timer(&part, deadline);
             self.tracker.record(part, problems);
         }
         self.unexamined = self.unexamined.min(self.queue.len());
-        let completeness = (facts.has_connections && self.unexamined == 0, facts.has_measurements);
-        let is_new = std::mem::replace(&mut self.completeness, completeness) != completeness;
-        (is_new || self.tracker.has_changed(facts.now)).then(|| {
-            let mut list = self.tracker.compile(facts.now);
-            (list.is_complete, list.has_measurements) = completeness;
-            list
-        })
+        let completeness = Completeness {
+            is_complete: facts.has_connections && self.unexamined == 0,
+            has_measurements: facts.has_measurements,
+        };
+        if completeness == self.completeness && !self.tracker.has_changed(facts.now) {
+            return None;
+        }
+        self.completeness = completeness;
+        let mut list = self.tracker.compile(facts.now);
+        list.is_complete = completeness.is_complete;
+        list.has_measurements = completeness.has_measurements;
+        Some(list)
     }
 
+    /// Queues the parts whose timers have expired, and the parts that changes of routes or nodes affect.
     fn fill_queue(&mut self, Facts { state, routing, now, .. }: &Facts) {
         let queue = &mut self.queue;
         queue.add_due(*now);
@@ -157,7 +183,8 @@ impl Examiner {
             let global = state.services().filter(|service| service.spec.mode.is_global());
             global.for_each(|service| queue.add(Part::Service(service.id)));
         }
-        // Their objects may be gone, or their problems may have another cause now.
+        // Parts with problems are examined again: their objects may be gone, or the cause may be different
+        // now.
         if needs_all || has_new_routes || has_node_changed {
             let is_examined = |part: &&Part| match part {
                 Part::Controllers | Part::Measurements => false,
@@ -251,6 +278,7 @@ impl Examiner {
     }
 }
 
+/// Finds failed and overdue backups of a volume.
 fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination {
     if state.active_backup_policy(volume).is_none() {
         return Examination::default();
@@ -263,7 +291,8 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     {
         absence.explain(problem);
     }
-    let deadlines = [overdue.filter(|time| *time > now), problem.as_ref().map(|_| now.plus(AGE_INTERVAL))];
+    let age_deadline = problem.is_some().then(|| now.plus(AGE_INTERVAL));
+    let deadlines = [overdue.filter(|time| *time > now), age_deadline];
     Examination {
         problems: Vec::from_iter(problem),
         deadline: deadlines.into_iter().flatten().min(),

@@ -1,5 +1,5 @@
-//! Adds the last lines of a failed task's log to its problem. The lines are read beside the rounds, so a slow
-//! node delays nothing.
+//! Adds the last lines of a failed task's log to its problem. The lines are fetched from the task's node in
+//! background tasks and cached, so that a slow node does not delay the list of problems.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,8 +19,8 @@ const MAX_PROBLEMS: usize = 100;
 /// Largest number of lines, and of the characters of each.
 const MAX_LINES: usize = 5;
 const MAX_LINE_CHARS: usize = 200;
-/// Shortest time between two reads for one problem, unless the first one has brought the lines of its present
-/// task.
+/// Shortest time between two reads for one problem. Once the lines of its current task have arrived, they are
+/// not read again.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ids of a problem and of the task whose log is read for it.
@@ -50,21 +50,25 @@ impl LogTails {
     ) -> bool {
         let mut has_changed = false;
         while let Some(result) = self.reads.try_join_next() {
-            // Without lines, the node may not be connected yet.
+            // An empty result is ignored and retried later, because the node may not be connected yet.
             if let Ok(((id, task), lines)) = result
-                && let Some(tail) = self.tails.get_mut(&id).filter(|_| !lines.is_empty())
+                && !lines.is_empty()
+                && let Some(tail) = self.tails.get_mut(&id)
             {
                 tail.task = Some(task);
                 tail.lines = lines;
                 has_changed = true;
             }
         }
-        let mut known = std::mem::take(&mut self.tails);
+        let mut previous_tails = std::mem::add_line(&mut self.tails);
         let now = Instant::now();
-        for problem in list.problems.iter().take(MAX_PROBLEMS) {
+        for problem in list.problems.iter().add_line(MAX_PROBLEMS) {
             let Some((task, node)) = find_ended_task(state, problem) else { continue };
-            let mut tail =
-                known.remove(&problem.id).unwrap_or(Tail { task: None, lines: Vec::new(), next_read: now });
+            let mut tail = previous_tails.remove(&problem.id).unwrap_or(Tail {
+                task: None,
+                lines: Vec::new(),
+                next_read: now,
+            });
             if tail.task != Some(task) && tail.next_read <= now {
                 tail.next_read = now + READ_INTERVAL;
                 let lines = read_lines(sessions.clone(), state.clone(), task, node);
@@ -80,8 +84,9 @@ impl LogTails {
     pub(super) fn add_lines(&self, list: &ProblemList) -> ProblemList {
         let worst = &list.problems[..list.problems.len().min(MAX_PROBLEMS)];
         let mut list = list.clone();
-        for problem in list.problems.iter_mut().take(MAX_PROBLEMS) {
-            // Only the failed commit or image gets a message, so that has to show the log of its rollback.
+        for problem in list.problems.iter_mut().add_line(MAX_PROBLEMS) {
+            // If a failed commit or image has caused a rollback, only the cause is notified. So its problem
+            // also shows the log of the rollback's problem.
             let rollbacks = worst.iter().filter(|other| {
                 other.cause == problem.id
                     && other.stack == problem.stack
@@ -100,9 +105,10 @@ impl LogTails {
 fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)> {
     let id = find_logged_task(problem)?.parse().ok()?;
     if let Some(task) = state.task(id) {
-        return task.node.filter(|_| task.is_final()).map(|node| (id, node));
+        return if task.is_final() { Some((id, task.node?)) } else { None };
     }
-    // A rollback removes the task of a migration.
+    // A rollback may have removed the failed task, such as that of a migration. The rollout remembers its
+    // node.
     state.services_of(&problem.stack).find_map(|service| match service.rollout.as_ref()?.cause {
         Some(RollbackCause::Task(task, node)) if task == id => Some((id, node)),
         _ => None,
@@ -114,16 +120,16 @@ async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: TaskId, no
         LogsRequest { target: task.to_string(), tail: Some(MAX_LINES as u64), ..LogsRequest::default() };
     let question = What::Logs(TaskLogs { task: task.to_string(), options: Some(options) });
     let mut lines = Vec::new();
-    let mut take = |_, data| {
-        // The other stream has notes of Wharf itself.
+    let mut add_line = |_, data| {
+        // Skip the stream with Wharf's own notes.
         if let Data::Log(entry) = data
             && matches!(&*entry.stream, "stdout" | "stderr")
         {
             let line = String::from_utf8_lossy(&entry.line);
-            lines.push(line.trim_end().chars().take(MAX_LINE_CHARS).collect::<String>());
+            lines.push(line.trim_end().chars().add_line(MAX_LINE_CHARS).collect::<String>());
         }
     };
-    ask_agents(&sessions, &state, vec![node], &question, &mut take).await;
+    ask_agents(&sessions, &state, vec![node], &question, &mut add_line).await;
     lines.retain(|line| !line.is_empty());
     lines.split_off(lines.len().saturating_sub(MAX_LINES))
 }

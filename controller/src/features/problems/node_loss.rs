@@ -1,5 +1,6 @@
-//! Finds the nodes whose loss the cluster would not survive, if an admin has asked for that. Each node needs
-//! a simulation, so this runs beside the rounds and takes its time.
+//! Finds the nodes whose loss would leave replicas without a node that can run them (*stranded*), if an admin
+//! has enabled this check. It simulates the loss of each node, which is expensive. So it runs as a background
+//! task with long pauses, and the loop in `rounds` only reads its latest results.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,9 +67,10 @@ fn examine(state: &State, id: NodeId) -> Option<Problem> {
     let loss = plan_node_loss(state, &BTreeSet::from([id])).ok()?;
     let stranded = loss.tasks.iter().filter(|lost| matches!(lost.fate, Fate::Stranded(_)));
     let services = stranded.filter_map(|lost| state.service(state.task(lost.task)?.service));
-    // Jobs and runs come and go, and would make the problem do so.
+    // Jobs and runs are ignored. They are short-lived, and would make the problem flap.
     let tasks =
         services.filter(|service| matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run());
+    // Services that are scaled to zero while idle also need a node when they wake up.
     let sleepers = loss.sleepers.iter().filter(|sleeper| matches!(sleeper.fate, Fate::Stranded(_)));
     let count = tasks.count() + sleepers.count();
     (count > 0).then(|| describe_loss_risk(&node.name, count))

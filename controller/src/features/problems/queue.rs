@@ -1,5 +1,7 @@
-//! Parts of the cluster that have to be examined. A leader with a million tasks looks only at the parts that
-//! events concern.
+//! Work queue of the search for problems: the parts of the cluster that have to be examined again.
+//!
+//! `observe` maps each event to the parts that it affects, so that a leader with a million tasks does not
+//! examine everything. A part can also have a timer, for problems that appear as time passes.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,8 +39,10 @@ pub(super) struct Queue {
     pub(super) needs_all: bool,
     /// True if a node has changed, so that global services and the causes of problems may be different.
     pub(super) has_node_changed: bool,
-    /// In the order in which they are examined. Parts that always change must not keep the others waiting.
+    /// Parts in the order of their examination. It is first in, first out, so that a part that changes all
+    /// the time cannot starve the others.
     order: VecDeque<Part>,
+    /// The parts in `order`, to avoid duplicates.
     waiting: BTreeSet<Part>,
     /// Times of later examinations, and the same by time.
     later: BTreeMap<Part, Timestamp>,
@@ -115,10 +119,11 @@ impl Queue {
                 held.iter().filter(is_directory).for_each(|name| self.add(Part::Volume(name.clone())));
             }
             Event::DirectoryAssigned { key, .. } => {
+                // The service that writes to the directory.
                 if let Some(service) = state.service_named(&key.service) {
                     self.add(Part::Service(service.id));
                 }
-                // A reader may have started on another node before.
+                // Services that only read directories may already run on another node.
                 for service in state.services_of(&key.service.stack) {
                     if service.spec.template.container.list_read_directories().next().is_some() {
                         self.add(Part::Service(service.id));
@@ -160,7 +165,8 @@ impl Queue {
         self.add(Part::Node(id));
         let services = state.find_load(id).into_iter().flat_map(NodeLoad::services);
         services.for_each(|service| self.add(Part::Service(service)));
-        // Only one end of a broken path has the problem.
+        // A broken network path is reported for only one of its two nodes, and this change can move it to the
+        // other.
         let others = state.node(id).into_iter().flat_map(|node| &node.description.unreached_nodes);
         others.for_each(|other| self.add(Part::Node(*other)));
     }

@@ -1,5 +1,5 @@
-//! Checks whether the cluster's own registries answer, and have a standby. That can take seconds, so it runs
-//! beside the rounds.
+//! Checks whether the cluster's own image registries respond and have a standby. A check can take seconds, so
+//! it runs as a background task, and the loop in `rounds` only reads its latest results.
 
 use std::{sync::Arc, time::Duration};
 

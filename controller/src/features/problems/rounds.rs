@@ -1,5 +1,8 @@
-//! Loop of the leader that keeps the list of problems. Each round examines what has changed since the last
-//! one.
+//! Loop of the leader that maintains the list of problems. Each *round* collects the facts, lets the
+//! `Examiner` examine what has changed, adds log lines, and publishes the list.
+//!
+//! A *reader* is an API request that waits for the end of the next round, so that its result includes the
+//! latest changes. A waiting reader starts the round early.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,19 +31,19 @@ use wharf_problems::{PastProblems, Timing};
 
 /// Time between two rounds, unless a reader waits or parts are left.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a round is at least this many times as long as the round, so that a busy cluster keeps its
-/// leader's time.
+/// The pause after a round is at least this many times as long as the round, which limits the leader's CPU
+/// time for this loop.
 const PAUSE_FACTOR: u32 = 3;
 /// Longest such pause.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// Time between two polls of what agents report in their sessions. This costs time for each node.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
-/// Time in which agents and controllers connect to a new leader, and the time in which agents send their
-/// measurements.
+/// Time that agents and controllers need to connect to a new leader.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
+/// Time that agents need to send their first measurements to a new leader.
 const MEASUREMENT_TIME: Duration = Duration::from_secs(45);
 
-/// Takes the list back when the loop ends.
+/// Guard that clears the published problems when the loop ends, because this controller no longer leads.
 struct Term<'a>(&'a PublishedProblems);
 
 impl Drop for Term<'_> {
@@ -68,6 +71,8 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     watchers.spawn(registries::watch(core.clone(), sessions.clone(), outages.clone()));
     loop {
         let round = Instant::now();
+        // Collect the facts. Readers are taken first, so that the round includes all changes before their
+        // requests.
         let readers = std::mem::take(&mut *core.extension::<PublishedProblems>().readers.lock());
         while let Some(change) = changes.try_next() {
             examiner.observe(&core.published.state(), &change);
@@ -100,15 +105,19 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
             continue;
         };
         examiner = examined;
-        let is_new = list.map(|list| compiled = list).is_some();
-        if is_new {
+        // Publish the list, if it or its log lines have changed.
+        let is_new = list.is_some();
+        if let Some(list) = list {
+            compiled = list;
             term.0.past.lock().observe(&compiled, core.proposer.now().0);
         }
         let has_new_lines = tails.update(&compiled, &state, &sessions);
         drop(state);
-        let list = (is_new || has_new_lines).then(|| tails.add_lines(&compiled));
-        if let Some(list) = list.filter(|list| term.0.list.borrow().as_deref() != Some(list)) {
-            term.0.list.send_replace(Some(Arc::new(list)));
+        if is_new || has_new_lines {
+            let list = tails.add_lines(&compiled);
+            if term.0.list.borrow().as_deref() != Some(&list) {
+                term.0.list.send_replace(Some(Arc::new(list)));
+            }
         }
         // A reader may have given up.
         readers.into_iter().for_each(|reader| _ = reader.send(()));
@@ -118,7 +127,8 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     }
 }
 
-/// Follows the changes until the next round: at the earliest time if a reader waits, and else at the latest.
+/// Passes changes to the examiner until the next round is due: at `earliest` if a reader waits, otherwise at
+/// `latest`.
 async fn wait_for_round(
     core: &Core,
     changes: &mut Changes,
@@ -128,7 +138,7 @@ async fn wait_for_round(
 ) -> Result<(), ProposeError> {
     let mut due = std::pin::pin!(async {
         sleep_until(earliest).await;
-        // A timeout is as good as a reader.
+        // Both a reader and the timeout start the round.
         let _ =
             tokio::time::timeout_at(latest, core.extension::<PublishedProblems>().reader_arrived.notified())
                 .await;

@@ -1,4 +1,8 @@
-//! Finds the routes that a change of a service concerns, and collects the facts about them.
+//! Finds the problems of the reverse proxy's routes: routes that cannot serve requests (`examine`), and
+//! routes whose requests fail (`examine_requests`).
+//!
+//! `RouteIndex` indexes the routing table by route name and by backend service, so that a change of a service
+//! causes only its routes to be examined again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +39,7 @@ pub(super) struct RouteIndex {
 }
 
 impl RouteIndex {
-    /// Follows the dispatcher's routes. Returns whether they have changed.
+    /// Rebuilds the index from the dispatcher's routes. Returns whether they have changed.
     pub(super) fn update(&mut self, state: &State, routing: &Arc<Routing>) -> bool {
         if Arc::ptr_eq(&self.routing, routing) {
             return false;
@@ -56,19 +60,20 @@ impl RouteIndex {
             for service in list_backends(route) {
                 self.by_service.entry(service).or_default().insert(name.clone());
             }
-            // All readers of the stack get the same text.
+            // All users see the same text, so it names the shadowing route only if that belongs to the same
+            // stack.
             let shadow = shadow.map(|shadow| describe_shadow(shadow, shadow.stack == route.stack));
             self.by_name.entry(name).or_default().push((position, shadow));
         }
         true
     }
 
-    /// Follows the states of the nodes with a proxy. Returns whether the routes have lost their last proxy,
+    /// Updates `lost_proxy`. Returns whether the routes have lost their last proxy,
     /// or got one back.
     pub(super) fn update_proxies(&mut self, state: &State) -> bool {
         let with_proxy = || state.nodes().filter(|node| !self.routing.list_ports(state, node).is_empty());
         let are_all_down = with_proxy().all(|node| node.status.state == NodeState::Down);
-        let lost = with_proxy().next().filter(|_| are_all_down).map(|node| node.name.clone());
+        let lost = if are_all_down { with_proxy().next().map(|node| node.name.clone()) } else { None };
         let has_changed = self.lost_proxy != lost;
         self.lost_proxy = lost;
         has_changed
@@ -126,16 +131,17 @@ impl RouteIndex {
         let route = &self.routing.table.routes[*position];
         let source = &self.routing.sources[*position];
         let mut traffic = Traffic { counts, outcomes, replaced: 0, is_listed };
-        // Most routes have a few failures. Only the others are worth a look at their tasks.
+        // A cheap first check. Most routes have only a few failures, and their tasks need not be examined.
         find_route_errors(&v1::Route::default(), traffic, now.0)?;
         let services = list_backends(route).filter_map(|id| state.service(id));
         let wanted = services.filter(|service| is_meant_to_run(state, service));
         traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
         let view = describe_route(state, &self.entrances, route, source, None, now);
         let mut problem = find_route_errors(&view, traffic, now.0)?;
-        // Failures that are older than an update say nothing about it.
+        // An update is not suspected if the last failure (0 if unknown) was before it.
+        let failed_before_update = outcomes.last_failure > 0 && outcomes.last_failure < traffic.replaced;
         if let Some(service) = list_backends(route).find_map(|id| state.service(id))
-            && !(1..traffic.replaced).contains(&outcomes.last_failure)
+            && !failed_before_update
         {
             suspect_update(&mut problem, state, service, now.0);
         }
@@ -143,13 +149,13 @@ impl RouteIndex {
     }
 }
 
-/// Returns the time since which a service has its present version and none of its earlier tasks. Waking
-/// repairs nothing.
+/// Returns the time since which a service has its current version and none of its earlier tasks. The start
+/// times of tasks are ignored for a service that can sleep, because waking up repairs nothing.
 fn find_replacement_time(state: &State, service: &Service) -> Timestamp {
     let rollout = service.rollout.as_ref().filter(|rollout| !rollout.state.is_active());
     let running =
         state.tasks_of(service.id).filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
-    let oldest = running.map(|task| task.status.since).min().filter(|_| !service.spec.can_sleep());
+    let oldest = if service.spec.can_sleep() { None } else { running.map(|task| task.status.since).min() };
     [rollout.map(|rollout| rollout.since), oldest].into_iter().flatten().fold(service.created, Timestamp::max)
 }
 

@@ -1,4 +1,8 @@
-//! Collects the facts about a service: the tasks that may explain a problem, and the node that may cause it.
+//! Finds the problems of one service, for the `Examiner`.
+//!
+//! `examine_service` selects the slots that look unhealthy, and lets `wharf-problems` decide from their tasks
+//! whether the service has a problem. It then adds the cause that only the cluster's state shows: a node that
+//! is down or drained, a volume that is *stranded* on such a node, or a recent update.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,15 +30,15 @@ const IMAGE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 pub(super) const AGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Signal of `wharf kill`.
 const SIGKILL: u8 = 9;
-/// Kinds that a node can cause. A program that keeps failing does that on every node.
+/// Kinds of problems that an unavailable node can cause. A program that keeps failing would fail on any node.
 const KINDS_OF_NODES: [Kind; 3] = [Kind::NoNode, Kind::ServiceWaiting, Kind::SlowStart];
 
 /// Node that cannot run tasks.
 pub(super) struct Absence<'a>(&'a Node);
 
 impl Absence<'_> {
-    /// Names the node in a problem, so that the node's own problem becomes its cause. A drained node has
-    /// none.
+    /// Names the node in a problem, so that the node's own problem is shown as the cause. A drained node has
+    /// no problem of its own, so the problem is marked as planned work instead.
     pub(super) fn explain(&self, problem: &mut Problem) {
         problem.node.clone_from(&self.0.name);
         if self.0.availability == Availability::Drained {
@@ -59,10 +63,11 @@ pub(super) fn examine_service(
     has_route: bool,
     now: Timestamp,
 ) -> Examination {
+    // Select the slots that may explain a problem.
     let mut slots = Vec::new();
-    let mut count = 0;
+    let mut task_count = 0;
     for (_, tasks) in state.slots_of(service.id) {
-        count += tasks.len();
+        task_count += tasks.len();
         if !is_slot_calm(state, service, &tasks, now) {
             slots.push(tasks);
         }
@@ -76,6 +81,7 @@ pub(super) fn examine_service(
     let view = convert_service(state, service);
     let mut problem =
         find_service_problem(&view, &tasks, now.0).or_else(|| find_ended_server(&view, &tasks, has_route));
+    // Add the cause.
     let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
     let is_interrupted = || slots.iter().filter_map(|tasks| tasks.last()).any(|task| task.lost);
     if let Some(problem) = &mut problem
@@ -84,7 +90,7 @@ pub(super) fn examine_service(
     {
         absence.explain(problem);
     }
-    let mut has_age = false;
+    let mut mentions_backup_age = false;
     match &mut problem {
         Some(problem) if problem.kind() == Some(Kind::NoNode) => {
             let unplaced =
@@ -94,7 +100,7 @@ pub(super) fn examine_service(
                 if volume.absence != NodeAbsence::Drained {
                     explain_takeover(problem, state, volume.name);
                 }
-                has_age = true;
+                mentions_backup_age = true;
             } else if unplaced().any(|task| has_busy_volume(state, task)) {
                 explain_busy_volume(problem);
             } else if let Some(task) = unplaced().next() {
@@ -109,15 +115,15 @@ pub(super) fn examine_service(
     }
     let update = assess(state, service, now);
     let deadlines = [
-        has_age.then(|| now.plus(AGE_INTERVAL)),
+        mentions_backup_age.then(|| now.plus(AGE_INTERVAL)),
         find_next_deadline(&view, &tasks, now.0).map(Timestamp),
-        update.as_ref().map(|_| now.plus(IMAGE_INTERVAL)),
+        update.is_some().then(|| now.plus(IMAGE_INTERVAL)),
     ];
     let of_image = update.and_then(|update| find_image_problem(service, &update, now));
     Examination {
         problems: problem.into_iter().chain(of_image).collect(),
         deadline: deadlines.into_iter().flatten().min(),
-        tasks: count,
+        tasks: task_count,
     }
 }
 
@@ -133,7 +139,10 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
     let volumes = || names.iter().filter_map(|name| state.volume(name));
     volumes().find_map(|volume| {
         let is_local = volume.nodes.len() == 1 && !volume.is_shared() && volume.csi.is_none();
-        let (id, node) = volume.nodes.iter().next().filter(|_| is_local)?;
+        if !is_local {
+            return None;
+        }
+        let (id, node) = volume.nodes.iter().next()?;
         let absence = match state.node(*id) {
             None => NodeAbsence::Removed,
             Some(node) if node.status.state != NodeState::Ready => NodeAbsence::Lost,
@@ -155,11 +164,11 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
     })
 }
 
-/// Marks the failure of a job as planned, if a drain or a shutdown has stopped it. Its work is still missing
-/// afterwards.
+/// Lowers the failure of a job to a warning if it was killed on purpose, or stopped by a drain or a shutdown.
+/// The problem remains, because the job's work is still missing.
 fn excuse_stopped_job(state: &State, problem: &mut Problem) {
     let task = find_logged_task(problem).and_then(|id| state.task(id.parse().ok()?));
-    // The remedy for a run that hangs is such a signal.
+    // SIGKILL is what users are advised to send to a run that hangs.
     let exit = task.filter(|task| !task.status.unhealthy).and_then(|task| task.status.exit);
     if problem.kind() == Some(Kind::JobFailed)
         && exit.is_some_and(|exit| exit.signal == Some(SIGKILL) && !exit.oom_killed)
@@ -186,7 +195,7 @@ fn is_slot_calm(state: &State, service: &Service, tasks: &[&Arc<Task>], now: Tim
         Some(last) if last.is_final() => {
             last.status.state == TaskState::Complete && service.spec.mode.is_job()
         }
-        // Its task tells since when a run really runs.
+        // The task of a scheduled job is always needed, because it shows when the run really started.
         Some(_) if service.spec.schedule.is_some() => false,
         _ => tasks.iter().all(|task| is_calm(task)),
     }
@@ -197,5 +206,7 @@ fn list_nodes_of_slot(state: &State, tasks: &[&Arc<Task>]) -> Vec<NodeId> {
     let names = tasks.last().map(|task| state.volumes_of(task)).unwrap_or_default();
     let of_volumes =
         names.iter().filter_map(|name| state.volume(name)).flat_map(|volume| volume.nodes.keys().copied());
-    tasks.iter().rev().find_map(|task| task.node).into_iter().chain(of_volumes).collect()
+    let mut nodes = Vec::from_iter(tasks.iter().rev().find_map(|task| task.node));
+    nodes.extend(of_volumes);
+    nodes
 }

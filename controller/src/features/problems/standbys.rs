@@ -1,4 +1,4 @@
-//! Collects the problems of the standbys of volumes.
+//! Collects the problems of standbys. A standby is a copy of a volume on another node, for failover.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ impl Examination {
     pub(super) fn with_standby(mut self, state: &State, volume: &Volume, now: Timestamp) -> Self {
         let problems = find_standby_problems(state, volume, now.0);
         if volume.spec.standby.is_some() || !problems.is_empty() {
-            self.deadline = self.deadline.into_iter().chain([now.plus(INTERVAL)]).min();
+            self.repeat_by(now.plus(INTERVAL));
         }
         self.problems.extend(problems);
         self

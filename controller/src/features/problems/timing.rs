@@ -1,27 +1,30 @@
-//! Collects the facts about time: the controllers' clocks, and for how long the cluster had no leader before
-//! this term.
+//! Collects the facts for problems with time: the controllers' clocks, and the length of the *outage* before
+//! this term, during which the cluster had no leader.
+//!
+//! Each controller reports its last period without a leader as a pair: its length, and its age (the time
+//! since it ended). All values are in milliseconds.
 
 use std::time::Duration;
 
 use crate::{base::clock::millis, core::Core};
 use wharf_problems::Timing;
 
-/// Largest distance between the end of a controller's time without a leader and the start of the term. A
-/// controller that finds the leader at another time was only disconnected itself.
+/// A controller's period without a leader counts only if it ended within this time of the term's start.
+/// Otherwise, only that controller was disconnected.
 const ELECTION_TIME: Duration = Duration::from_secs(10);
 
 /// Updates the timing. It keeps the longest outage, because a controller forgets its own when it stops.
 pub(super) fn update_timing(timing: &mut Timing, core: &Core, term_age: Duration) {
     timing.term_age = millis(term_age);
     timing.clocks = core.proposer.read_clocks().map(|time| time.0);
-    // The leader itself may have just been started.
-    let own = core.leader_timeout.find_last_outage().map(|(time, age)| (millis(time), millis(age)));
-    let others = core.peer_statuses.latest().into_values().map(|report| {
+    // The reports of the others are needed too, because this leader may have just been started.
+    let own_outage = core.leader_timeout.find_last_outage().map(|(time, age)| (millis(time), millis(age)));
+    let peer_outages = core.peer_statuses.latest().into_values().map(|report| {
         let age = report.status.leaderless_age.saturating_add(millis(report.received_at.elapsed()));
         (report.status.leaderless_time, age)
     });
-    let before_term = others
-        .chain(own)
+    let before_term = peer_outages
+        .chain(own_outage)
         .filter(|(_, age)| Duration::from_millis(age.abs_diff(timing.term_age)) <= ELECTION_TIME);
     timing.outage = before_term.map(|(time, _)| time).fold(timing.outage, u64::max);
 }

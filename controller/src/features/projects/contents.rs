@@ -1,5 +1,7 @@
-//! Encrypts and decrypts the chunks and listings of one stack. Ids and encryption depend on the stack's name,
-//! so nobody can find out whether another stack has a file.
+//! Encrypts and decrypts the uploaded project files of one stack. A *chunk* is a piece of a file. A *listing*
+//! is a tree of files with their chunks.
+//!
+//! Ids and encryption depend on the stack's name, so nobody can find out whether another stack has a file.
 
 use std::sync::Arc;
 

@@ -1,5 +1,16 @@
-//! Turns the writable relative paths of a request into volumes, and gives their mounts the project's files.
-//! Paths that a stack has had on nodes before feature level 7 stay where they are.
+//! Turns the writable relative bind mounts of a Compose project, such as `./data:/var/lib/db`, into volumes.
+//!
+//! The client *offers* each relative mount, with its *source* (`./data`) and the files that it has found
+//! there. `add_mounts` replaces each offered bind mount in the stack's spec by one of:
+//!
+//! * a *directory*: a volume that is named after the stack and the source, and into which the node merges the
+//!   project's files. Content that cannot be stored with the stack, such as a database, is *data*, and is
+//!   uploaded once (`existing_data`) or used where it is (`in_place`).
+//! * read-only files, or a path of the node (`mount_kinds`).
+//!
+//! Below feature level 7 there were no directories. A writable mount became a path of the node, or was
+//! *guessed* to be read-only. Such mounts keep their meaning, so that an upgrade loses no data and restarts
+//! no task.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +45,7 @@ use wharf_proto::{
 enum Offered<'a> {
     Files(Arc<ProjectListing>),
     Nothing,
-    /// Content that cannot travel with the project, as this mount or one around it says.
+    /// Content that cannot be stored with the stack, according to the offer of this source or of a parent.
     Data(&'a OfferedMount),
 }
 
@@ -47,7 +58,7 @@ struct Directories<'a> {
     has_moved: bool,
 }
 
-/// Returns whether a mount has `x-wharf-from`. The other chosen mounts have `:rw`, and a reason.
+/// Returns whether a mount has `x-wharf-from`. `is_chosen` is also set for `:rw`, but then with a reason.
 fn is_explicit(offer: &OfferedMount) -> bool {
     offer.is_chosen && offer.reason.is_empty()
 }
@@ -81,36 +92,7 @@ impl<'a> Staging<'a> {
         for bind in &others {
             self.add_other_mount(spec, past, bind)?;
         }
-        let mut uses = Vec::new();
-        let mut comparisons = BTreeMap::new();
-        for bind in &binds {
-            let offer = bind.offer;
-            let is_guessed = bind.is_writable && stored.is_some_and(|layout| !layout.has_directories);
-            let service = spec.services.get(&offer.service);
-            let is_global = service.is_some_and(is_global);
-            // Read-only files that are too large to be stored with the stack need a volume, too. A global
-            // service needs them on each node.
-            let needs_upload = (offer.meaning(), offer.content()) == (Meaning::Node, Content::Data)
-                && !self.project.is_relocated
-                && !is_global;
-            uses.push(PathUse {
-                service: &offer.service,
-                source: &offer.source,
-                is_writable: (!bind.is_writable && needs_upload)
-                    || (bind.is_writable
-                    && !(is_guessed && self.stays_uploaded(past, offer, &mut comparisons)?)
-                    // Such a client could not upload the data of a new directory.
-                    && offer.content() != Content::Unknown),
-                is_global,
-                is_file: self
-                    .find_tree(offer)
-                    .and_then(|tree| tree.entries.first())
-                    .is_some_and(|root| root.kind() == Kind::File),
-                has_sign: offer.meaning() != Meaning::Project
-                    && (offer.content() != Content::Missing
-                        || self.find_previous(&offer.service, &offer.source).is_none()),
-            });
-        }
+        let uses = self.list_uses(spec, past, &binds, stored)?;
         let layout = self.project.listing.as_ref().and_then(|listing| listing.layout.as_ref());
         let mut arrangement = arrange(state, stack, &uses);
         self.declare_in_place(spec, &binds, &mut arrangement)?;
@@ -120,20 +102,7 @@ impl<'a> Staging<'a> {
             offered,
             has_moved: stored.map(locate_project) != layout.map(locate_project),
         };
-        for (name, directory) in directories.arrangement.list_volumes() {
-            let declared = spec.volumes.entry(name.to_owned()).or_default();
-            // Only data that has a node can be backed up, or have a standby.
-            let needs_node = (declared.backup.is_some() || declared.standby.is_some())
-                && directory.binding == Binding::OnWrite;
-            let binding = if needs_node { Binding::AtStart } else { directory.binding };
-            declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
-        }
-        for (inner, outer) in share_backups(spec, &directories.arrangement) {
-            let user = binds.iter().find(|bind| find_inner_path(&bind.offer.source, &inner.source).is_some());
-            let text =
-                format!("the backups of volume {outer} lack {}, because it is used in place", inner.source);
-            user.into_iter().for_each(|bind| self.staged.warn(&bind.offer.service, text.clone()));
-        }
+        self.declare_volumes(spec, &binds, &directories.arrangement);
         let mut has_guesses = false;
         for bind in &binds {
             if let Some(mount) = directories.arrangement.find_mount(&bind.offer.source) {
@@ -150,8 +119,74 @@ impl<'a> Staging<'a> {
         Ok(!has_guesses)
     }
 
-    /// Splits off the mounts that `x-wharf-from` decides, and the mounts that are paths of nodes already. The
-    /// latter get that path, also if their service is new, or the project is somewhere else now.
+    /// Describes how each mount uses its source, for `arrange`. `stored` is the layout of the previous
+    /// project.
+    fn list_uses(
+        &mut self,
+        spec: &v1::StackSpec,
+        past: &PreviousMounts<'_>,
+        binds: &[OfferedBind<'a>],
+        stored: Option<&ProjectLayout>,
+    ) -> Result<Vec<PathUse<'a>>, Status> {
+        let had_guesses = stored.is_some_and(|layout| !layout.has_directories);
+        let mut uses = Vec::new();
+        let mut comparisons = BTreeMap::new();
+        for bind in binds {
+            let offer = bind.offer;
+            let is_global = spec.services.get(&offer.service).is_some_and(is_global);
+            let needs_volume = if bind.is_writable {
+                let stays_read_only = had_guesses && self.stays_uploaded(past, offer, &mut comparisons)?;
+                // A client that does not report the content could not upload the data of a new directory.
+                !stays_read_only && offer.content() != Content::Unknown
+            } else {
+                // Read-only files that are too large to be stored with the stack need a volume, too, except
+                // for a global service, which needs them on each node.
+                let is_too_large = (offer.meaning(), offer.content()) == (Meaning::Node, Content::Data);
+                is_too_large && !self.project.is_relocated && !is_global
+            };
+            let root = self.find_tree(offer).and_then(|tree| tree.entries.first());
+            let has_lost_files = offer.content() == Content::Missing
+                && self.find_previous(&offer.service, &offer.source).is_some();
+            uses.push(PathUse {
+                service: &offer.service,
+                source: &offer.source,
+                is_writable: needs_volume,
+                is_global,
+                is_file: root.is_some_and(|root| root.kind() == Kind::File),
+                has_sign: offer.meaning() != Meaning::Project && !has_lost_files,
+            });
+        }
+        Ok(uses)
+    }
+
+    /// Adds the volumes of the directories to the spec, with their backup settings.
+    fn declare_volumes(
+        &mut self,
+        spec: &mut v1::StackSpec,
+        binds: &[OfferedBind<'a>],
+        arrangement: &Arrangement,
+    ) {
+        for (name, directory) in arrangement.list_volumes() {
+            let declared = spec.volumes.entry(name.to_owned()).or_default();
+            // Only data that has a node can be backed up, or have a standby.
+            let needs_node = (declared.backup.is_some() || declared.standby.is_some())
+                && directory.binding == Binding::OnWrite;
+            let binding = if needs_node { Binding::AtStart } else { directory.binding };
+            declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
+        }
+        for (inner, outer) in share_backups(spec, arrangement) {
+            let user = binds.iter().find(|bind| find_inner_path(&bind.offer.source, &inner.source).is_some());
+            let text =
+                format!("the backups of volume {outer} lack {}, because it is used in place", inner.source);
+            if let Some(bind) = user {
+                self.staged.warn(&bind.offer.service, text);
+            }
+        }
+    }
+
+    /// Splits the mounts into those that cannot become directories, and the rest. The former have
+    /// `x-wharf-from`, or are paths of nodes already. They keep that path even if their service is new, or
+    /// the project has moved.
     fn take_node_paths(
         &self,
         spec: &v1::StackSpec,
@@ -169,9 +204,10 @@ impl<'a> Staging<'a> {
                     .volume(&name_volume(stack, source))
                     .is_some_and(|volume| volume.spec.directory.is_some())
         };
+        // Paths on the nodes, by source: first those that are known or requested.
         let mut places: BTreeMap<&str, String> = BTreeMap::new();
         for OfferedBind { offer, path, propagates, .. } in &binds {
-            let known = past.find_known_path(offer, path).filter(|_| !is_directory(&offer.source));
+            let known = if is_directory(&offer.source) { None } else { past.find_known_path(offer, path) };
             let is_chosen = *propagates || (is_explicit(offer) && offer.meaning() == Meaning::Node);
             if let Some(place) = known.or(is_chosen.then_some(path.as_str())) {
                 places.entry(offer.source.as_str()).or_insert_with(|| place.to_owned());
@@ -188,6 +224,8 @@ impl<'a> Staging<'a> {
                 }
             })
             .collect();
+        // Then the paths with data that the new spec no longer names, matched to a source by their last
+        // components.
         for old in past.list_data_paths().into_iter().filter(|old| !named.contains(old)) {
             let is_match = |bind: &&OfferedBind<'a>| match remove_dots(&bind.offer.source).as_str() {
                 "" => past.find_mount(bind.offer).and_then(Mount::data_directory) == Some(old),
@@ -198,10 +236,10 @@ impl<'a> Staging<'a> {
                 .filter(|bind| bind.is_writable)
                 .filter(is_match)
                 .max_by_key(|bind| bind.offer.source.len());
-            let has_travelled =
+            let was_uploaded =
                 |offer: &OfferedMount| self.find_previous(&offer.service, &offer.source).is_some();
             if let Some(bind) =
-                found.filter(|bind| !is_directory(&bind.offer.source) && !has_travelled(bind.offer))
+                found.filter(|bind| !is_directory(&bind.offer.source) && !was_uploaded(bind.offer))
             {
                 places.entry(bind.offer.source.as_str()).or_insert_with(|| old.to_owned());
             }
@@ -211,7 +249,10 @@ impl<'a> Staging<'a> {
         for bind in binds {
             let source = bind.offer.source.as_str();
             let find_outer = || {
-                let mut outer = places.iter().rev().filter(|_| bind.is_writable && !is_directory(source));
+                if !bind.is_writable || is_directory(source) {
+                    return None;
+                }
+                let mut outer = places.iter().rev();
                 outer.find_map(|(outer, place)| Some(join_paths(place, find_inner_path(outer, source)?)))
             };
             match places.get(source).cloned().or_else(find_outer) {
@@ -248,6 +289,7 @@ impl<'a> Staging<'a> {
             .or_insert_with(|| has_same_files(&before, tree)))
     }
 
+    /// Returns the content that the project has at each source.
     fn list_offered(
         &self,
         binds: &[OfferedBind<'a>],
@@ -309,6 +351,7 @@ impl<'a> Staging<'a> {
         Ok(is_guess)
     }
 
+    /// Replaces a bind mount by the mount of a directory, and adds notes for the plan.
     fn add_directory(
         &mut self,
         spec: &mut v1::StackSpec,
@@ -324,7 +367,9 @@ impl<'a> Staging<'a> {
             _ if mount.is_in_place => self.describe_in_place(spec, offer, &mount),
             Offered::Data(data) if data.source == offer.source => {
                 self.check_data(spec, bind, data, &mount, binding)?;
-                self.mounted.extend(self.find_partial_tree(data).map(|_| data.path()));
+                if self.find_partial_tree(data).is_some() {
+                    self.mounted.insert(data.path());
+                }
             }
             Offered::Files(_) => _ = self.mounted.insert(offer.path()),
             Offered::Data(_) | Offered::Nothing => {}
@@ -398,7 +443,7 @@ impl<'a> Staging<'a> {
         self.staged.add_differences(&offer.service, &version.changes);
         // A checkout, or the directory of another computer, lacks files that are data.
         let lacks_data = has_moved && version.has_removals;
-        // A small database travels, and is left out once it has grown.
+        // A small database is uploaded like other files, but is left out once it has grown.
         let keeps_files = lacks_data || version.has_new_data;
         if lacks_data
             && self.contents.state.volume(&mount.volume).is_some_and(|volume| !volume.nodes.is_empty())
@@ -412,8 +457,11 @@ impl<'a> Staging<'a> {
         if previous.is_none() && !tree.has_only_placeholders() {
             self.describe_first_files(offer, &mount, tree);
         }
-        let lineage =
-            previous.filter(|_| !keeps_files).map_or(version.id.as_str(), |(_, lineage)| lineage).to_owned();
+        // A version removes only files of its own lineage, so a new lineage keeps the files that it lacks.
+        let lineage = match previous {
+            Some((_, lineage)) if !keeps_files => lineage.to_owned(),
+            _ => version.id.clone(),
+        };
         Ok(DirectoryMount { version: version.id.clone(), lineage, ..mount })
     }
 

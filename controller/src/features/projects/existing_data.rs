@@ -1,5 +1,10 @@
-//! Keeps services from starting without their data: plans the upload of what the client's machine has, and
-//! notices the data that a changed path leaves behind.
+//! Prevents a service from starting without its existing data, when a relative mount becomes a volume.
+//!
+//! The files of a Compose project are normally stored with the stack and updated by each `wharf apply`.
+//! *Data* is content for which that is impossible, such as a database or a large directory.
+//!
+//! * `check_data` plans its one-time upload, or explains why the volume does not get it.
+//! * `check_left_data` detects that a changed path would leave the data behind in an old volume.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +22,9 @@ use wharf_cluster::{
 use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout, ProjectListing};
 
 impl<'a> Staging<'a> {
-    /// Decides about content that cannot travel with the project: it is uploaded once.
+    /// Plans the one-time upload of a source's data, unless its volume already has data. Fails if the data
+    /// cannot be uploaded, or if the source was stored with the stack so far and its changes would no longer
+    /// arrive.
     pub(super) fn check_data(
         &mut self,
         spec: &v1::StackSpec,
@@ -31,16 +38,17 @@ impl<'a> Staging<'a> {
         let volume = &mount.volume;
         let previous = self.find_previous(&offer.service, &offer.source);
         let previous = previous.map(|(version, _)| self.versions.read_stored(version)).transpose()?;
-        let has_travelled = previous.is_some_and(|files| !files.has_only_placeholders());
+        let had_stored_files = previous.is_some_and(|files| !files.has_only_placeholders());
         // A node reports a new volume only some seconds after it has put the project's files there.
-        let is_filled = state.nodes_with_volume_data(volume).next().is_some()
+        let volume_has_data = state.nodes_with_volume_data(volume).next().is_some()
             || state.volume(volume).is_some_and(|volume| {
-                state.is_volume_lost(volume) || (has_travelled && has_data(state, volume))
+                state.is_volume_lost(volume) || (had_stored_files && has_data(state, volume))
             });
+        // Set if only parts of the source are data: the names of these parts.
         let left_out = self.find_partial_tree(data).map(|(_, paths)| name_first(paths.iter()));
-        if has_travelled && !(is_filled && left_out.is_some()) {
+        if had_stored_files && !(volume_has_data && left_out.is_some()) {
             let refusal = refuse_lost_files(data);
-            let remedy = if is_filled || self.project.is_relocated {
+            let remedy = if volume_has_data || self.project.is_relocated {
                 ""
             } else {
                 ". To upload it once instead, remove the stack first"
@@ -52,7 +60,7 @@ impl<'a> Staging<'a> {
         }
         let OfferedMount { source, reason, .. } = data;
         let cause = if reason.is_empty() { "it contains a database" } else { reason };
-        if is_filled {
+        if volume_has_data {
             let has = format!("{source} has its data in volume {volume}");
             match left_out {
                 Some(paths) => self.staged.remind(
@@ -127,8 +135,8 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Warns if a new directory takes the place of one with data. Fails if it means the same directory, and
-    /// only the Compose file has moved. `stored` is the layout of the previous project.
+    /// Warns if a new directory replaces a directory with data. Fails if both are the same directory on the
+    /// client, and only the Compose file has moved. `stored` is the layout of the previous project.
     pub(super) fn check_left_data(
         &mut self,
         spec: &v1::StackSpec,
@@ -140,18 +148,19 @@ impl<'a> Staging<'a> {
         let state = self.contents.state;
         let is_mounted =
             |name: &str| spec.volumes.get(name).is_some_and(|declared| declared.directory.is_some());
-        let left = state.list_directory_volumes(self.contents.stack);
-        let left =
-            left.filter(|volume| !volume.removing && !is_mounted(&volume.name) && has_data(state, volume));
-        let left = Vec::from_iter(
-            left.filter_map(|volume| Some((&*volume.name, &*volume.spec.directory.as_ref()?.path))),
+        // The volumes with data that the new spec no longer mounts, as names and sources.
+        let unmounted = state.list_directory_volumes(self.contents.stack);
+        let unmounted = unmounted
+            .filter(|volume| !volume.removing && !is_mounted(&volume.name) && has_data(state, volume));
+        let unmounted = Vec::from_iter(
+            unmounted.filter_map(|volume| Some((&*volume.name, &*volume.spec.directory.as_ref()?.path))),
         );
         let previous_directory = stored.map(locate_project);
         for OfferedBind { offer, path, .. } in binds {
             let OfferedMount { service, source, .. } = offer;
             let Some(mount) = arrangement.find_mount(source) else { continue };
             let is_new = state.volume(&mount.volume).is_none();
-            for (volume, old) in &left {
+            for (volume, old) in &unmounted {
                 // After `wharf down`, the previous place of the Compose file is unknown.
                 let is_same = match &previous_directory {
                     Some(directory) => Path::new(path).starts_with(locate_source(directory, old)),

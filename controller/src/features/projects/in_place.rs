@@ -1,5 +1,8 @@
-//! Uses existing data where it is, if the client runs on the machine of a node. The volume of such a
-//! directory is a bind mount, so it needs the same permit as any other path of a node.
+//! Uses the existing data of a relative mount, such as `./data`, where it is (*in place*) instead of
+//! uploading it. This is possible if the client runs on the machine of a node, which `locate` detects by the
+//! kernel's boot id.
+//!
+//! The volume of such a directory is a bind mount, so it needs the same permit as any other path of a node.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -98,8 +101,9 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns whether the existing data of a source can be used in place. Settings of its volume, files of
-    /// the project beside the data, and copies of a directory around it need a volume that the agent manages.
+    /// Returns whether the existing data of a source can be used in place. That is not possible if its volume
+    /// has settings or data already, if a parent directory is mounted too, or if only parts of the source are
+    /// data.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
         let name = name_volume(self.contents.stack, &offer.source);
@@ -108,9 +112,10 @@ impl<'a> Staging<'a> {
         let is_around = |other: &OfferedMount| {
             find_inner_path(&other.source, &offer.source).is_some_and(|rest| !rest.is_empty())
         };
-        !has_settings
-            && !self.project.mounts.iter().any(is_around)
-            && self.find_partial_tree(offer).is_none()
+        if has_settings || self.project.mounts.iter().any(is_around) {
+            return false;
+        }
+        self.find_partial_tree(offer).is_none()
             && state.volume(&name).is_none_or(|volume| !has_data(state, volume))
     }
 
@@ -124,7 +129,8 @@ impl<'a> Staging<'a> {
         let state = self.contents.state;
         let path = spec.volumes.get(&mount.volume).and_then(|declared| declared.options.get(DEVICE_OPTION));
         let place = format!("{} is used in place, in {} of", offer.source, path.map_or("", String::as_str));
-        match state.volume(&mount.volume).and_then(|volume| volume.nodes.keys().next().copied().or(volume.find_origin())) {
+        let volume = state.volume(&mount.volume);
+        match volume.and_then(|volume| volume.nodes.keys().next().copied().or(volume.find_origin())) {
             Some(node) => self.staged.remind(
                 &offer.service,
                 format!("{place} {}. No files from another place reach it", state.node_name(node)),

@@ -31,6 +31,7 @@ fn measure_files(listing: &ProjectListing) -> u64 {
     listing.entries.iter().map(|entry| entry.size).fold(0, u64::saturating_add)
 }
 
+/// Compares a size with a limit. Both are pairs of bytes and number of entries.
 fn check_size(subject: &str, size: (u64, usize), limit: (u64, usize)) -> Result<(), Status> {
     if size.0 <= limit.0 && size.1 <= limit.1 {
         return Ok(());
@@ -85,7 +86,7 @@ pub(crate) fn check_service_files(
     check_files(call, state, name, spec, &mut Sizes::new())
 }
 
-/// Bytes and numbers of entries of listings, by version.
+/// Cache of the size of each version: its bytes, and its number of files, directories and links.
 type Sizes = BTreeMap<String, (u64, usize)>;
 
 fn check_files(
@@ -98,7 +99,7 @@ fn check_files(
     let container = &spec.template.container;
     let is_unchanged =
         |known: &ServiceSpec| known.template.container.project_versions().eq(container.project_versions());
-    // The check of the command refuses other callers, who must not learn which files the stack has.
+    // Callers who may not deploy are refused later. They must not learn from an error here which files exist.
     if !container.uses_project_files()
         || !call.rights().allows(Action::Deploy, &name.stack)
         || state.service_named(name).is_some_and(|known| is_unchanged(&known.spec))

@@ -1,6 +1,12 @@
-//! Decides about the mounts of a project that are not directories of its stack: read-only ones, those with
-//! `x-wharf-from`, and those from before feature level 7. What a mount has meant so far counts most, because
-//! a node may have its data.
+//! Decides whether a relative bind mount is uploaded as read-only files, or remains a path of the node.
+//!
+//! This applies to the mounts that do not become volumes (see `directories`): read-only mounts, mounts with
+//! `x-wharf-from`, and mounts from before feature level 7. The client's *offer* for a mount suggests a
+//! meaning. Unless the Compose file is explicit, the mount's previous meaning wins, because a node may have
+//! its data.
+//!
+//! A project is *relocated* if it was read from a repository or from the cluster. Its absolute paths are made
+//! up.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -16,7 +22,7 @@ use wharf_proto::{
 /// Meaning of a mount.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision<'a> {
-    /// The files travel. `previous` is the version that the service has now.
+    /// The files are uploaded with the stack. `previous` is the version that the service has now.
     Upload { previous: Option<&'a str> },
     /// The mount is a path of the node.
     KeepOnNode { path: &'a str, initial: Initial<'a>, note: Option<String> },
@@ -39,7 +45,7 @@ pub(super) struct PreviousMounts<'a> {
     stack: &'a str,
     /// Paths that the stack's tasks may have used on nodes.
     node_paths: BTreeSet<&'a str>,
-    /// Root of the new project, if it only pretends to be there.
+    /// Made-up root directory of the new project, if it is relocated.
     relocated_root: Option<&'a str>,
 }
 
@@ -92,21 +98,22 @@ impl<'a> PreviousMounts<'a> {
         let path = previous_path.filter(|previous| self.is_same_place(previous, offer)).unwrap_or(path);
         let is_known = self.node_paths.contains(path);
         let is_project = offer.meaning() == Meaning::Project;
-        let travels =
+        let is_uploaded =
             if offer.is_chosen { is_project } else { version.is_some() || (is_project && !is_known) };
-        if travels {
+        if is_uploaded {
             return Decision::Upload { previous: version };
         }
+        // The mount is a path of the node. Decide on its initial files, and on a note for the plan.
         let is_unchanged = is_known && previous_path == Some(path);
         let initial = match container.and_then(|found| found.initial_files.get(&offer.target)) {
             Some(version) if previous_path == Some(path) => Initial::Kept(version),
             _ if offer.meaning() == Meaning::Copy && !is_unchanged => Initial::Offered,
             _ => Initial::Nothing,
         };
-        let left = previous
+        let abandoned_path = previous
             .and_then(Mount::data_directory)
             .filter(|old| *old != path && self.node_paths.contains(old));
-        let note = match left {
+        let note = match abandoned_path {
             Some(old) => Some(format!(
                 "{} is now {path} on the node, and the data in {old} stays there; to keep using it, mount {old}",
                 offer.source
@@ -116,8 +123,8 @@ impl<'a> PreviousMounts<'a> {
         Decision::KeepOnNode { path, initial, note }
     }
 
-    /// Returns whether a path of the nodes is what the offered source has meant before the project came from
-    /// another place: from a repository instead of a directory, or the other way round.
+    /// Returns whether the node path `previous` belongs to the offered source, although the project has
+    /// switched between a local directory and a repository since, which has changed its absolute paths.
     fn is_same_place(&self, previous: &str, offer: &OfferedMount) -> bool {
         let previous = Path::new(previous);
         let has_moved = match self.relocated_root {

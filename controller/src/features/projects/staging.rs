@@ -1,5 +1,14 @@
-//! Prepares the project of a request: gives its mounts their meaning, and finds the contents that the cluster
-//! lacks.
+//! Prepares the Compose project of a request to plan or apply a stack.
+//!
+//! The client sends a *listing* (a tree of files with the digests of their chunks) and an *offer* for each
+//! relative bind mount. `StagedProject::take` then:
+//!
+//! 1. replaces each offered mount in the spec by a volume, by read-only files, or by a path of the node,
+//! 2. gives the files of each mount, and the whole project, a *version*: the id of their listing,
+//! 3. collects the listings and chunks that the cluster lacks, and notes for the plan.
+//!
+//! Nothing is stored yet. The client uploads the missing chunks, and `store_listings` runs when the stack is
+//! applied. `Staging` holds the working data of these steps; other modules add methods to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +76,7 @@ pub struct StagedProject {
 }
 
 impl StagedProject {
-    /// Takes the project out of a requested spec, and replaces the bind mounts whose files travel.
+    /// Takes the project out of a requested spec, and replaces the relative bind mounts.
     pub(crate) fn take(call: &Call, state: &State, spec: Option<&mut v1::StackSpec>) -> Result<Self, Status> {
         let Some(spec) = spec else { return Ok(StagedProject::default()) };
         let Some(project) = spec.project.take() else { return Ok(StagedProject::default()) };
@@ -113,7 +122,7 @@ impl StagedProject {
         Ok(StagedProject { new: staging.versions.new, ..staging.staged })
     }
 
-    /// Leaves all mounts as they are, because the cluster has controllers that cannot store files.
+    /// Below feature level 6, the cluster cannot store files, so all mounts remain paths of the nodes.
     fn leave_mounts(&mut self, state: &State, project: &v1::Project) -> Result<(), Status> {
         for offer in project.mounts.iter().filter(|offer| offer.meaning() == Meaning::Project) {
             if offer.is_chosen {
@@ -140,9 +149,13 @@ impl StagedProject {
         self.new.chunks.keys().cloned().collect()
     }
 
-    /// Returns the command that stores the new listings, and chunks that have only their size.
+    /// Returns a command for a dry run of the upload: it stores the new listings, and empty chunks of the
+    /// right size.
     pub fn create_dry_upload(&self) -> Option<Command> {
-        let mut contents = Some(self.new.listings.clone()).filter(|listings| !listings.is_empty())?;
+        if self.new.listings.is_empty() {
+            return None;
+        }
+        let mut contents = self.new.listings.clone();
         for (id, size) in self.new.chunks.values() {
             contents
                 .insert(id.clone(), Arc::new(ProjectContent { size: *size, ..ProjectContent::default() }));
@@ -314,8 +327,12 @@ impl<'a> Staging<'a> {
     fn add_project(&mut self, spec: &mut v1::StackSpec) -> Result<(), Status> {
         let project = self.project;
         let contents = self.contents;
-        let mut given = project.listing.clone().unwrap_or_default();
-        let root = given.layout.as_ref().map(|layout| layout.root.clone()).filter(|_| project.is_relocated);
+        let mut client_listing = project.listing.clone().unwrap_or_default();
+        let root = if project.is_relocated {
+            client_listing.layout.as_ref().map(|layout| layout.root.clone())
+        } else {
+            None
+        };
         let past = PreviousMounts::new(contents.state, contents.stack, root.as_deref());
         let binds = project.mounts.iter().filter_map(|offer| {
             let mounts = &find_container(spec, &offer.service)?.mounts;
@@ -326,10 +343,11 @@ impl<'a> Staging<'a> {
         });
         let binds: Vec<OfferedBind<'a>> = binds.collect();
         let has_directories = self.add_mounts(spec, &past, binds)?;
-        given.layout.iter_mut().for_each(|layout| layout.has_directories = has_directories);
+        client_listing.layout.iter_mut().for_each(|layout| layout.has_directories = has_directories);
 
-        let mut entries: Vec<ProjectEntry> = given.entries.iter().map(remove_details).collect();
-        // The files of a mount have the real mode of its directory. The first entry with a path counts.
+        // Build the listing of the whole project. Of entries with the same path, the first wins. The client's
+        // directories come last, because the listing of a mount has the real mode of its directory.
+        let mut entries: Vec<ProjectEntry> = client_listing.entries.iter().map(remove_details).collect();
         entries.sort_by_key(|entry| entry.kind() == Kind::Directory);
         let directories = entries.split_off(entries.partition_point(|entry| entry.kind() != Kind::Directory));
         for path in &self.mounted {
@@ -341,7 +359,7 @@ impl<'a> Staging<'a> {
             entries.extend(move_entries(&*self.versions.read_stored(&version)?, path));
         }
         let whole = ProjectListing {
-            layout: given.layout,
+            layout: client_listing.layout,
             ..ProjectListing::from_entries(entries.into_iter().chain(directories))
         };
         whole.check()?;
@@ -442,7 +460,8 @@ impl<'a> Staging<'a> {
     }
 }
 
-/// Returns the error for a mount whose files can no longer travel, so that their changes would not arrive.
+/// Returns the error for a mount whose files can no longer be stored with the stack, so that their changes
+/// would not arrive.
 pub(super) fn refuse_lost_files(offer: &OfferedMount) -> Status {
     let OfferedMount { service, source, reason, .. } = offer;
     Status::failed_precondition(format!(

@@ -1,4 +1,5 @@
-//! Checks the upload of a directory's existing data, and creates its volume.
+//! One-time upload of the existing data of a relative mount, such as a database in `./data`, from the client
+//! to a node. This file checks the request and creates the volume; `Uploader` transfers the data.
 
 use std::time::Duration;
 
@@ -46,12 +47,10 @@ pub(super) async fn start(
         .ok_or_else(|| missing_error("node", &node))?;
     if let Some(volume) = state.volume(&name) {
         Subject::Volume(&name).check_change(&state, call.rights()).map_err(refuse)?;
-        if volume.spec.directory.is_none()
-            || volume.removing
-            || volume.find_origin().is_some()
-            || volume.is_directory_elsewhere(node.id)
-            || state.nodes_with_volume_data(&name).next().is_some()
-        {
+        let is_usable = volume.spec.directory.is_some() && !volume.removing;
+        let is_placed_otherwise = || volume.find_origin().is_some() || volume.is_directory_elsewhere(node.id);
+        let has_data = || state.nodes_with_volume_data(&name).next().is_some();
+        if !is_usable || is_placed_otherwise() || has_data() {
             return Err(Status::aborted(format!(
                 "volume {name} has changed since the plan was made: plan again"
             )));

@@ -1,5 +1,9 @@
-//! Gives the offered files of mounts their versions. Two listings are compared once, however many services
-//! mount them.
+//! Assigns versions to the files that a client offers for its mounts.
+//!
+//! A version is the id of a *listing* (a tree of files with their chunks). A new version replaces the
+//! service's tasks, so files that differ only in owners and times keep their previous version. `Versions`
+//! also collects the listings and chunks that the cluster lacks, and caches comparisons, because many
+//! services can mount one source.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -44,8 +48,8 @@ pub(super) struct Versions<'a> {
     pub(super) new: NewContents,
     /// Listings of the cluster that were decrypted, by version.
     stored: BTreeMap<String, Arc<ProjectListing>>,
-    /// Results by source, number of entries, and previous version. A source has fewer entries without its
-    /// placeholders.
+    /// Cached results of `add_files`, by source, number of entries, and previous version. The number is part
+    /// of the key because a source can be offered with and without its placeholder files.
     compared: BTreeMap<(String, usize, Option<String>), Arc<Version>>,
 }
 
@@ -74,15 +78,16 @@ impl<'a> Versions<'a> {
             return Ok(known.clone());
         }
         let before = previous.map(|version| self.read_stored(version)).transpose()?.unwrap_or_default();
-        let version = match previous.filter(|_| has_same_files(&before, tree)) {
-            Some(previous) => Version {
+        let version = match previous {
+            Some(previous) if has_same_files(&before, tree) => Version {
                 id: previous.to_owned(),
                 changes: Vec::new(),
                 has_removals: false,
                 has_new_data: false,
             },
-            None => {
-                // Controllers of a lower level would give the same files another version.
+            _ => {
+                // Below feature level 7, listings have no times. Older controllers would otherwise compute
+                // another version for the same files.
                 let listing = if self.contents.state.level() < Level::SEVENTH {
                     ProjectListing {
                         entries: tree.entries.iter().map(remove_details).collect(),
@@ -179,7 +184,7 @@ fn add_times(before: &ProjectListing, tree: &ProjectListing, now: u64) -> Projec
         let modified = match old {
             _ if entry.kind() != Kind::File => 0,
             Some(old) if old.modified > 0 && has_same_content(old, entry) => old.modified,
-            // Servers compare whole seconds.
+            // Servers detect changes by whole seconds, so the new time must be at least a second later.
             _ => now.max(old.map_or(0, |old| old.modified.saturating_add(1))),
         };
         // A checkout has no owners.
@@ -212,6 +217,8 @@ fn describe_changes(
     });
     let mut lines: Vec<String> = lines.collect();
     let more = lines.split_off(lines.len().min(MAX_NAMED_CHANGES)).len();
-    lines.extend((more > 0).then(|| format!("{source}: {more} more changed")));
+    if more > 0 {
+        lines.push(format!("{source}: {more} more changed"));
+    }
     lines
 }

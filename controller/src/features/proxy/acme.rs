@@ -1,4 +1,10 @@
-//! Gets certificates from an authority that speaks ACME (RFC 8555), and asks when to renew them (RFC 9773).
+//! Gets certificates from an ACME CA such as Let's Encrypt (RFC 8555), and asks it when to renew them (RFC
+//! 9773).
+//!
+//! `request_certificate` creates an order, publishes the *answer* to each challenge, waits for the CA's
+//! validation, and downloads the certificate. Answers for HTTP-01 and TLS-ALPN-01 are sent to the proxies on
+//! all nodes, because the CA may connect to any of them. Answers for DNS-01 are TXT records at the DNS
+//! provider.
 
 mod account;
 mod failure;
@@ -36,14 +42,18 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::f
 const QUESTION_INTERVALS: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(86_400));
 const INTERVAL_WITHOUT_ADVICE: Duration = Duration::from_secs(6 * 3600);
 
-/// Client of the cluster's ACME authority.
+/// Limits of the time of a renewal, in thousandths of the certificate's validity.
+const EARLIEST_RENEWAL: u64 = 1;
+const LATEST_RENEWAL: u64 = 950;
+
+/// Client of the cluster's ACME CA.
 pub(super) struct AcmeClient {
     core: Arc<Core>,
     sessions: Arc<Sessions>,
     accounts: Accounts,
 }
 
-/// Answer that the proxies have until this is dropped.
+/// Guard with the id of a challenge's answer. Dropping it removes the answer from the proxies.
 struct PublishedAnswer<'a>(&'a Sessions, u64);
 
 impl Drop for PublishedAnswer<'_> {
@@ -64,9 +74,11 @@ impl AcmeClient {
         kind: ChallengeKind,
     ) -> Result<SiteCertificate, Failure> {
         let settings = self.core.published.state().proxy_settings().acme.clone();
-        let mut dns = match settings.dns.as_ref().filter(|_| kind == ChallengeKind::Dns) {
-            Some(provider) => Some(DnsClient::open(&self.core, provider, &settings).await?),
-            None => None,
+        let mut dns = match &settings.dns {
+            Some(provider) if kind == ChallengeKind::Dns => {
+                Some(DnsClient::open(&self.core, provider, &settings).await?)
+            }
+            _ => None,
         };
         let limit = REQUEST_TIMEOUT + dns.as_ref().map_or(Duration::ZERO, DnsClient::delay);
         let result = timeout(limit, self.complete_order(&settings, name, kind, dns.as_mut())).await;
@@ -96,6 +108,7 @@ impl AcmeClient {
             ChallengeKind::TlsAlpn => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
             ChallengeKind::Dns => (ChallengeType::Dns01, "dns-01"),
         };
+        // Publish the answers, and ask the CA to validate them.
         let mut answers = Vec::new();
         let mut authorizations = order.authorizations();
         let mut requested = Ok(());
@@ -119,6 +132,7 @@ impl AcmeClient {
             // An authority that checks quickly reports a failure in this answer already.
             requested = requested.and(challenge.set_ready().await);
         }
+        // Wait for the validation.
         let status = match requested {
             Ok(()) => order.poll_ready(&POLLING).await,
             Err(error) => Err(error),
@@ -143,6 +157,7 @@ impl AcmeClient {
             )
             .into());
         }
+        // Download the certificate.
         let key = order.finalize().await?;
         let chain = order.poll_certificate(&POLLING).await?;
         let pair = check_pair(&chain, &key)
@@ -218,8 +233,9 @@ impl AcmeClient {
                 .checked_rem(end.checked_sub(start)?)?;
             let (_, validity, _) = read_leaf(&issued.chain).ok()?;
             // Wrong advice must neither cause a stream of requests, nor let the certificate expire.
-            let due =
-                Timestamp(start + offset).clamp(validity.find_time_after(1), validity.find_time_after(950));
+            let earliest = validity.find_time_after(EARLIEST_RENEWAL);
+            let latest = validity.find_time_after(LATEST_RENEWAL);
+            let due = Timestamp(start + offset).clamp(earliest, latest);
             let due = due.max(self.core.proposer.real_time().plus(MIN_USE));
             Some((Some(due), delay.clamp(QUESTION_INTERVALS.0, QUESTION_INTERVALS.1)))
         };

@@ -1,4 +1,10 @@
-//! Loop of the leader that keeps the A and AAAA records of routes on the nodes that serve them.
+//! Loop of the leader that points the DNS records (A and AAAA) of routes at the nodes whose proxies serve
+//! them.
+//!
+//! A *check* of a host name reads its records from the DNS provider, corrects them, and stores the result in
+//! the replicated state. A name is checked at once when its route or its wanted addresses change. Otherwise,
+//! checks are repeated one at a time, to stay within the provider's rate limit: with backoff after a failure,
+//! and every `RECHECK_INTERVAL` after a success.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,8 +62,8 @@ struct Check {
     due: Instant,
 }
 
-/// Memory of the loop. It begins anew with other settings for the provider, which may be the cure for its
-/// failures.
+/// State of the loop. It is reset when the provider's settings change, so that failed checks are retried at
+/// once.
 #[derive(Default)]
 struct Keeper {
     settings: AcmeSettings,
@@ -91,6 +97,8 @@ pub(crate) async fn keep_addresses(core: Arc<Core>, sessions: Arc<Sessions>) -> 
     }
 }
 
+/// Returns the host names whose records the cluster manages, and the addresses of the nodes with a working
+/// proxy.
 fn observe(sessions: &Sessions, state: &State) -> (Vec<ManagedHost>, NodeAddresses) {
     let (routing, statuses) = sessions.with_dispatcher(|dispatcher, latest, _| {
         let statuses: BTreeMap<_, _> = state
@@ -194,7 +202,8 @@ impl Keeper {
             self.checks.insert(host.name.clone(), Check { host, goal, retry_delay, due });
         }
         let _changing = core.extension::<RecordLock>().0.lock().await;
-        // A takeover happens once. Otherwise, two clusters would take a name from each other for ever.
+        // The permission to take over a name from another owner is used only once. Otherwise, two clusters
+        // would take the name from each other for ever.
         if !taken_over.is_empty() {
             let mut settings = core.published.state().proxy_settings().clone();
             settings.takeovers = &settings.takeovers - &taken_over;

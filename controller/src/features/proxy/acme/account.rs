@@ -1,4 +1,5 @@
-//! The cluster's account at its ACME authority, and the connection there.
+//! Opens the cluster's account at its ACME CA, and provides the HTTP client for the library `instant_acme`.
+//! The account's key is stored encrypted in the replicated state, so that all leaders use the same account.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -62,7 +63,8 @@ impl Accounts {
     }
 }
 
-/// A new key is stored before its first use, so that all leaders have the same account.
+/// Opens an account without External Account Binding. A new key is stored before its first use, so that all
+/// leaders have the same account.
 async fn open_unbound(core: &Core, connection: Connection, directory: &str) -> Result<Account, Failure> {
     let secret = match load_key(core, directory)? {
         Some(secret) => secret,
@@ -76,8 +78,8 @@ async fn open_unbound(core: &Core, connection: Connection, directory: &str) -> R
     Ok(Account::builder_with_http(Box::new(connection)).create_from_key(key, directory.to_owned()).await?.0)
 }
 
-/// Some authorities accept a binding only once, so it is sent only if they know no account. The library
-/// chooses the key then.
+/// Opens an account with External Account Binding. Some CAs accept a binding only once, so it is sent only if
+/// the CA does not know the stored key. The library then generates the key, which is stored afterwards.
 async fn open_bound(
     core: &Core,
     connection: Connection,

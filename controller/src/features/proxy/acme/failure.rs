@@ -1,4 +1,4 @@
-//! Failures of requests to an ACME authority, and its wishes for a pause.
+//! Errors of requests to an ACME CA, with the delay that a rate-limited or busy CA asks for (`Retry-After`).
 
 use std::{
     fmt,
