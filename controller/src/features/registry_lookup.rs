@@ -1,8 +1,8 @@
-//! Asks registries what a tag means, and which tags exist. The answer decides what all nodes run, so the
-//! leader asks itself where it may and can, and otherwise only trusted nodes do.
+//! Resolves image tags to digests, and lists the tags of a repository.
 //!
-//! A failure of the leader is never final, because nodes may have other logins, certificates, mirrors and
-//! networks.
+//! The answer decides which image all nodes run, so it must come from a trusted machine. The leader first
+//! asks the registry itself, if it may. If that fails, trusted nodes ask, because they may have other logins,
+//! certificates, mirrors and networks.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -105,7 +105,9 @@ impl LeaderRegistries {
     fn prepare(&self, core: &Core, image: &str, named_by: NamedBy) -> Result<ImageName> {
         let name = image.parse::<ImageName>()?;
         let state = core.published.state();
-        // A registry can send its client to any server, so a permit for connections is not enough.
+        // For non-admin users, the leader calls only Docker Hub and the registries that admins have
+        // configured. A permit for connections is not enough, because a registry can redirect its client to
+        // any server.
         let host = image_registry(image);
         if named_by == NamedBy::User && host != DOCKER_HUB && state.registry(host).is_none() {
             bail!("the leader calls only the registries of admins (wharf registry ls)");
@@ -154,8 +156,8 @@ pub(crate) fn choose_nodes(state: &State, service: Option<&Service>) -> Vec<Node
     chosen.iter().map(|node| node.id).collect()
 }
 
-/// Asks a question about the new images of a service. The reply is not an error, unless the registry has
-/// refused the image.
+/// Asks the registry of a service for a digest, tags or variants: first from the leader, then from trusted
+/// nodes. The reply is `Reply::Error` only if the registry has refused the image.
 pub(crate) async fn probe(
     core: &Core,
     sessions: &Sessions,
@@ -188,14 +190,14 @@ pub(crate) async fn probe(
 /// Fails unless a registry answers the leader or a trusted node. A refusal is an answer.
 pub(crate) async fn check_registry(core: &Core, sessions: &Sessions, host: &str) -> Result<()> {
     let name = format!("{host}/{PROBED_REPOSITORY}");
-    let ask_itself = async {
+    let ask_from_leader = async {
         sessions.extension::<LeaderRegistries>().prepare(core, &name, NamedBy::Admin)?;
         match sessions.extension::<LeaderRegistries>().0.check_credentials(host, None).await {
             Err(error) if !error.denies_image() => Err(anyhow::Error::from(error)),
             _ => Ok(()),
         }
     };
-    let Err(own_error) = limit_time(CHECK_TIMEOUT, ask_itself).await else { return Ok(()) };
+    let Err(own_error) = limit_time(CHECK_TIMEOUT, ask_from_leader).await else { return Ok(()) };
     let trusted = choose_nodes(&core.published.state(), None);
     let Some(node) = trusted.into_iter().find(|node| sessions.is_responding(*node)) else {
         return Err(own_error);
@@ -205,7 +207,8 @@ pub(crate) async fn check_registry(core: &Core, sessions: &Sessions, host: &str)
     limit_time(CHECK_TIMEOUT, ask_node(sessions, node, probe)).await.map(drop).map_err(|_| own_error)
 }
 
-/// Fails unless the node has an answer of the registry, which other nodes would get too.
+/// Lets a node send a request to a registry. Succeeds only with the registry's own answer, which includes
+/// that an image is missing. After an error, another node may have more success.
 pub(crate) async fn ask_node(sessions: &Sessions, node: NodeId, what: What) -> Result<NodeImagesReply> {
     let request = NodeImagesRequest { nodes: Vec::new(), what: Some(what) };
     let mut stream = sessions.open_stream(node, open_stream::What::Images(request)).await?;

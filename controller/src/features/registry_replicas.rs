@@ -1,4 +1,8 @@
-//! Collects the reports of the registries' replicas, and commits the decisions about their roles.
+//! Failover of the cluster's own image registry, which can have a primary and standby replicas.
+//!
+//! Each replica reports its state to the leader periodically, and gets the current roles in response.
+//! `wharf_cluster::registry_roles` decides from the reports when the roles change, and this module commits
+//! that.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -29,7 +33,8 @@ impl Extension<Sessions> for RegistryReports {
     }
 }
 
-/// Returns the roles after a report. They are a lease, so they come from a linearizable read or a commit.
+/// Records the report of a replica, and returns the roles. The answer acts as a lease for the primary, so it
+/// must come from a linearizable read or a commit.
 pub(crate) async fn handle_report(
     core: &Core,
     host: String,
@@ -39,9 +44,11 @@ pub(crate) async fn handle_report(
     // A replica must not be able to redirect the pulls from a foreign registry.
     let registry =
         state.registry(&host).filter(|known| known.roles.is_some() || is_own_registry(&state, &host));
-    let Some(registry) = registry.filter(|_| state.level() >= Level::SEVENTH) else {
+    let Some(registry) = registry else { return Ok(None) };
+    // Roles exist from feature level 7 on.
+    if state.level() < Level::SEVENTH {
         return Ok(None);
-    };
+    }
     let sessions = find_sessions(core)?;
     let current = registry.roles.as_ref();
     let RegistryReports { started, reports } = sessions.extension::<RegistryReports>();

@@ -1,4 +1,9 @@
-//! Loop of the leader that makes the number of tasks follow the load. `wharf_cluster::scaling` decides.
+//! Autoscaling: the leader's loop that adapts the number of tasks to the load. An idle service can be scaled
+//! to zero (it *sleeps*), and the next request *wakes* it.
+//!
+//! Each round publishes a `LoadQuery`, which tells the agents whose tasks to measure and whose requests to
+//! count. The agents send `LoadReport`s in their sessions. The loop adds them up, and
+//! `wharf_cluster::scaling` decides.
 
 mod leases;
 
@@ -33,8 +38,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a round with commands. It is short, because a service that has woken may depend on one that
 /// sleeps.
 const NEXT_ROUND: Duration = Duration::from_millis(10);
-/// Time for which a report with entries counts. An empty one counts as long as its session, so an idle node
-/// costs nothing.
+/// Time after which a report expires. An empty report is valid as long as its session, so that an idle node
+/// need not repeat it.
 const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 /// Largest number of tasks, and of services, in a report.
 const MAX_ENTRIES: usize = 10_000;
@@ -82,7 +87,7 @@ impl ReportedLoads {
     /// Replaces the report of a node.
     pub(crate) fn set_report(&self, state: &State, session: SessionKey, mut report: LoadReport) {
         report.tasks.truncate(MAX_ENTRIES);
-        // Only proxies count requests, so the numbers of other nodes are made up.
+        // Only proxies count requests, so counts from other nodes cannot be real and are dropped.
         let has_proxy = state.node(session.node).is_some_and(|node| runs_proxy(state, node));
         report.services.truncate(if has_proxy { MAX_ENTRIES } else { 0 });
         let mut services =
@@ -113,7 +118,7 @@ impl ReportedLoads {
                 || (known.report.tasks.is_empty() && known.report.services.is_empty())
         });
         for (node, NodeReport { report, .. }) in &*reports {
-            // A node speaks only for its own tasks.
+            // A node is trusted only about its own tasks.
             let is_own = |id: u64| state.task(TaskId(id)).is_some_and(|task| task.node == Some(*node));
             for load in report.tasks.iter().filter(|load| is_own(load.task)) {
                 loads
@@ -137,8 +142,13 @@ impl ReportedLoads {
 fn create_query(state: &State) -> LoadQuery {
     let mut query = LoadQuery::default();
     for (service, policy) in list_scaled_services(state) {
-        query.measured.extend(policy.measures_tasks().then_some(service.id.0));
-        query.counted.extend((policy.milli_requests > 0 || policy.min == 0).then_some(service.id.0));
+        if policy.measures_tasks() {
+            query.measured.push(service.id.0);
+        }
+        // Requests are counted for a target rate, and for services that can sleep.
+        if policy.milli_requests > 0 || policy.min == 0 {
+            query.counted.push(service.id.0);
+        }
     }
     query
 }

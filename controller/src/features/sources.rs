@@ -1,12 +1,17 @@
-//! Stacks that follow Git repositories. The leader reads the repositories, and prepares their commits. The
-//! decisions are in `wharf_cluster::sources`, and all progress is in the state.
+//! GitOps: a *source* is a Git repository from which the leader deploys a stack, and optionally a *preview*
+//! stack for each branch. `wharf_cluster::sources` makes the decisions, and all progress is in the replicated
+//! state.
+//!
+//! The loop in this file runs one polling task for each source, and one *preparation* task for each new
+//! commit. An applied commit is on *trial* until it proves healthy or fails, and the loop proposes that
+//! verdict.
 //!
 //! * `api`: the gRPC service; `keys`: deploy keys
-//! * `polls`: polls a repository; `git`: runs the program; `checkout`: downloads a commit
-//! * `deployment`: takes a commit to its stack, with `project` (Compose files) and `builds` (images)
+//! * `polls`: polls a repository; `git`: runs the `git` program; `checkout`: downloads a commit
+//! * `deployment`: deploys a commit, with `project` (Compose files) and `builds` (images)
 //! * `forges`: webhooks, and the statuses of commits
-//! * `parser`: limits the memory and time that their files can take; `shares`: keeps one user from taking all
-//!   of that
+//! * `parser`: parses the repository's files with limited memory and time
+//! * `shares`: limits the resources that the sources of one user can take
 
 mod api;
 mod builds;
@@ -139,7 +144,9 @@ impl From<wharf_client::Error> for AttemptError {
 fn clean_text(text: &str, max_length: usize) -> String {
     let mut kept = text.trim().chars().filter(|c| *c == '\n' || !c.is_control());
     let mut cleaned: String = kept.by_ref().take(max_length).collect();
-    cleaned.extend(kept.next().map(|_| '…'));
+    if kept.next().is_some() {
+        cleaned.push('…');
+    }
     cleaned
 }
 
@@ -186,7 +193,7 @@ async fn run(core: Arc<Core>) -> Result<(), WriteError> {
         .subscribe_to(|event| matches!(event, Event::SourceRecorded { .. } | Event::SourceRemoved { .. }));
     let leading_since = core.proposer.now();
     let mut polls: BTreeMap<Arc<str>, AbortOnDropHandle<()>> = BTreeMap::new();
-    // A deployment that is superseded loses its task, which ends its download or build.
+    // By deployment number. The task of a superseded deployment is aborted, which ends its download or build.
     let mut preparations: BTreeMap<u64, AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
         let state = core.published.state();
@@ -194,6 +201,8 @@ async fn run(core: Arc<Core>) -> Result<(), WriteError> {
             .signals
             .lock()
             .retain(|name, _| polls.contains_key(name) || state.source(name).is_some());
+        // Tasks that are still needed move to the new maps. The others are aborted when the old maps are
+        // dropped.
         let mut earlier_polls = std::mem::take(&mut polls);
         let mut earlier_preparations = std::mem::take(&mut preparations);
         let mut has_trials = false;
@@ -228,7 +237,7 @@ async fn run(core: Arc<Core>) -> Result<(), WriteError> {
     }
 }
 
-/// Proposes the verdicts that are known.
+/// Proposes the verdict for each applied commit that has succeeded or failed.
 async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
     let now = core.proposer.now();
     let mut proposals = JoinSet::new();
@@ -239,7 +248,7 @@ async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
                 &change,
                 SourceChange::Advance { step, .. } if matches!(**step, DeploymentStep::Fail { returns_from: Some(_), .. })
             );
-            let failed = stack.find_in_state(DeploymentState::Deploying).filter(|_| is_rollback);
+            let failed = if is_rollback { stack.find_in_state(DeploymentState::Deploying) } else { None };
             let audited =
                 failed.map(|failed| ("source.roll-back", name.to_string(), failed.commit.describe()));
             let core = core.clone();

@@ -1,5 +1,13 @@
-//! The leader's part in the standbys of volumes: answers their nodes, relays between nodes that do not reach
-//! each other, and proposes what [`Planner`] decides. A node without such volumes never calls.
+//! The leader's part in the failover of volumes.
+//!
+//! A *unit* is a group of volumes that are replicated together. Its *writer* is the node that uses them, and
+//! that copies their changes to a *standby* node. The replicated *order* of a unit names both nodes.
+//!
+//! * `sync`: nodes with such volumes call it periodically. They report their progress, and get their orders,
+//!   which can include the writer's lease.
+//! * `relay`: passes the replication stream between two nodes that cannot reach each other.
+//! * `run`: the leader's loop. It proposes what [`Planner`] decides, prompts nodes that have not reported
+//!   their order yet, and lets standbys pull the images that they need after a takeover.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -204,6 +212,7 @@ fn list_silent_nodes(sessions: &Sessions, units: &[Unit<'_>], now: Timestamp) ->
     silent
 }
 
+/// Prompts a node to call `sync`, by opening an empty standby stream to it.
 async fn wake_node(sessions: Arc<Sessions>, node: NodeId) {
     // The loop repeats this while the node stays silent.
     let stream = sessions.open_stream(node, What::Standby(OpenStandby::default())).await;
@@ -211,8 +220,9 @@ async fn wake_node(sessions: Arc<Sessions>, node: NodeId) {
     drop(stream);
 }
 
-/// Returns the images that standbys need for a takeover, with the version of their order. So a takeover
-/// repeats the pull while it waits, in case the node has deleted the image.
+/// Returns the images that standbys need for a takeover, as the node, the version of its order, and the
+/// image. A takeover changes the version, so the pull is repeated then, in case the node has deleted the
+/// image.
 fn list_pulls(state: &State, units: &[Unit<'_>]) -> BTreeSet<(NodeId, u64, String)> {
     let mut pulls = BTreeSet::new();
     for unit in units.iter().filter(|unit| unit.record.has_copy) {
@@ -226,7 +236,8 @@ fn list_pulls(state: &State, units: &[Unit<'_>]) -> BTreeSet<(NodeId, u64, Strin
     pulls
 }
 
-/// After an error, the task pulls the image itself, and reports why that fails.
+/// Lets a node pull an image. Errors are ignored: the task later pulls the image itself, and reports a
+/// failure.
 async fn pull_image(sessions: Arc<Sessions>, node: NodeId, name: String) {
     let what = Some(node_images_request::What::Pull(PullNodeImage { name }));
     let request = What::Images(NodeImagesRequest { what, nodes: Vec::new() });

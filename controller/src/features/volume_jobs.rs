@@ -1,20 +1,21 @@
-//! Work on the data of volumes. The leader has the agents do it step by step, and keeps no data itself.
+//! Jobs that work on the data of volumes: snapshots, backups, restores and moves. The leader coordinates each
+//! job by sending steps to agents, and stores no data itself. A job ends when the leader changes.
 //!
-//! * `api`, `state_api`: start jobs for clients; `schedule`: the leader's loop that starts the due jobs
-//! * `moves`: moves a volume to another node; `legacy_copy`: the same for older agents; `handover`: the same
-//!   to a standby
-//! * `task_moves`: moves a running task with its memory and its volumes; `transfer`: copies files between two
-//!   agents
-//! * `capture`: copies volumes at one moment; `backups`, `snapshots`: keep these copies; `restore`: brings
-//!   them back
-//! * `repositories`: lists, deletes and checks what repositories have
-//! * `state_backups`: stores the cluster's own state in its repository
-//! * `csi`: the same with the snapshots of CSI drivers; `csi_record`: changes the records of their volumes
-//! * `standbys`: gives restored data to the standby of its volume
-//! * `job`: what these have in common; `job_volume`: their volumes; `locks`: lets them wait for one another
+//! Starting jobs:
+//! * `api`, `state_api`: for clients; `schedule`: the leader's loop that starts scheduled jobs
+//!
+//! Kinds of jobs:
+//! * `snapshots`, `backups`, `restore`; `capture`: makes the consistent copies for the first two
+//! * `repositories`: lists, deletes and checks backups; `state_backups`: backs up the cluster's own state
+//! * `moves`: moves a volume to another node; `legacy_copy`: for older agents; `handover`: to a standby
+//! * `task_moves`: moves a running task with its memory and its volumes
 //! * `upload`: stores the existing data that a client has for a path of its project
-//! * `running`: lists all jobs, and cancels them
-//! * `agent_job`: the steps of one agent; `rounds`: decides when a copy is close enough to its volume
+//! * `csi`, `csi_record`, `standbys`: the special steps for CSI volumes and for volumes with a standby
+//!
+//! Shared parts:
+//! * `job`, `job_volume`: the state of a job and of its volumes; `running`: lists and cancels jobs
+//! * `locks`: lets jobs wait for one another; `agent_job`: sends steps to one agent
+//! * `transfer`: copies files between two agents; `rounds`: decides when to end the pre-copy
 
 mod agent_job;
 pub(crate) mod api;

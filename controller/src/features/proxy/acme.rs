@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     dns::DnsClient,
-    pem::{MIN_USE, check_pair, read_leaf},
+    pem::{MIN_RENEWAL_DELAY, check_pair, read_leaf},
 };
 use crate::{core::Core, leader::dispatcher::Sessions};
 use account::Accounts;
@@ -236,7 +236,7 @@ impl AcmeClient {
             let earliest = validity.find_time_after(EARLIEST_RENEWAL);
             let latest = validity.find_time_after(LATEST_RENEWAL);
             let due = Timestamp(start + offset).clamp(earliest, latest);
-            let due = due.max(self.core.proposer.real_time().plus(MIN_USE));
+            let due = due.max(self.core.proposer.real_time().plus(MIN_RENEWAL_DELAY));
             Some((Some(due), delay.clamp(QUESTION_INTERVALS.0, QUESTION_INTERVALS.1)))
         };
         ask.await.unwrap_or((None, INTERVAL_WITHOUT_ADVICE))

@@ -1,4 +1,5 @@
-//! gRPC service for routes, their certificates and the proxies. The leader answers all calls.
+//! gRPC service of the reverse proxy: routes, their TLS certificates, and the proxies' settings and access
+//! logs. The leader handles all calls.
 
 use std::{sync::Arc, time::Duration};
 
@@ -107,7 +108,7 @@ impl ProxyApi for ProxyService {
             return Err(Status::invalid_argument(format!("the certificate has expired at {end}")));
         }
         let name =
-            Some(&name).filter(|name| !name.is_empty()).or(pair.names.first()).map_or("", String::as_str);
+            if name.is_empty() { pair.names.first().map_or("", String::as_str) } else { name.as_str() };
         let name = parse_host(name).map_err(|cause| Status::invalid_argument(format!("name: {cause}")))?;
         let command = store(pair.into_record(&self.core, Issuer::User, &name, "")?);
         write(&call, &request_id, command).await.map(Response::new)
@@ -143,6 +144,7 @@ impl ProxyApi for ProxyService {
         })?;
         check_renewal(&state, known, self.core.proposer.real_time())
             .map_err(|reason| Status::failed_precondition(format!("certificate {name}: {reason}")))?;
+        // A certificate whose due time has passed is renewed by the leader's loop.
         write(&call, &request_id, store(SiteCertificate { due: Timestamp(0), ..(**known).clone() }))
             .await
             .map(Response::new)
@@ -170,6 +172,7 @@ impl ProxyApi for ProxyService {
         let _changing = self.core.extension::<RecordLock>().0.lock().await;
         let request = request.into_inner();
         let state = self.core.read_latest().await?.state;
+        // Fail early with a status that the client can retry, if there is no key to encrypt credentials yet.
         if ["dns-credentials-file", "eab-key-file"].iter().any(|name| request.settings.contains_key(*name)) {
             self.core.vault.key_for_new_data(&state)?;
         }
@@ -208,9 +211,8 @@ impl ProxyApi for ProxyService {
         if nodes.is_empty() && !is_for_all {
             return Err(missing_error("node", format!("{:.80}", request.node)));
         }
-        request.tail = request
-            .tail
-            .min(MAX_LOG_LINES / u32::try_from(nodes.len()).unwrap_or(u32::MAX).clamp(1, MAX_LOG_LINES));
+        let node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX).clamp(1, MAX_LOG_LINES);
+        request.tail = request.tail.min(MAX_LOG_LINES / node_count);
         let sessions = &sessions;
         let request = &request;
         let answers = stream::iter(nodes).map(|(id, name)| async move {

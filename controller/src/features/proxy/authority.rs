@@ -1,5 +1,5 @@
-//! The cluster's authority for host names that no public one accepts. Clients of the cluster's API do not
-//! trust it, so a certificate for a route is not an identity.
+//! Private CA for the host names of routes that no public CA accepts. It is separate from the cluster's main
+//! CA, so the certificate of a route cannot be used to authenticate to the cluster's API.
 
 use std::sync::Arc;
 

@@ -1,5 +1,13 @@
-//! Changes records at the cluster's DNS provider: the TXT records of the challenge DNS-01, and the addresses
-//! of host names.
+//! Changes records at the cluster's DNS provider: the TXT records of ACME's DNS-01 challenge (`add_record`),
+//! and the A and AAAA records of routes (`change_addresses`).
+//!
+//! `DnsClient` dispatches each operation by the provider's API:
+//!
+//! * Cloudflare: its HTTP API, in `cloudflare`
+//! * RFC 2136: dynamic updates at a name server, in `updates`
+//! * `httpreq`: `POST /present` and `POST /cleanup` to a server of the user, only for TXT records
+//!
+//! Each address that the cluster adds gets a *mark* with the cluster's id, which shows who owns it.
 
 mod aliases;
 mod cloudflare;
@@ -37,7 +45,8 @@ enum Removal {
     Update(Box<AddedRecord>),
 }
 
-/// Client for the provider. Each request for a certificate has its own.
+/// Client for the provider. It remembers the TXT records that it has created, until `remove_records`, so each
+/// request for a certificate uses its own client.
 pub(super) struct DnsClient {
     client: Client,
     provider: DnsProvider,
@@ -83,7 +92,7 @@ impl DnsClient {
         Duration::from_millis(self.provider.delay)
     }
 
-    /// Returns the next step after the authority has not found the record.
+    /// Returns advice for the user, for the case that the CA has not found the TXT record.
     pub(super) fn advise(&self) -> String {
         format!(
             "check that the public name servers have {}, or raise --dns-delay{}",
@@ -99,11 +108,11 @@ impl DnsClient {
         })
     }
 
-    /// Creates the record for a name or wildcard at the end of its aliases, and waits until all name servers
-    /// should have it.
+    /// Creates the challenge's TXT record for a name or wildcard, and waits until all name servers should
+    /// have it. If the record's name is a CNAME, the record is created at its target.
     pub(super) async fn add_record(&mut self, name: &str, value: &str) -> Result<()> {
         let record = format!("_acme-challenge.{}", name.trim_start_matches("*."));
-        // A leader without a name server can still get certificates for the names that have no alias.
+        // If the CNAME lookup fails, assume that there is no CNAME. The error is kept for later messages.
         let record = follow_aliases(&record, &self.resolvers).await.unwrap_or_else(|cause| {
             self.alias_error = Some(cause);
             record.clone()

@@ -1,4 +1,5 @@
-//! Loop of the leader that adds the nodes with a proxy to the networks of routes.
+//! Loop of the leader that adds the nodes with a proxy to the overlay networks of routes, so that the proxies
+//! can reach the tasks behind these routes.
 
 use std::{
     sync::{Arc, Weak},
@@ -15,6 +16,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs while this controller leads.
 pub(crate) async fn extend_networks(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError> {
+    // The dispatcher creates a new `Arc` whenever it derives the routes, so comparing pointers detects a
+    // change.
     let mut handled = Weak::new();
     loop {
         tokio::time::sleep(INTERVAL).await;

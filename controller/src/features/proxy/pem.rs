@@ -22,7 +22,7 @@ const MAX_PEM_BYTES: usize = 64 << 10;
 const RENEWAL_THOUSANDTHS: u64 = 667;
 
 /// Shortest time until a renewal. An authority with a wrong clock must not cause a stream of requests.
-pub(super) const MIN_USE: Duration = Duration::from_secs(10);
+pub(super) const MIN_RENEWAL_DELAY: Duration = Duration::from_secs(10);
 
 /// Certificate and key that belong together.
 pub(super) struct CheckedPair {
@@ -41,7 +41,7 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// Returns the time at which a part of the validity has passed.
+    /// Returns the time at which this many thousandths of the validity have passed.
     pub(super) fn find_time_after(self, thousandths: u64) -> Timestamp {
         Timestamp(self.start.0 + self.end.0.saturating_sub(self.start.0) / 1000 * thousandths)
     }
@@ -148,7 +148,9 @@ impl CheckedPair {
                 expires: validity.end,
                 directory: directory.to_owned(),
             }),
-            due: validity.find_time_after(RENEWAL_THOUSANDTHS).max(core.proposer.real_time().plus(MIN_USE)),
+            due: validity
+                .find_time_after(RENEWAL_THOUSANDTHS)
+                .max(core.proposer.real_time().plus(MIN_RENEWAL_DELAY)),
             failures: 0,
             postponements: 0,
             problem: String::new(),

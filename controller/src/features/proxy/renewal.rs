@@ -1,5 +1,9 @@
-//! Loop of the leader that gets and renews the certificates of routes. Its requests end with it, and the next
-//! leader repeats them.
+//! Loop of the leader that gets and renews the TLS certificates of routes.
+//!
+//! Each pass compares the certificates that the routes need with the stored certificates. It removes obsolete
+//! certificates, signs those of the cluster's own CA at once, and starts a background job for each ACME
+//! certificate. A job either orders a certificate that is due, or asks the CA when to renew it (ACME Renewal
+//! Information, RFC 9773). Jobs are aborted when the loop ends, and the next leader repeats them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,8 +67,9 @@ pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) 
     loop {
         tokio::time::sleep(INTERVAL).await;
         let routing = sessions.with_dispatcher(|dispatcher, state, _| dispatcher.find_routing(state));
-        if !acme.collect_results() && handled.ptr_eq(&Arc::downgrade(&routing)) && Instant::now() < next_check
-        {
+        let has_job_ended = acme.collect_results();
+        let are_routes_unchanged = handled.ptr_eq(&Arc::downgrade(&routing));
+        if !has_job_ended && are_routes_unchanged && Instant::now() < next_check {
             continue;
         }
         handled = Arc::downgrade(&routing);
@@ -79,9 +84,9 @@ pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) 
         acme.start(&core, &client, &state, &routing, &wanted);
         let removals = list_obsolete(&state, &wanted, now).take(MAX_BATCH);
         let mut commands: Vec<Command> = removals
-            .map(|known| Command::RemoveSiteCertificate {
-                issuer: known.issuer,
-                name: known.name.to_string(),
+            .map(|stored| Command::RemoveSiteCertificate {
+                issuer: stored.issuer,
+                name: stored.name.to_string(),
             })
             .collect();
         let internal = wanted
@@ -118,9 +123,9 @@ impl AcmeJobs {
         let before = self.running.len();
         self.running.retain(|_, job| !job.is_finished());
         while let Some(result) = self.jobs.try_join_next() {
-            self.next_questions.extend(
-                result.ok().flatten().map(|(fingerprint, delay)| (fingerprint, Instant::now() + delay)),
-            );
+            if let Ok(Some((fingerprint, delay))) = result {
+                self.next_questions.insert(fingerprint, Instant::now() + delay);
+            }
         }
         self.running.len() < before
     }
@@ -133,8 +138,10 @@ impl AcmeJobs {
         routing: &Routing,
         wanted: &WantedCertificates,
     ) {
-        let current: BTreeSet<&String> =
-            state.site_certificates().filter_map(|known| Some(&known.issued.as_ref()?.fingerprint)).collect();
+        let current: BTreeSet<&String> = state
+            .site_certificates()
+            .filter_map(|stored| Some(&stored.issued.as_ref()?.fingerprint))
+            .collect();
         self.next_questions.retain(|fingerprint, _| current.contains(fingerprint));
         let entrances = list_entrances(state, routing);
         for (_, name) in wanted.keys().filter(|(issuer, _)| *issuer == Issuer::Acme) {
@@ -142,8 +149,9 @@ impl AcmeJobs {
                 continue;
             }
             let Ok(challenge) = choose_challenge(state, &entrances, name) else { continue };
-            let known = state.site_certificate(Issuer::Acme, name).filter(|known| known.failures == 0);
-            let fingerprint = known.and_then(|known| known.issued.as_ref()).map(|issued| &issued.fingerprint);
+            let stored = state.site_certificate(Issuer::Acme, name).filter(|stored| stored.failures == 0);
+            let fingerprint =
+                stored.and_then(|stored| stored.issued.as_ref()).map(|issued| &issued.fingerprint);
             let needs_question = fingerprint
                 .is_some_and(|key| self.next_questions.get(key).is_none_or(|time| *time <= Instant::now()));
             let job = if is_due(state, Issuer::Acme, name, core.proposer.real_time()) {
@@ -155,8 +163,8 @@ impl AcmeJobs {
                     store_result(&core, &name, result).await;
                     None
                 })
-            } else if let Some(known) = known.filter(|_| needs_question).cloned() {
-                self.jobs.spawn(follow_advice(core.clone(), client.clone(), known))
+            } else if needs_question && let Some(stored) = stored {
+                self.jobs.spawn(follow_advice(core.clone(), client.clone(), stored.clone()))
             } else {
                 continue;
             };
@@ -184,7 +192,7 @@ async fn store_result(core: &Core, name: &str, result: Result<SiteCertificate, F
             )
         }
     };
-    // This fails only with the leadership.
+    // This fails only if the leadership is lost. The next leader then repeats the request.
     let _ = core.proposer.propose_all(vec![store(record)]).await;
 }
 
@@ -192,15 +200,15 @@ async fn store_result(core: &Core, name: &str, result: Result<SiteCertificate, F
 async fn follow_advice(
     core: Arc<Core>,
     client: Arc<AcmeClient>,
-    known: Arc<SiteCertificate>,
+    stored: Arc<SiteCertificate>,
 ) -> Option<(String, Duration)> {
-    let issued = known.issued.as_ref()?;
+    let issued = stored.issued.as_ref()?;
     let (due, delay) = client.ask_about_renewal(issued).await;
     let _changing = core.extension::<RecordLock>().0.lock().await;
     // An admin may have asked for a renewal meanwhile.
-    let is_unchanged = core.published.state().site_certificate(Issuer::Acme, &known.name) == Some(&known);
-    if let Some(due) = due.filter(|due| *due != known.due && is_unchanged) {
-        core.proposer.propose_all(vec![store(SiteCertificate { due, ..(*known).clone() })]).await.ok()?;
+    let is_unchanged = core.published.state().site_certificate(Issuer::Acme, &stored.name) == Some(&stored);
+    if let Some(due) = due.filter(|due| *due != stored.due && is_unchanged) {
+        core.proposer.propose_all(vec![store(SiteCertificate { due, ..(*stored).clone() })]).await.ok()?;
     }
     Some((issued.fingerprint.clone(), delay))
 }

@@ -1,4 +1,8 @@
-//! Settings of the proxies as text, under the names of the options of `wharf proxy set`.
+//! Converts the settings of the reverse proxy from and to pairs of a name and a text. The names are the
+//! options of `wharf proxy set`.
+//!
+//! `describe` prints all settings. `change` parses and applies some of them. The `check_*` functions then
+//! validate the result against the cluster's state.
 
 use std::{
     collections::BTreeMap,
@@ -118,7 +122,10 @@ pub(super) fn change(
     for (name, value) in changes {
         let is_part_of_provider =
             matches!(name.as_str(), "dns-provider" | "dns-url" | "dns-credentials-file");
-        if !(name.starts_with("eab-") || (is_part_of_provider && changes.contains_key("dns-provider"))) {
+        // Options that belong together are handled before and after this loop.
+        let is_handled_elsewhere =
+            name.starts_with("eab-") || (is_part_of_provider && changes.contains_key("dns-provider"));
+        if !is_handled_elsewhere {
             change_one(&mut settings, name, value.trim()).with_context(|| format!("--{name:.40}"))?;
         }
     }
@@ -138,8 +145,8 @@ pub(super) fn change(
     Ok(settings)
 }
 
-/// Refuses a new floating address that belongs to a node. The others would take it as soon as that node is
-/// drained or down.
+/// Refuses a new floating address that is a node's own address. Another node would take the address over as
+/// soon as that node is drained or down.
 pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> Result<()> {
     let new = changed.floating_address.filter(|new| Some(*new) != state.proxy_settings().floating_address);
     let Some(new) = new.map(|new| new.to_string()) else { return Ok(()) };
@@ -156,8 +163,8 @@ pub(super) fn check_floating_address(state: &State, changed: &ProxySettings) -> 
     }
 }
 
-/// Refuses a new host name for the console that a route names. The console would take its requests, and its
-/// pages may have left scripts in the browsers of visitors.
+/// Refuses a new host name for the console if a route uses it. The console would take the route's requests,
+/// and the route's pages may have left scripts for that origin in the browsers of visitors.
 pub(super) fn check_console_host(state: &State, changed: &ProxySettings) -> Result<()> {
     let host = changed.console_host.as_str();
     if host.is_empty() || host == state.proxy_settings().console_host {
@@ -171,7 +178,8 @@ pub(super) fn check_console_host(state: &State, changed: &ProxySettings) -> Resu
     }
 }
 
-/// Refuses the takeover of a name that has no route. It would wait for whoever adds a route later.
+/// Refuses the takeover of the DNS records of a name that has no route. The takeover would stay pending, and
+/// apply to whoever adds such a route later.
 pub(super) fn check_takeovers(state: &State, changed: &ProxySettings) -> Result<()> {
     for host in changed.takeovers.difference(&state.proxy_settings().takeovers) {
         if find_domain(&changed.record_domains, host).is_none() {
@@ -215,6 +223,7 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
         }
         "floating-address" if value.is_empty() => settings.floating_address = None,
         "floating-address" => {
+            // A unicast address that is not a loopback address.
             let is_usable = |address: &Ipv4Addr| matches!(address.octets()[0], 1..=126 | 128..=223);
             let address = value.parse().ok().filter(is_usable);
             settings.floating_address = Some(
@@ -228,8 +237,9 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
                 "letsencrypt-staging" => LETS_ENCRYPT_STAGING.to_owned(),
                 url => check_url(url, &["https"])?,
             };
-            // These belonged to the former authority. With the file, a public authority would be asked for
-            // internal names. New values are set after this option.
+            // The CA file and the external account belonged to the previous CA. If the file stayed, a public
+            // CA would be asked for internal names. Options are applied in alphabetical order, so new values
+            // are set after this one.
             let find_server = |url: &str| Url::parse(url).ok().map(|url| url.origin());
             if find_server(&directory) != find_server(&acme.directory) {
                 acme.ca_pem.clear();

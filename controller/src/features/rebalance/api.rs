@@ -1,4 +1,8 @@
-//! Plans and starts the moves of a rebalancing, and answers what the loss of nodes would do.
+//! API calls for rebalancing, which moves tasks to better nodes.
+//!
+//! The leader stores no plan. `plan` returns a list of moves to the client. The client sends this list to
+//! `continue_plan` again and again, which reports the progress of each move and starts the moves that are
+//! due. `plan_loss` simulates the loss of nodes, and `set` changes the settings.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -208,6 +212,7 @@ pub(crate) async fn plan_loss(
     Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(preempted).collect(), notes })
 }
 
+/// Describes what the loss means for a service that is asleep (scaled to zero while idle).
 fn convert_sleeper(state: &State, Sleeper { service, node, fate }: Sleeper) -> v1::TaskAfterLoss {
     let task = v1::TaskAfterLoss {
         name: format!("{service}.1"),

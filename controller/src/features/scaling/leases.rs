@@ -1,5 +1,5 @@
-//! Keeps services awake while the leader works with their tasks. Such work ends with the leadership, so
-//! leases are not replicated.
+//! Leases that wake a service which is scaled to zero, and keep it awake while the leader needs one of its
+//! tasks. Such work ends with the leadership, so leases are not replicated.
 
 use std::{
     collections::BTreeMap,
@@ -25,6 +25,7 @@ pub(crate) struct Lease {
 /// Leases of one term's leader.
 #[derive(Default)]
 pub(super) struct Leases {
+    /// Each entry is valid while its `Lease` exists, which the weak reference shows.
     granted: Mutex<Vec<(ServiceId, Purpose, Weak<()>)>>,
     /// Changes when the scaler reads the leases.
     rounds: watch::Sender<()>,
@@ -41,8 +42,8 @@ impl Leases {
 }
 
 impl Lease {
-    /// Returns once the scaler knows the lease. An earlier decision that stops the service is applied by
-    /// then, so the caller cannot choose a task that is about to stop.
+    /// Takes a lease, and waits until the scaler's next round has read it. By then, any earlier decision to
+    /// stop the service is applied, so the caller cannot choose a task that is about to stop.
     pub(crate) async fn take(sessions: &Sessions, service: ServiceId, purpose: Purpose) -> Lease {
         let leases = &sessions.extension::<ReportedLoads>().leases;
         let reference = Arc::new(());

@@ -1,4 +1,5 @@
-//! gRPC service for sources. The leader answers all calls.
+//! gRPC service for sources, the Git repositories from which stacks are deployed. The leader handles all
+//! calls.
 
 use std::{sync::Arc, time::Duration};
 
@@ -49,7 +50,8 @@ impl SourceService {
         SourceApiServer::new(SourceService(core))
     }
 
-    /// Returns the call of a client that may deploy a stack. Other errors could tell what its source is.
+    /// Checks that the client may deploy a stack. This comes first, because other errors could reveal its
+    /// source.
     fn begin<T>(&self, request: &Request<T>, stack: &str) -> Result<Call, Status> {
         let call = Call::from_request(&self.0, request)?;
         call.rights().check(Action::Deploy, stack).map_err(refuse)?;
@@ -128,8 +130,8 @@ impl SourceApi for SourceService {
     }
 }
 
-/// Returns the source that a request asks for, without its stacks. It has the caller's rights: otherwise, a
-/// user could give an admin's source another repository.
+/// Returns the source with the changes of a request, without its stacks. The caller becomes its author, with
+/// whose permissions it deploys. Otherwise, a user could point an admin's source at another repository.
 fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Result<Source, Status> {
     let name = request.name.as_str();
     let spec = SourceSpec::from(
@@ -138,18 +140,18 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
     check_source(name, &spec).map_err(Status::invalid_argument)?;
     let remote = Remote::parse(&spec.url).map_err(Status::invalid_argument)?;
     check_connection(state, call.rights(), Some(name), &remote.host, remote.port).map_err(refuse)?;
-    let known = state.source(name).map(|known| Source::clone(known)).unwrap_or_default();
-    let has_moved = known.spec.url != spec.url;
-    let has_forge_moved = known.spec.forge_url != spec.forge_url;
+    let existing = state.source(name).map(|existing| Source::clone(existing)).unwrap_or_default();
+    let has_moved = existing.spec.url != spec.url;
+    let has_forge_moved = existing.spec.forge_url != spec.forge_url;
     let mut source = Source {
         name: name.into(),
         version: request.expected_version,
         spec,
         author: call.to_delegate(),
-        secrets: known.secrets,
-        deploy_key: known.deploy_key,
-        host_keys: if request.forget_host_keys { Vec::new() } else { known.host_keys },
-        ca_pem: request.ca_pem.clone().unwrap_or(known.ca_pem),
+        secrets: existing.secrets,
+        deploy_key: existing.deploy_key,
+        host_keys: if request.forget_host_keys { Vec::new() } else { existing.host_keys },
+        ca_pem: request.ca_pem.clone().unwrap_or(existing.ca_pem),
         keep_preview_data: choose_keep_time(state, request)?,
         ..Source::default()
     };
@@ -175,8 +177,8 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
         (SourceSecret::Token, &request.token, has_moved),
         (SourceSecret::ForgeToken, &request.forge_token, has_moved || has_forge_moved),
     ];
-    for (secret, given, is_dropped) in tokens {
-        if given
+    for (secret, new_token, is_dropped) in tokens {
+        if new_token
             .as_ref()
             .is_some_and(|token| token.len() > MAX_TOKEN_BYTES || token.contains(char::is_control))
         {
@@ -184,7 +186,12 @@ fn change_source(call: &Call, state: &State, request: &SetSourceRequest) -> Resu
                 "token: must be one line of at most {MAX_TOKEN_BYTES} bytes"
             )));
         }
-        secrets.extend(given.clone().or(is_dropped.then(String::new)).map(|token| (secret, token)));
+        match new_token {
+            Some(token) => secrets.push((secret, token.clone())),
+            // An empty secret is removed.
+            None if is_dropped => secrets.push((secret, String::new())),
+            None => {}
+        }
     }
     if request.renew_keys || source.deploy_key.is_empty() {
         let key = keys::create_deploy_key(name)?;
@@ -207,7 +214,7 @@ fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<
         (Some(0), _) => Ok(None),
         (Some(time @ 1000..=MAX_KEEP_TIME), _) => Ok(Some(time)),
         (Some(_), _) => Err(Status::invalid_argument("keep-preview-data: must be between 1s and 10 years")),
-        (None, Some(known)) => Ok(known.keep_preview_data),
+        (None, Some(existing)) => Ok(existing.keep_preview_data),
         (None, None) => Ok((state.level() >= Level::SEVENTH).then_some(DEFAULT_KEEP_TIME)),
     }
 }
@@ -219,15 +226,13 @@ fn replace_host_keys(source: &mut Source, remote: &Remote, keys: &[String]) -> R
     source.host_keys.retain(|line| keys.is_empty() || line.split(' ').next() != Some(host.as_str()));
     for key in keys {
         let words: Vec<&str> = key.split_whitespace().collect();
-        // The encoded key begins with its type.
+        // Finds the words `TYPE KEY`. The decoded key repeats its type, after a length of four bytes.
         let is_key = |pair: &&[&str]| {
             let decoded = BASE64_STANDARD.decode(pair[1]).unwrap_or_default();
             pair[0].contains('-') && decoded.get(4..).is_some_and(|rest| rest.starts_with(pair[0].as_bytes()))
         };
-        let found = words
-            .windows(2)
-            .find(is_key)
-            .filter(|_| key.len() <= MAX_TOKEN_BYTES && keys.len() <= MAX_GIVEN_HOST_KEYS);
+        let is_within_limits = key.len() <= MAX_TOKEN_BYTES && keys.len() <= MAX_GIVEN_HOST_KEYS;
+        let found = if is_within_limits { words.windows(2).find(is_key) } else { None };
         let found = found.ok_or_else(|| {
             Status::invalid_argument(format!(
                 "host-key: give up to {MAX_GIVEN_HOST_KEYS} keys such as \"ssh-ed25519 AAAA...\""

@@ -1,5 +1,9 @@
-//! Has nodes build the images of a commit, as `wharf apply --build` does. An image whose inputs are the same
-//! as before is not built again.
+//! Builds the images of a commit that is deployed from a Git source, as `wharf apply --build` does.
+//!
+//! For each service with a `build` section, the leader reads the Dockerfile and the context from its
+//! checkout, and uploads them to a node, which builds and pushes the image. The digest of all inputs is the
+//! cache key: an image whose inputs have not changed is not built again. The builds of a *preview* (the stack
+//! of a branch) use the stack's name as their only tag.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,7 +65,7 @@ pub(super) struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Gives the services with a build their images, with digests. Returns these by the digests of their
+    /// Builds the images, and pins the services to their digests. Returns the images by the digests of their
     /// inputs.
     pub(super) async fn build_images(
         &self,
@@ -156,7 +160,7 @@ impl Builder<'_> {
         let build = build.clone();
         let (dockerfile, files) = run_blocking(move || read_inputs(&checkout, &build)).await?;
         request.dockerfile = dockerfile;
-        // The times of files are the times of the checkout.
+        // Modification times are not part of the key, because each checkout has new times.
         let entries = files.iter().flat_map(|files| {
             files.manifest.entries().map(|entry| (&files.name, &entry.path, &entry.kind, entry.mode))
         });
@@ -182,8 +186,10 @@ impl Builder<'_> {
     ) -> Result<BuildRequest, AttemptError> {
         let name_image = |image: &str| self.name_image(image, &project.name);
         let mut names = vec![name_image(name)?];
-        for tag in build.tags.iter().filter(|_| !self.keys.previews) {
-            names.push(name_image(tag)?);
+        if !self.keys.previews {
+            for tag in &build.tags {
+                names.push(name_image(tag)?);
+            }
         }
         let mut contexts = BTreeMap::new();
         for (name, context) in &build.additional_contexts {
@@ -200,7 +206,7 @@ impl Builder<'_> {
             };
             contexts.insert(name.clone(), context);
         }
-        let cache_to = build.cache_to.first().filter(|_| !self.keys.previews);
+        let cache_to = if self.keys.previews { None } else { build.cache_to.first() };
         let cache_to =
             cache_to.map(|text| CacheMode::parse_image(text)).transpose().map_err(AttemptError::permanent)?;
         let parse_platform = |text: &String| {
@@ -266,7 +272,7 @@ impl Builder<'_> {
             registries: registries.into_iter().collect(),
             pushes: Some(v1::BuildPushes { images: pushed }),
         };
-        // A node that can build may come later.
+        // Other errors are transient, because a node that can build may become available later.
         let session = self.client.interact("", What::Build(build)).await.map_err(|error| match error.kind {
             ErrorKind::Denied | ErrorKind::Invalid => AttemptError::Permanent(error.message),
             _ => AttemptError::Transient(error.message),

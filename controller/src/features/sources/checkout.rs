@@ -1,5 +1,9 @@
-//! Downloads the files of one commit, with its submodules, into a new directory. Nothing of an earlier commit
-//! is needed, so force pushes and new leaders need no special handling.
+//! Downloads the files of one commit, with its submodules, into a new directory on the leader. Nothing of an
+//! earlier commit is reused, so force pushes and new leaders need no special handling.
+//!
+//! If the source names a directory, only that directory is checked out at first (a sparse checkout). The rest
+//! follows if the project may refer to files outside of it. Meanwhile, `watch_size` limits the use of the
+//! disk.
 
 use std::{
     collections::BTreeMap,
@@ -94,7 +98,9 @@ async fn download(
         &["origin", "+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*"],
     ];
     let mut result = Ok(());
-    for way in ways.into_iter().skip(usize::from(directory.is_empty())) {
+    // The filter saves nothing if all files are needed.
+    let first_way = usize::from(directory.is_empty());
+    for way in ways.into_iter().skip(first_way) {
         result = download_by(git, server, repository, commit, directory, way).await;
         let is_unsupported = |text: &String| text.contains("unadvertised object") || text.contains("shallow");
         if !matches!(&result, Err(AttemptError::Transient(text)) if is_unsupported(text)) {
@@ -129,8 +135,13 @@ async fn download_by(
 
 /// Limits the files of a repository to a directory. An empty one means all.
 fn select_files(repository: &Repository, directory: &str) -> Result<(), AttemptError> {
-    let escaped: String =
-        directory.chars().flat_map(|c| "\\*?[ ".contains(c).then_some('\\').into_iter().chain([c])).collect();
+    let mut escaped = String::new();
+    for c in directory.chars() {
+        if "\\*?[ ".contains(c) {
+            escaped.push('\\');
+        }
+        escaped.push(c);
+    }
     let pattern = if directory.is_empty() { "/*\n".to_owned() } else { format!("/{escaped}\n") };
     let info = repository.data.join("info");
     fs::create_dir_all(&info)
@@ -145,7 +156,8 @@ struct Submodule {
     commit: String,
 }
 
-/// Downloads the submodules among the files. `git submodule` would contact servers that nobody has checked.
+/// Downloads the submodules among the files. It does not use `git submodule`, which would contact servers
+/// without checking the user's permission for them.
 async fn download_submodules(
     git: &Git,
     server: &Server,
@@ -193,7 +205,8 @@ async fn download_submodule(
         Ok::<_, AttemptError>((server, remote))
     };
     let has_token = git.source.secrets.contains_key(&SourceSecret::Token);
-    let Some(over_http) = git.remote.convert_ssh_address(&remote).filter(|_| has_token) else {
+    let over_http = if has_token { git.remote.convert_ssh_address(&remote) } else { None };
+    let Some(over_http) = over_http else {
         return download_from(remote).await;
     };
     match download_from(over_http).await {
@@ -217,6 +230,7 @@ async fn list_submodules(
         path.canonicalize().is_ok_and(|real| real == path)
             && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
     };
+    // Git lists submodules with the mode 160000.
     let entries = tree.split('\0').filter_map(|entry| entry.strip_prefix("160000 commit ")?.split_once('\t'));
     let links: Vec<(&str, &str)> =
         entries.filter(|(_, path)| is_empty(&repository.files.join(path))).collect();
@@ -229,8 +243,10 @@ async fn list_submodules(
         listed.split('\0').filter_map(|entry| entry.split_once('\n')).collect();
     let mut found = Vec::new();
     for (commit, path) in links {
-        let section =
-            settings.iter().find_map(|(key, value)| key.strip_suffix(".path").filter(|_| *value == path));
+        let section = settings
+            .iter()
+            .filter(|(_, value)| **value == path)
+            .find_map(|(key, _)| key.strip_suffix(".path"));
         let get = |name: &str| settings.get(format!("{}.{name}", section?).as_str()).copied();
         if get("update") == Some("none") {
             continue;

@@ -1,6 +1,12 @@
-//! Takes a commit to its stack: downloads and loads it, builds and pins its images, makes the plan, and
-//! applies it with the rights of the source's author. Until that last step, an attempt changes no stack, so
-//! any leader can repeat it.
+//! Deploys one commit of a Git source to its stack. An attempt has these steps:
+//!
+//! 1. Download the commit, load its Compose files, and build its images.
+//! 2. Stop if the stack's fingerprint has not changed.
+//! 3. Pin the images to digests, and make the plan. Stop if the plan needs an approval that it lacks.
+//! 4. Apply the stack, with the permissions of the source's author.
+//!
+//! Only the last step changes the stack, so any leader can repeat an attempt. A *preview* is the stack of a
+//! branch.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,7 +67,7 @@ struct Attempt<'a> {
     deployment: &'a Deployment,
 }
 
-/// Prepares the deployment with this number, until it has another state.
+/// Repeats attempts with a growing delay, until the deployment with this number is no longer being prepared.
 pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
     let began = Instant::now();
     loop {
@@ -150,9 +156,10 @@ impl Attempt<'_> {
         Ok(create_client(core, &source.author, purpose).apply_stack(stack.spec, plan.version).await?)
     }
 
-    /// A preview may get its host names with the commit of the main stack that is being prepared.
+    /// Classifies the error of a plan. The refusal of a preview is transient while a commit of the main stack
+    /// is being prepared, because that commit may give the preview its host names.
     fn classify_failed_plan(&self, error: wharf_client::Error) -> AttemptError {
-        let main = self.source.stacks.get(&self.source.name).filter(|_| self.is_preview());
+        let main = if self.is_preview() { self.source.stacks.get(&self.source.name) } else { None };
         match main.and_then(|main| main.find_preparation()) {
             Some(_) if matches!(error.kind, ErrorKind::Denied) => AttemptError::Transient(error.message),
             _ => error.into(),
@@ -198,7 +205,8 @@ impl Attempt<'_> {
         let builder =
             Builder { client, state: &state, share, checkout, keys: &keys, vault_key: &vault_key, earlier };
         let builds = builder.build_images(&mut stack).await?;
-        // The text of the Compose files is left out, so that a new comment undoes no change by hand.
+        // The text of the Compose files is not part of the fingerprint. Otherwise, a commit that only changes
+        // a comment would be applied, and undo manual changes of the stack.
         let mut meaning = stack.spec.clone();
         if let Some(project) = &mut meaning.project {
             project.listing = None;
@@ -209,8 +217,10 @@ impl Attempt<'_> {
         Ok((stack, Preparation { commit: commit.clone(), fingerprint, builds, changes }))
     }
 
-    /// Returns the images that need no build. The registry keeps each image that a version of a service uses.
-    /// An approved plan means the images with which it was made.
+    /// Returns the images that need no new build, by the digests of their inputs. Images of earlier
+    /// deployments are reused only while a version of a service uses them, because the registry keeps only
+    /// those. This deployment's own images are always reused, because its plan may have been approved with
+    /// them.
     fn list_earlier_builds(&self, state: &State) -> BTreeMap<String, String> {
         let templates = state.services_of(self.name).flat_map(|service| service.templates.values());
         let kept: BTreeSet<&String> = templates.map(|template| &template.spec.container.image).collect();
@@ -220,8 +230,8 @@ impl Attempt<'_> {
         usable.chain(&self.deployment.builds).map(|(key, image)| (key.clone(), image.clone())).collect()
     }
 
-    /// Gives the images their registries and digests. A commit that does not name another image does not
-    /// update it.
+    /// Gives the images their registries and digests. An image whose name has not changed keeps its current
+    /// digest, unless a user has requested this deployment.
     async fn pin_images(&self, client: &Client, spec: &mut v1::StackSpec) -> Result<(), AttemptError> {
         let state = self.core.published.state();
         let current = CurrentImages::fetch(client, self.name).await?;
@@ -238,7 +248,8 @@ impl Attempt<'_> {
         problems.extend(short_names.list_moves(spec, &current, &registries));
         let mut unpinned = images::list_unpinned(spec);
         unpinned.retain_mut(|Image { service, container }| {
-            let kept = current.find(service, &container.image).filter(|_| !self.deployment.is_requested);
+            let kept =
+                if self.deployment.is_requested { None } else { current.find(service, &container.image) };
             if let Some(kept) = kept {
                 container.image.clone_from(kept);
             }

@@ -1,5 +1,9 @@
-//! Runs the program `git` for a source. It gets no configuration, keys or variables of the controller, asks
-//! no questions, and connects only to the one server that was checked for the command.
+//! Runs the program `git` on the leader, for a source (a repository from which a stack is deployed).
+//!
+//! The repository and its address come from users, so `git` is confined. It gets no configuration, keys or
+//! variables of the controller, never prompts, and has limits on memory, time and output. `Git::connect`
+//! checks the user's permission for a server, and returns the settings that pin `git` to that server's
+//! checked addresses. `Git::run` runs one command with these settings.
 
 use std::{
     fs::{File, Permissions},
@@ -59,31 +63,35 @@ const MAX_ERRORS: u64 = 64 << 10;
 const MAX_MEMORY: u64 = 2 << 30;
 
 /// Temporary directory that another thread deletes, because a checkout can have many files.
-pub(super) struct Scratch(Option<TempDir>, PathBuf);
+pub(super) struct Scratch {
+    /// `None` only during the drop.
+    directory: Option<TempDir>,
+    path: PathBuf,
+}
 
 impl Scratch {
     fn create(parent: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(parent)?;
         let directory = tempfile::tempdir_in(parent)?;
         let path = directory.path().canonicalize()?;
-        Ok(Scratch(Some(directory), path))
+        Ok(Scratch { directory: Some(directory), path })
     }
 
     /// Returns its path, which has no links.
     pub(super) fn path(&self) -> &Path {
-        &self.1
+        &self.path
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let directory = self.0.take();
+        let directory = self.directory.take();
         // Without a thread, the closure is dropped here, which deletes the directory, too.
         let _ = std::thread::Builder::new().name("checkouts".to_owned()).spawn(move || drop(directory));
     }
 }
 
-/// Ends a command with the programs that it has started, unless it has ended by itself.
+/// Guard that kills a command together with its child processes. It holds `None` once the command has ended.
 struct ProcessGroup(Option<Pid>);
 
 impl Drop for ProcessGroup {
@@ -110,7 +118,7 @@ pub(super) struct Repository {
     pub(super) files: PathBuf,
 }
 
-/// The program with the credentials of one source.
+/// Runner of `git` commands, with the credentials of one source and a temporary home directory.
 pub(super) struct Git {
     core: Arc<Core>,
     pub(super) source: Arc<Source>,
@@ -159,13 +167,14 @@ impl Git {
     pub(super) async fn connect(&self, remote: &Remote) -> Result<Server, AttemptError> {
         let state = self.core.published.state();
         let Remote { host, port, .. } = remote;
-        // A branch chooses the hosts of its submodules, so the permits of its preview count for them.
+        // Whoever pushes a branch chooses the hosts of its submodules. So other hosts are checked with the
+        // permits of the stack that is deployed, which may be a preview.
         let is_own_host = *host == self.remote.host;
         let stack = if is_own_host { &*self.source.name } else { self.stack.as_str() };
         let rights = self.source.find_rights(&state, stack);
         let admitted = outgoing::admit(&state, &rights, Some(stack), host, *port).await;
         let mut pinned = admitted.map_err(AttemptError::transient)?.pinned;
-        // More machines have a route for IPv4.
+        // Prefer IPv4, because more machines have a route for it.
         pinned.sort_by_key(|address| !address.is_ipv4());
         let mut server = Server {
             remote: remote.clone(),
@@ -205,10 +214,12 @@ impl Git {
                 .settings
                 .push(format!("http.curloptResolve={host}:{port}:{}", Vec::from_iter(addresses).join(",")));
         }
-        // The token goes to no other server, and is in no argument, which all users of the machine could
-        // read.
+        // The token is sent only to the source's own server. It is passed in the environment, because all
+        // users of the machine can read arguments.
         let token = read_secret(&self.core, &self.source, SourceSecret::Token)?;
-        if let Some(token) = token.filter(|_| remote.has_same_server(&self.remote)) {
+        if let Some(token) = token
+            && remote.has_same_server(&self.remote)
+        {
             let user = if self.source.spec.user.is_empty() { TOKEN_USER } else { &self.source.spec.user };
             let login = BASE64_STANDARD.encode([user.as_bytes(), b":", &token].concat());
             server.variables.extend([
@@ -220,7 +231,8 @@ impl Git {
         Ok(server)
     }
 
-    /// Fails if `git` would look the name of a server up again.
+    /// Fails if `git` is too old to connect to given addresses. It would then resolve the server's name
+    /// again, and could get an address that was not checked.
     async fn check_pinning(&self, server: &Server) -> Result<(), AttemptError> {
         let version = self.run(server, None, &["version"], Duration::from_secs(60)).await?;
         let numbers: Vec<u32> =
@@ -366,7 +378,8 @@ async fn read_output(mut command: Command) -> io::Result<Result<String, String>>
     Ok(if status.success() { Ok(output) } else { Err(errors) })
 }
 
-/// Reads a pipe to its end. A part of a list of branches must never be taken for all of it.
+/// Reads a pipe to its end. Fails at the limit, so that a truncated list of branches is never taken as
+/// complete.
 async fn read_limited(pipe: Option<impl AsyncRead + Unpin>, limit: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe

@@ -1,5 +1,8 @@
-//! Parses the files of commits in a process of its own. Variables let a short Compose file or Dockerfile
-//! stand for gigabytes, and each new leader would try the commit again.
+//! Parses the Compose files and Dockerfiles of a commit in a child process, with limits on memory and time.
+//!
+//! By expanding variables, a short file can need gigabytes. That would crash the leader, and then each next
+//! leader, which would try the same commit. The child is the controller's own program with the subcommand
+//! `parse-commit`. It reads a `Question` as JSON from its standard input, and writes an `Answer`.
 
 use std::{
     collections::BTreeSet,

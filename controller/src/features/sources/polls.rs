@@ -1,4 +1,8 @@
-//! Polls the repository of a source. A webhook or a user only makes the next poll happen sooner.
+//! Task of the leader that polls the Git repository of one source.
+//!
+//! Each poll lists the repository's references with `git ls-remote`, records new commits and removed branches
+//! in the state, and deletes the expired data of former *previews* (the stacks of branches). A webhook or a
+//! user only makes the next poll happen sooner.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +22,7 @@ use wharf_cluster::{
 
 /// Shortest time between the beginnings of two polls, however many webhooks arrive.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval while a failure is new. Its user is probably adding the deploy key.
+/// Poll interval during the first `RETRY_TIME` of a failure, when the user is probably adding the deploy key.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for which a failure is new.
 const RETRY_TIME: Duration = Duration::from_secs(5 * 60);
@@ -27,8 +31,9 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for which the default branch is taken as known while no branch changes.
 const DEFAULT_BRANCH_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Last listing with the default branch. A server names that branch only with all references, including those
-/// of pull requests.
+/// Cached listing that includes the default branch. A server names that branch only in a listing of all
+/// references, including those of pull requests. So this listing is reused while the branches have not
+/// changed.
 struct FullListing {
     spec: SourceSpec,
     listing: Listing,
@@ -78,11 +83,13 @@ pub(super) async fn poll(core: Arc<Core>, name: Arc<str>) {
         let Some(source) = core.published.state().source(&name).cloned() else { return };
         let began = Instant::now();
         let listed = list_references(&core, &source, &mut last_full).await;
-        let is_failure_new = listed.is_err()
-            && source
+        let has_failed_for_long = || {
+            source
                 .error
                 .as_ref()
-                .is_none_or(|error| core.proposer.now().duration_since(error.since) < RETRY_TIME);
+                .is_some_and(|error| core.proposer.now().duration_since(error.since) >= RETRY_TIME)
+        };
+        let is_failure_new = listed.is_err() && !has_failed_for_long();
         let recorded = record(&core, &source, listed).await;
         if recorded.is_ok() {
             signals.recorded.send_replace(began);

@@ -1,5 +1,5 @@
-//! Loads the Compose project in a checkout. It reads nothing outside of the checkout, and no variable of the
-//! controller.
+//! Loads the Compose project from the checkout of a Git commit. It reads no file outside of the checkout, and
+//! no environment variable of the controller. A *preview* is the stack of a branch.
 
 use std::{
     collections::BTreeMap,
@@ -24,14 +24,14 @@ use wharf_proto::v1;
 const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
 /// Largest size of such a file, in bytes.
 pub(super) const MAX_POINTER_BYTES: u64 = 1024;
-/// Beginning of the variables of a source that its previews get, without that beginning.
+/// Prefix of the variables that previews get: `PREVIEW_URL` of the source becomes `URL` in its previews.
 const PREVIEW_PREFIX: &str = "PREVIEW_";
 
 /// Files of a commit, as the project of one stack.
 pub(super) struct Checkout {
     tree: Directory,
-    /// Path at which the files pretend to be. It is the same for all commits and leaders, because `./data` is
-    /// a path of nodes.
+    /// Made-up path under which the loader sees the files. It is the same for all commits and leaders,
+    /// because a mount such as `./data` can become a path on the nodes.
     root: PathBuf,
 }
 
@@ -91,7 +91,8 @@ impl ProjectRequest {
         let loader = checkout.create_loader();
         let preview = find_preview_label(&source, &name);
         if preview.is_some() {
-            // Whoever can push a branch could read the others.
+            // Whoever can push a branch can read a preview's variables, so it gets only those that are meant
+            // for it.
             let rename = |(name, value): (String, String)| {
                 Some((name.strip_prefix(PREVIEW_PREFIX)?.to_owned(), value))
             };

@@ -1,6 +1,8 @@
-//! Limits the part of the leader's work on sources that one user can occupy, for example with a slow server.
-//! Work takes a permit of its share first, so it waits for the limits of all sources with at most a few
-//! others of the same user.
+//! Per-user concurrency limits for the leader's work on Git sources, so that one user with a slow server
+//! cannot occupy all of it.
+//!
+//! A `Share` has the semaphores of one user. Each poll or download first takes a permit of its share, and
+//! only then waits for the global semaphore. So one user has only a few entries in the global queue.
 
 use std::{
     collections::BTreeMap,

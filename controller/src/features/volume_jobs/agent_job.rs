@@ -1,5 +1,7 @@
-//! Sends the steps of a job to the agent that has a volume, and receives its replies. Each error names the
-//! node.
+//! Stream from the leader to the agent that has a volume, for a snapshot, backup, restore or move.
+//!
+//! The leader sends one `Step` at a time. The agent answers with replies that show its progress, and marks
+//! the last reply of a step as `done`. Each error names the node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -49,7 +51,8 @@ impl AgentJob {
         volume: &str,
         running: &Arc<RunningJob>,
     ) -> Result<Self, OpenError> {
-        // The file system of a unit enforces the limit, so the node's own disk needs no quotas.
+        // A volume with a standby has a file system of its own, which enforces its size limit. Other volumes
+        // need quotas on the node's disk for that.
         let keeps_standbys = state.node(id).is_some_and(|node| node.description.keeps_standbys);
         let has_limit = state.volume(volume).is_some_and(|volume| {
             volume.spec.size_limit().is_some() && !(keeps_standbys && volume.spec.standby.is_some())
@@ -87,7 +90,9 @@ impl AgentJob {
         self.send(step).await?;
         loop {
             let reply = self.receive_within(if has_limit { MAX_SILENCE } else { Duration::MAX }).await?;
-            if let Some(((running, volume), progress)) = self.shown_in.as_ref().zip(reply.progress) {
+            if let Some((running, volume)) = &self.shown_in
+                && let Some(progress) = reply.progress
+            {
                 running.record_progress(volume, progress);
             }
             if reply.done {
@@ -101,7 +106,7 @@ impl AgentJob {
         let message = StreamData { data: Some(Data::VolumeStep(VolumeStep { step: Some(step) })) };
         tokio::select! {
             biased;
-            // So the agent sends something now only if an earlier step has failed.
+            // No reply is outstanding, so a message of the agent means that an earlier step has failed.
             message = next_message(&mut self.stream.inbound) => {
                 Err(anyhow!("node {}: {:#}", self.node, message.err().unwrap_or_else(|| anyhow!("unexpected reply"))))
             }

@@ -1,5 +1,8 @@
-//! Checks requests for moves, snapshots, backups and restores of volumes and for moves of tasks, and starts
-//! them ([`crate::features::volume_jobs`]).
+//! API calls that start jobs on volumes: moves of volumes and tasks, snapshots, backups and restores.
+//!
+//! Each call checks the request and the caller's permissions, records the decision in the audit log, spawns
+//! the job, and returns a stream with its progress. The *companions* of a volume are the volumes for the
+//! project directories around or within it, which must be on the same node.
 
 use std::sync::Arc;
 
@@ -59,21 +62,23 @@ pub(crate) async fn move_volume(
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }
 
-/// Fails if a move would part a directory from the volumes around or within it, so that their services find
-/// no node.
+/// Fails if a move would separate a volume from its companions, so that their services would find no node.
+/// `request.followers` are the companions that the client is going to move next.
 fn check_followers(state: &State, request: &MoveVolumeRequest, to: NodeId) -> Result<(), Status> {
     let name = &request.name;
     let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
-    let left = companions.iter().filter(|other| !other.nodes.contains_key(&to)).map(|other| &*other.name);
-    let left =
-        Vec::from_iter(left.filter(|other| !request.followers.iter().any(|follower| follower == other)));
-    if left.is_empty() {
+    let left_behind =
+        companions.iter().filter(|other| !other.nodes.contains_key(&to)).map(|other| &*other.name);
+    let left_behind = Vec::from_iter(
+        left_behind.filter(|other| !request.followers.iter().any(|follower| follower == other)),
+    );
+    if left_behind.is_empty() {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
         "services need volume {name} together with {}; name these volumes as followers and move them next, or run: wharf \
          volume move {name} --to {}",
-        left.join(", "),
+        left_behind.join(", "),
         state.node_name(to)
     )))
 }
@@ -108,11 +113,12 @@ pub(crate) async fn move_task(
     let name = state.task_name(task);
     let client = MoveClient { sender, running };
     let mover = TaskMover { core: core.clone(), sessions, task: task.id, name, from, request_id, client };
-    match (request.restart, to) {
-        (false, to) => tokio::spawn(mover.run(to)),
-        (true, Some(to)) => tokio::spawn(mover.run_with_restart(to)),
-        (true, None) => return Err(Status::invalid_argument("to: is needed for a restart")),
-    };
+    if request.restart {
+        let to = to.ok_or_else(|| Status::invalid_argument("to: is needed for a restart"))?;
+        tokio::spawn(mover.run_with_restart(to));
+    } else {
+        tokio::spawn(mover.run(to));
+    }
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }
 
@@ -144,7 +150,8 @@ pub(crate) async fn start_job(
     }
     let mut decision = check_job(call, &request);
     let mut first_message = None;
-    // A refusal must not tell which volumes another stack has.
+    // A copy of a project directory includes the volumes within it. They are added only after the first
+    // check, so that a refusal does not reveal which volumes another stack has.
     if decision.is_ok() && matches!(request.what, Some(What::CreateSnapshot(_) | What::CreateBackup(_))) {
         let copied = select_copied_volumes(&core.published.state(), &request.names);
         if copied.names != request.names || !copied.in_place.is_empty() {
@@ -324,8 +331,8 @@ fn find_volumes(
                 "there is no volume {name}; to create an empty one: wharf volume create {name} --node NODE"
             )))
         })?;
-        let found = match node.or_else(|| is_list.then(|| choose_reader(&state, sessions, volume)).flatten())
-        {
+        let node = if node.is_none() && is_list { choose_reader(&state, sessions, volume) } else { node };
+        let found = match node {
             Some(node) => JobVolume::find_for_node(&state, volume, node),
             None => JobVolume::find(&state, volume),
         };

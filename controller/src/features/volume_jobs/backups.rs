@@ -1,4 +1,8 @@
-//! Makes backups: copies of volumes in a repository. The result for each volume is recorded in the state.
+//! Makes backups of volumes in a restic repository, on a schedule, on request, or before an image update.
+//!
+//! `copy_and_upload` opens each repository on the volume's node, runs the services' commands before the copy,
+//! makes a consistent local copy (`capture`), and lets the services continue. Only then it uploads the
+//! copies, and deletes expired backups. The result for each volume is recorded in the state.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,7 +34,7 @@ type ChooseAccess = fn(&Job, &JobVolume) -> Access;
 pub(super) async fn create_due(job: &Job, backup: &DueBackup) -> Result<()> {
     let state = job.core.published.state();
     let mut volumes = Vec::new();
-    // The others stay due.
+    // Volumes beyond the limit stay due for the next job.
     for volume in backup.volumes.iter().take(MAX_VOLUMES).filter_map(|name| state.volume(name)) {
         match JobVolume::find(&state, volume) {
             Ok(found) => volumes.push(found),
@@ -198,6 +202,7 @@ pub(super) fn describe_failure(job: &Job, reason: &Error) -> BackupResult {
     BackupResult { at: job.core.proposer.now(), id: None, message: format!("{reason:#}").into() }
 }
 
+/// Records the result of a backup. From feature level 6 on, a successful backup also names its repository.
 async fn record(job: &Job, name: &str, due: Option<Timestamp>, result: BackupResult, repository: &str) {
     let is_named = result.id.is_some() && job.core.published.state().level() >= Level::SIXTH;
     let repository = if is_named { repository.to_owned() } else { String::new() };

@@ -1,5 +1,9 @@
-//! Copies volumes on their nodes, so that all copies have the data of one moment. The programs run while most
-//! data is copied. Then all of them are stopped or paused, before any last round begins.
+//! Copies several volumes on their nodes, so that all copies have the data of one moment.
+//!
+//! 1. Pre-copy: each agent copies its volume in rounds while the containers run, until few changes are left.
+//! 2. The containers of all volumes are stopped or paused, as each volume's `CopyMode` says.
+//! 3. CSI drivers take their snapshots, and the agents copy the last changes.
+//! 4. The containers continue.
 
 use std::time::Instant;
 

@@ -1,5 +1,9 @@
-//! Snapshots and restores of the volumes of CSI drivers. A job only changes their records and waits: the
-//! leader's loop makes the calls ([`crate::features::csi`]), and deletes what an interrupted job has left.
+//! Snapshots and restores of the volumes of CSI drivers.
+//!
+//! A job does not call the driver. It adds a *copy* (a snapshot, or a new volume made from one) to the
+//! volume's replicated CSI *record*, and waits until the leader's CSI loop ([`crate::features::csi`]) has
+//! created it. A new snapshot is `Pending` until the job marks it as `Kept`, so that the loop deletes what an
+//! interrupted job has left.
 
 use std::time::Duration;
 
@@ -50,13 +54,13 @@ impl<'a> DriverSnapshots<'a> {
         DriverSnapshots { volumes: Vec::new(), name: "", agents: Vec::new() }
     }
 
-    /// Pauses the programs, writes their data to the storage, and waits until the drivers have fixed the
-    /// moment.
+    /// Takes the snapshots: flushes the file systems, pauses the containers, waits until the drivers have
+    /// fixed the point in time, and resumes the containers. The drivers may complete the snapshots later.
     pub(super) async fn cut(&mut self, job: &Job) -> Result<()> {
         let state = job.core.published.state();
         for volume in &self.volumes {
             let attachments = &find_record(&state, volume)?.1.attachments;
-            for (node, _) in attachments.iter().filter(|(_, own)| own.is_active()) {
+            for (node, _) in attachments.iter().filter(|(_, attachment)| attachment.is_active()) {
                 self.agents.push((volume.mode, job.open_on(*node, volume).await?));
             }
         }
@@ -85,13 +89,15 @@ impl<'a> DriverSnapshots<'a> {
             ))
         })?;
         self.run_step(Step::Resume(NoArguments {}), |mode| mode == CopyMode::Pause).await?;
-        // A task on another node was not paused.
+        // A task that has started on another node meanwhile was not paused, so the snapshot may be
+        // inconsistent.
         let current = job.core.published.state();
         for volume in self.volumes.iter().filter(|volume| volume.mode == CopyMode::Pause) {
             let before = find_record(&state, volume)?.1;
             let after = find_record(&current, volume)?.1;
             let was_active = |node| before.attachments.get(node).is_some_and(CsiAttachment::is_active);
-            if after.attachments.iter().any(|(node, own)| own.is_active() && !was_active(node)) {
+            if after.attachments.iter().any(|(node, attachment)| attachment.is_active() && !was_active(node))
+            {
                 bail!("a task has started with volume {} during the snapshot; try again", volume.name);
             }
         }
@@ -151,9 +157,9 @@ pub(super) async fn load(job: &Job, volume: &JobVolume, snapshot: &str, previous
     wait_for_copy(job, volume, &source, Progress::IsComplete).await.map(|()| source)
 }
 
-/// Waits until no node has a volume that the job holds.
+/// Waits until the volume is attached to no node. The job must have stopped its tasks.
 pub(super) async fn wait_until_detached(job: &Job, volume: &JobVolume) -> Result<()> {
-    let is_detached = |csi: &CsiVolume| csi.attachments.values().all(|own| !own.is_active());
+    let is_detached = |csi: &CsiVolume| csi.attachments.values().all(|attachment| !attachment.is_active());
     wait_for_record(job, volume, |csi| is_detached(csi).then_some(Ok(()))).await
 }
 

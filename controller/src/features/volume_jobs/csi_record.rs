@@ -32,7 +32,8 @@ pub(crate) async fn change_csi_record<T>(
         let command = Command::UpdateCsiVolume { name: name.to_owned(), csi: Arc::new(csi) };
         match core.proposer.propose_with_retry(command).await {
             Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
-            proposed => return Ok(proposed.map(|_| result)?),
+            Err(error) => return Err(error.into()),
+            Ok(_) => return Ok(result),
         }
     }
 }

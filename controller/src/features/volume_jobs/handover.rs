@@ -1,5 +1,6 @@
-//! Follows the move of a volume to its standby. The leader's loop for standbys does the work, also without
-//! the client.
+//! Moves a volume that has a standby (a replicated copy on another node), by handing it over to that standby.
+//! This file only starts the handover and reports its result to the client. The leader's loop for standbys
+//! does the work, even if the client disconnects.
 
 use anyhow::anyhow;
 use futures::FutureExt;

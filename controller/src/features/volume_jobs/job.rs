@@ -1,5 +1,14 @@
-//! State of a snapshot, backup or restore. However it ends, its volumes are released, and the commands after
-//! its copy run.
+//! Context of one snapshot, backup or restore on the leader, with the steps that these jobs share.
+//!
+//! To get consistent data, a job can:
+//!
+//! * run the services' own commands before and after the copy, such as a database dump
+//!   (`run_commands_before`),
+//! * *hold* volumes: a replicated mark that stops their tasks and starts no new ones until it is released,
+//! * wake services that are scaled to zero, so that these commands can run.
+//!
+//! `Job::run` undoes all of this, however the job ends: it releases the hold, and runs the commands after the
+//! copy.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -45,11 +54,12 @@ pub(crate) struct Job {
     client: Option<Client>,
     /// Roles of the client.
     pub(super) rights: Option<Rights>,
-    /// Number of the hold, from before it is proposed until it is released.
+    /// Random id of the hold, from before it is proposed until it is released.
     hold: Mutex<Option<u64>>,
     /// Services whose commands after the copy have not run yet, each with a volume that it uses.
     pending_commands: Mutex<Vec<(ServiceId, JobVolume)>>,
-    /// Kept until these commands have run. They could otherwise delete the dump of the next job.
+    /// Lock on the volumes and repositories. It is kept until the commands after the copy have run, because
+    /// they could otherwise delete the dump of the next job.
     guard: Mutex<Option<ResourceGuard>>,
     /// Keeps the services of the volumes awake until their commands after the copy have run.
     leases: Mutex<Vec<Lease>>,
@@ -89,6 +99,7 @@ impl Job {
 
     /// Runs `work` until it ends or is cancelled, and sends the result to the client.
     pub(super) async fn run(&self, work: BoxFuture<'_, Result<()>>) {
+        // A client that disconnects cancels its job, unless the job is past its point of no return.
         let disconnected = async {
             if let Some(client) = &self.client {
                 client.closed().await;
@@ -291,7 +302,7 @@ impl Job {
         let find = |state: &State| {
             let mut commands = find_commands(state, &volume.name, CommandTime::After);
             commands.retain(|command| command.service == service);
-            Some(Ok(commands)).filter(|commands| commands.as_ref().is_ok_and(|commands| !commands.is_empty()))
+            if commands.is_empty() { None } else { Some(Ok(commands)) }
         };
         let found = tokio::time::timeout(RESTART_TIMEOUT, wait_for_state(&self.core, find)).await;
         for command in found.ok().context("its service has no running task")?? {
@@ -358,7 +369,8 @@ pub(super) async fn wait_until_unused(
         let is_left_behind = |node: NodeId| is_local && is_lost(&&node);
         let users = state.tasks_using_volume(volume).filter(|task| !task.node.is_some_and(is_left_behind));
         let tasks: Vec<String> = users.map(|task| state.task_name(task)).collect();
-        if !tasks.is_empty() && tasks.len() != std::mem::replace(&mut noted_count, tasks.len()) {
+        if !tasks.is_empty() && tasks.len() != noted_count {
+            noted_count = tasks.len();
             send_note(format!("stopping {}", tasks[..tasks.len().min(MAX_NAMED_TASKS)].join(", ")));
         }
         tasks.is_empty().then_some(Ok(()))

@@ -1,4 +1,7 @@
-//! Volume of a snapshot, backup or restore, with the settings of the job.
+//! A volume as a snapshot, backup or restore sees it: the node that has its data, and the backup *policy*
+//! (repository, secrets and retention) that applies. The policy comes from the request, from the volume's
+//! stack, or is the default that uses the cluster's shared repository. This file also checks that the job may
+//! use that repository's secrets.
 
 use std::sync::Arc;
 
@@ -182,8 +185,8 @@ impl JobVolume {
         if self.is_policy_requested {
             return check_permits();
         }
-        // Secrets cannot be removed while a stack declares them for backups. Afterwards, anybody's secret can
-        // have their name.
+        // A stack's policy is trusted only while the stack still declares it. Until then, its secrets cannot
+        // be removed. Afterwards, somebody else could create secrets with the same names.
         let volumes = [&self.source, &self.name].into_iter().filter_map(|name| state.volume(name));
         let mut declared = volumes.filter_map(|volume| state.active_backup_policy(volume));
         if declared.any(|declared| {

@@ -63,7 +63,8 @@ impl VolumeMover {
             Event::VolumeMoving { moving, .. } => Some(moving.as_ref()?.from),
             _ => None,
         });
-        // Otherwise, there is no data to copy, or the move is rejected, or this request is a repeated one.
+        // If the dry run has found data to copy, the pre-copy comes before the proposal. Otherwise, there is
+        // no data, or the move is rejected, or this request is a retry, and the proposal shows which.
         let moving = if from.is_some() { None } else { self.propose_move().await? };
         tokio::spawn(async move {
             let result = match (from, moving) {
@@ -98,6 +99,7 @@ impl VolumeMover {
         }
     }
 
+    /// Locks the volume, pre-copies it while its tasks run, and then stops them and completes the move.
     pub(super) async fn run(&self, from: NodeId) -> Result<(), Status> {
         let prepare = async {
             let on_wait = |note| self.client.send_note(note);
@@ -114,7 +116,12 @@ impl VolumeMover {
             .map_err(|reason| self.describe_failure(from, &reason))?;
         // A cancelled proposal could still commit, and nobody would end that move. So it is not cancelled.
         match self.propose_move().await? {
-            Some(moving) => self.finish(moving, transfer.filter(|_| moving.from == from)).boxed().await,
+            Some(moving) if moving.from == from => self.finish(moving, transfer).boxed().await,
+            // The volume has changed its node during the pre-copy, which is therefore useless.
+            Some(moving) => {
+                drop(transfer);
+                self.finish(moving, None).boxed().await
+            }
             None => Ok(()),
         }
     }

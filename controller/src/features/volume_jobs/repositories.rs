@@ -1,4 +1,5 @@
-//! Opens the repositories of volumes, lists and deletes their backups, and checks them.
+//! Works with the restic repositories of volumes: opens them, lists and deletes their backups, and checks
+//! them. The agent on the volume's node runs restic.
 
 use anyhow::{Context, Error, Result, anyhow, bail};
 
@@ -92,7 +93,8 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
     let Some(policy) = volume.policy.as_deref().filter(|policy| !policy.keep.is_empty()) else {
         return String::new();
     };
-    // Users make a backup by hand because they are about to need the others.
+    // With a schedule, a manual backup deletes nothing, because its user may be about to restore an older
+    // backup.
     if policy.schedule.is_some() && job.rights.is_some() {
         return String::new();
     }

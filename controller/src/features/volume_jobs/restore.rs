@@ -1,5 +1,11 @@
-//! Replaces the data of volumes by a snapshot or backup. The services run until the complete data is on the
-//! disks of the nodes. The previous data becomes a snapshot.
+//! Replaces the data of volumes by a snapshot or a backup.
+//!
+//! 1. The agents load the data next to each volume, while the services still run.
+//! 2. The job holds the volumes, which stops their tasks. Up to here, a failure or a cancellation changes
+//!    nothing.
+//! 3. The agents swap the data. The previous data becomes the snapshot `before-restore-TIME`. If one swap
+//!    fails, the earlier swaps are undone.
+//! 4. The job records the new data in the state, and waits until standbys have received it.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,7 +40,8 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
         Origin::Backup(_) => volumes.iter().flat_map(JobVolume::list_resources).collect(),
     };
     job.lock_resources(resources).await;
-    // The name has whole seconds, and the previous restore may have used the current one.
+    // Wait for the next second. The snapshot's name contains the time in seconds, and the previous restore
+    // may have used the current second.
     tokio::time::sleep(Duration::from_millis(1001 - job.core.proposer.now().0 % 1000)).await;
     let snapshot =
         format!("before-restore-{}", format_time(job.core.proposer.now().0).replace(['-', ':'], ""));
@@ -146,8 +153,8 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
                 let state = job.core.published.state();
                 let last_good =
                     state.volume(&volume.source).and_then(|known| known.backups.last_good.as_ref());
-                if let Some(id) =
-                    last_good.and_then(|backup| backup.id.as_deref()).filter(|_| wanted == LATEST)
+                if wanted == LATEST
+                    && let Some(id) = last_good.and_then(|backup| backup.id.as_deref())
                 {
                     drop_misdated(&mut backups, id, job.core.proposer.now().0);
                 }
@@ -187,10 +194,11 @@ fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: &str, now: u64) {
     backups.retain(|backup| backup.cluster != last.cluster || backup.created <= last.created.max(now));
 }
 
-/// Returns one backup of each list, all of the same moment. A list has the name of a volume and its backups,
-/// the oldest first. `wanted` is the id of one of them, or means the latest moment. Other clusters may use
-/// the same repository, so that is one of the first of `clusters` that has made any. Other backups count only
-/// if these have made none.
+/// Returns one backup of each volume, all from the same moment. Each of `lists` has the name of a volume and
+/// its backups, the oldest first. `wanted` is the id of one backup, or `latest`.
+///
+/// Other clusters may use the same repository. So `latest` considers only the first of `clusters` (this
+/// cluster's names) that has made any backups. If none of them has, it considers all backups.
 fn choose_backups(
     lists: &[(&str, Vec<SavedCopy>)],
     wanted: &str,

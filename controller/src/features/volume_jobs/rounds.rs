@@ -1,4 +1,6 @@
-//! Decides when a copy is so close to its volume that the programs are stopped for the last round.
+//! Decides when the pre-copy of a volume ends. The volume is copied in rounds while its containers run, and
+//! each round copies the changes since the previous round. The containers are stopped only for the last
+//! round.
 
 use std::time::Duration;
 
@@ -14,8 +16,9 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Records a round, and returns whether another round is likely to shorten the last one. That is not so
-    /// if the programs write as fast as the copy, or if most of the time is needed for finding the changes.
+    /// Records a round, and returns whether another round is likely to shorten the downtime. It is not if the
+    /// round was short already, or not 20 % shorter than the previous round: then the containers write as
+    /// fast as the copy, or most of the time is spent on finding the changes.
     pub(super) fn record(&mut self, duration: Duration) -> bool {
         self.count += 1;
         let is_shrinking =

@@ -58,8 +58,9 @@ struct JobStatus {
     step: String,
     /// Progress of the step for each volume.
     progress: BTreeMap<String, StepProgress>,
+    /// Time of the last progress, in milliseconds since the Unix epoch.
     advanced: u64,
-    /// Set when the job has to reach its end.
+    /// True once the job is past its point of no return, and cannot be cancelled.
     is_committed: bool,
 }
 
@@ -77,7 +78,8 @@ impl RunningJobs {
         let started = crate::base::clock::now().0;
         let mut jobs = self.running.lock();
         jobs.retain(|job| job.strong_count() > 0);
-        // With ids from the clock, the id of an earlier leader's job does not cancel another job.
+        // Ids are derived from the clock, so that a user who cancels a job of an earlier leader does not hit
+        // another job.
         let others: Vec<_> = jobs.iter().filter_map(Weak::upgrade).collect();
         let mut ids = (started..).map(|number| format!("{:08x}", number & 0xffff_ffff));
         let id = ids.find(|id| others.iter().all(|other| other.id != *id)).unwrap_or_default();
@@ -181,7 +183,8 @@ impl RunningJob {
         anyhow!(CANCELLED)
     }
 
-    /// Lets the rest of the job run whatever users do. Fails if one has cancelled it already.
+    /// Marks the point of no return, after which users cannot cancel the job. Fails if it is cancelled
+    /// already.
     pub(super) fn commit(&self) -> Result<()> {
         let mut status = self.status.lock();
         self.check_not_cancelled()?;

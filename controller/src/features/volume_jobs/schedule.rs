@@ -30,11 +30,12 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
         tokio::time::sleep(INTERVAL).await;
         while jobs.try_join_next().is_some() {}
         running.retain(|_, job| !job.is_finished());
-        // This precedes the read of the state, which then has the result of a finished backup.
+        // Finished jobs are removed before the state is read. The state then has their results, so they are
+        // no longer due.
         state_backup = state_backup.filter(|job| !job.is_finished());
         let state = core.published.state();
-        if let Some(due) =
-            find_due_state_backup(&state, core.proposer.now()).filter(|_| state_backup.is_none())
+        if state_backup.is_none()
+            && let Some(due) = find_due_state_backup(&state, core.proposer.now())
         {
             let last_node = state.cluster_repository().and_then(|repository| repository.node);
             if last_node.is_some_and(|node| sessions.is_responding(node)) || started.elapsed() > CONNECT_TIME

@@ -11,13 +11,8 @@ pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
     let mut drivers = csi::DriverSnapshots::new(job, volumes, name)?;
     for volume in volumes.iter().filter(|volume| !volume.is_csi) {
         let mut agent = job.open(volume).await?;
-        if agent
-            .run(Step::ListSnapshots(NoArguments {}))
-            .await?
-            .copies
-            .iter()
-            .any(|snapshot| snapshot.id == name)
-        {
+        let existing = agent.run(Step::ListSnapshots(NoArguments {})).await?.copies;
+        if existing.iter().any(|snapshot| snapshot.id == name) {
             bail!("volume {} already has a snapshot {name}: choose another name", volume.name);
         }
         opened.push((volume, agent));

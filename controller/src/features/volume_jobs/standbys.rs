@@ -1,4 +1,8 @@
-//! What restores and lists of snapshots have to do for volumes with a standby.
+//! Additional steps of restores and of snapshot lists for volumes with a standby (a copy on another node, for
+//! failover).
+//!
+//! After a restore, the standby still has the old data, and must not take over with it. So the restore begins
+//! a new *epoch*, which invalidates the standby's copy, and then waits until the restored data is copied.
 
 use anyhow::{Result, bail};
 
@@ -85,7 +89,10 @@ pub(super) async fn wait_for_copies(job: &Job, volumes: &[JobVolume]) -> Result<
 /// Names the other nodes that have had a volume, because its snapshots do not follow it to its standby.
 pub(super) fn name_former_nodes(job: &Job, volume: &JobVolume) {
     let state = job.core.published.state();
-    let Some(known) = state.volume(&volume.name).filter(|_| !volume.is_elsewhere) else { return };
+    if volume.is_elsewhere {
+        return;
+    }
+    let Some(known) = state.volume(&volume.name) else { return };
     let former = known.standby_history.former_nodes.iter().filter(|id| **id != volume.node);
     for node in former.filter_map(|id| state.node(*id)) {
         job.send_note(format!(

@@ -1,4 +1,5 @@
-//! Checks the requests of admins about the cluster's repository, and starts their jobs.
+//! API call with which admins set the cluster's backup repository, and create and list backups of the
+//! cluster's state. It checks the request and starts the job (`state_backups`).
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -45,7 +46,7 @@ pub(crate) async fn start_job(
             return Err(Status::invalid_argument("what: is missing, or not supported by this controller"));
         }
     };
-    // The state leaves the controllers even if the settings are not stored in the end.
+    // Audited now, because the job uploads the state even if the new settings are not stored in the end.
     if matches!(work, StateWork::SetRepository(_) | StateWork::CreateBackup) {
         call.record_decision(audit::describe("cluster.backup", location), Ok(())).await?;
     }

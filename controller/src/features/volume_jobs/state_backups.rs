@@ -1,5 +1,7 @@
-//! Stores the state in the cluster's repository. Controllers run without privileges and often without restic,
-//! so a trusted node runs it. The leader encrypts the state first, with a key that no node has.
+//! Backs up the cluster's replicated state to the cluster's restic repository.
+//!
+//! Controllers run without privileges and often lack restic, so the agent of a trusted node runs restic for
+//! them. The leader encrypts the state before it sends it to that node, with a key that no node has.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Version 4 of Cloudflare's API. The mark of an address is the comment of its record.
+//! Changes DNS records through version 4 of Cloudflare's API. The *mark* that shows which cluster owns an
+//! address is stored in the comment of its record.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -82,8 +83,8 @@ impl DnsClient {
             bail!("the name has {PAGE_SIZE} records or more; remove some of them");
         }
         let plan = decide(&read_records(records));
-        // Cloudflare's servers do not learn of a batch at once, so the new addresses come before the removal
-        // of the old ones.
+        // A batch does not reach Cloudflare's name servers atomically, so new addresses are added in a batch
+        // before the old ones are removed.
         for batch in write_batches(&host.name, mark, records, &plan) {
             call(self.create_request(Method::POST, &format!("{path}/batch")).json(&batch)).await?;
         }
@@ -92,7 +93,10 @@ impl DnsClient {
 }
 
 fn read_address(record: &Value) -> Option<IpAddr> {
-    record["content"].as_str().filter(|_| record["type"] == "A" || record["type"] == "AAAA")?.parse().ok()
+    if record["type"] != "A" && record["type"] != "AAAA" {
+        return None;
+    }
+    record["content"].as_str()?.parse().ok()
 }
 
 fn read_records(records: &[Value]) -> FoundRecords {
@@ -107,12 +111,13 @@ fn read_records(records: &[Value]) -> FoundRecords {
     }
 }
 
+/// Returns the bodies of the batch requests for a plan: first the additions, then the removals.
 fn write_batches(name: &str, mark: &str, records: &[Value], plan: &RecordPlan) -> Vec<Value> {
     let find_id = |address: &IpAddr| {
         records.iter().find(|record| read_address(record) == Some(*address)).map(|record| &record["id"])
     };
-    // Otherwise, the loss of the last proxied record would publish the addresses of the nodes. The TTL 1
-    // means "automatic".
+    // If any record goes through Cloudflare's proxy, new records do too. Otherwise, replacing the last
+    // proxied record would reveal the addresses of the nodes. The TTL 1 means "automatic".
     let is_proxied = records.iter().any(|record| record["proxied"] == true);
     let ttl = if is_proxied { 1 } else { DnsApi::Cloudflare.address_ttl().as_secs() };
     let comment = format!("{MARK_PREFIX}{mark}");
@@ -132,8 +137,14 @@ fn write_batches(name: &str, mark: &str, records: &[Value], plan: &RecordPlan) -
         }
     }
     let deletes: Vec<Value> = plan.remove.iter().filter_map(find_id).map(|id| json!({ "id": id })).collect();
-    let additions = (!plan.add.is_empty()).then(|| json!({ "patches": patches, "posts": posts }));
-    additions.into_iter().chain((!deletes.is_empty()).then(|| json!({ "deletes": deletes }))).collect()
+    let mut batches = Vec::new();
+    if !plan.add.is_empty() {
+        batches.push(json!({ "patches": patches, "posts": posts }));
+    }
+    if !deletes.is_empty() {
+        batches.push(json!({ "deletes": deletes }));
+    }
+    batches
 }
 
 /// Returns the field `result` of the answer.
@@ -145,7 +156,9 @@ async fn call(request: RequestBuilder) -> Result<Value> {
         return Err(RateLimit(seconds.map_or(BLOCK_TIME, Duration::from_secs).min(BLOCK_TIME)).into());
     }
     let mut body = response.json::<Value>().await.unwrap_or_default();
-    if let Some(result) = body.get_mut("result").filter(|_| status.is_success()) {
+    if status.is_success()
+        && let Some(result) = body.get_mut("result")
+    {
         return Ok(result.take());
     }
     // The message of an invalid record only says that it is invalid.

@@ -1,4 +1,6 @@
-//! Builds the requests that set the status of a commit at a forge, and reads their responses. It has no I/O.
+//! Builds the requests that set the status of a commit at a *forge* (GitHub, GitLab, Gitea or Bitbucket), and
+//! reads their responses, without I/O. `Repository::find` derives the kind of forge and its address from the
+//! clone URL.
 
 use anyhow::{Context, Result};
 use reqwest::{StatusCode, Url};
@@ -88,10 +90,13 @@ impl Repository {
             format!("the name {host} does not tell which kind of forge it is; set the source's --forge")
         })?;
         let full_path = remote.path.trim_matches('/').trim_end_matches(".git");
-        // Only GitLab has groups within groups. Elsewhere, more than two parts mean that the forge is in a
-        // directory.
-        let start =
-            full_path.rmatch_indices('/').nth(1).filter(|_| forge != Forge::GitLab).map_or(0, |(at, _)| at);
+        // The path of a repository is `OWNER/NAME`, and anything before it is the directory in which the
+        // forge is installed. Only GitLab has nested groups, so its whole path counts.
+        let start = if forge == Forge::GitLab {
+            0
+        } else {
+            full_path.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at)
+        };
         let (directory, path) = full_path.split_at(start);
         let site = match remote.scheme {
             _ if !spec.forge_url.is_empty() => {
@@ -107,9 +112,13 @@ impl Repository {
                 Remote { path: directory, ..remote.clone() }.to_string().trim_end_matches('/').to_owned()
             }
         };
-        // Only `--forge-url` can tell the directory of a GitLab.
-        let own_directory =
-            site.splitn(4, '/').nth(3).filter(|_| forge == Forge::GitLab && remote.scheme != Scheme::Ssh);
+        // If GitLab is installed in a directory, `--forge-url` names it, and it is removed from the path of
+        // an HTTP URL.
+        let own_directory = if forge == Forge::GitLab && remote.scheme != Scheme::Ssh {
+            site.splitn(4, '/').nth(3)
+        } else {
+            None
+        };
         let path = own_directory.and_then(|own| path.strip_prefix(own)?.strip_prefix('/')).unwrap_or(path);
         Ok(Repository { forge, path: path.trim_start_matches('/').to_owned(), site })
     }

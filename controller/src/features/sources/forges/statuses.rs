@@ -1,6 +1,9 @@
-//! Loop of the leader that shows the state of each deployment at its commit. A status that is set twice does
-//! no harm, so nothing is stored: a new leader sends the statuses of the last hours again. Each source has
-//! its own task, so a slow forge delays no other.
+//! Loop of the leader that reports the state of each deployment as a commit status to the *forge* (such as
+//! GitHub) of its Git source.
+//!
+//! Setting a status is idempotent, so nothing is stored: a new leader sends the statuses of the last hours
+//! again. Each source has its own task, so a slow forge delays no other. The loop wakes that task through a
+//! channel when the source changes, and ends it by dropping the channel.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -153,8 +156,10 @@ async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiv
                 Duration::MAX
             }
         };
+        // Wait for the next attempt or change. The channel closes when the source or its token is removed.
         let is_removed = match pause {
-            // No change of the source shortens the pause for which the forge has asked.
+            // A change of the source must not shorten the pause that the forge has asked for, so this waits
+            // only for the channel to close.
             Some(pause) => timeout(pause.max(delay), woken.wait_for(|()| false)).await.is_ok(),
             None => matches!(timeout(delay, woken.changed()).await, Ok(Err(_))),
         };
@@ -225,7 +230,7 @@ async fn call(core: &Core, name: &str, url: Url, body: Option<&Value>) -> Result
         request = request.json(body);
     }
     let request = match token.split_once(':') {
-        // Bitbucket's API tokens belong to an address of mail.
+        // Bitbucket's API tokens have the form `EMAIL:TOKEN`.
         Some((user, password)) => request.basic_auth(user, Some(password)),
         None => request.bearer_auth(&token),
     };

@@ -1,5 +1,7 @@
-//! Answers `POST /hooks/SOURCE`. The body is neither parsed nor kept: a call with the source's secret only
-//! makes it poll its repository. So a repeated call does no harm, and one function serves all forges.
+//! Handles the webhook `POST /hooks/SOURCE` of a *forge* such as GitHub or GitLab.
+//!
+//! The body is neither parsed nor kept. A call that proves the source's secret only makes the leader poll the
+//! source's repository. So a replayed call does no harm, and one function serves all forges.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -88,7 +90,8 @@ async fn wake_source(core: &Core, name: &str) -> Result<(), Status> {
     SourceApiClient::new(core.peers.channel(leader)?).wake_source(request).await.map(drop)
 }
 
-/// Checks that the sender knows the secret. Without a secret, it reads the body all the same.
+/// Checks that the sender knows the secret. If the source does not exist (`secret` is `None`), the body is
+/// read all the same, so that the sender cannot tell the difference.
 async fn check_proof<B>(secret: Option<&[u8]>, headers: &HeaderMap, body: B) -> Result<(), Answer>
 where
     B: http_body::Body<Data = Bytes> + Unpin,

@@ -1,4 +1,9 @@
-//! Changes A and AAAA records with dynamic updates. The mark of an address is a TXT record below its name.
+//! Changes the A and AAAA records of a host name with one dynamic update (RFC 2136).
+//!
+//! Each address that the cluster adds gets a *mark* that shows its owner: a TXT record at `_wharf.HOST` with
+//! the text `wharf-cluster=ID ADDRESS`. The update is a compare-and-swap: its prerequisites are the records
+//! that were read before. In an update message, the answer section holds the prerequisites, and the authority
+//! section holds the changes.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -35,6 +40,7 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
     let zone = Zone::find(url, key, &name).await?;
     let mut records = zone.read(&name, RecordType::A).await?;
     records.extend(zone.read(&name, RecordType::AAAA).await?);
+    // Records that come from a wildcard do not belong to this name.
     if !records.is_empty() && !zone.has_name(&name).await? {
         records.clear();
     }
@@ -46,8 +52,8 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
     }
 
     let mut update = zone.begin_update();
-    // The server refuses the update if somebody has changed the addresses meanwhile, or if an answer was
-    // forged.
+    // Prerequisites: the server refuses the update if somebody has changed the addresses meanwhile, or if an
+    // answer was forged. The class `NONE` means that no record of the type may exist.
     for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME] {
         let of_kind: Vec<&Record> = records.iter().filter(|record| record.record_type() == kind).collect();
         if of_kind.is_empty() {
@@ -57,6 +63,7 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
             update.add_answer(with_class(record.clone(), DNSClass::IN));
         }
     }
+    // Deletions (class `NONE`): the records of changed addresses, and marks that are no longer needed.
     let touched: BTreeSet<IpAddr> = &plan.add | &plan.remove;
     let old_records = records
         .iter()
@@ -67,6 +74,7 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
     for record in old_records.chain(old_marks) {
         update.add_authority(with_class(record.clone(), DNSClass::NONE));
     }
+    // Additions: each new address with its mark.
     let ttl = u32::try_from(DnsApi::Rfc2136.address_ttl().as_secs())?;
     for address in &plan.add {
         let data = match *address {
