@@ -16,14 +16,14 @@ const PARALLEL_REQUESTS: usize = 128;
 /// Largest number of messages in an answer.
 const MAX_PARTS: usize = 32;
 
-/// Calls `take` with each message of the complete answers. Returns the sorted names of the nodes that did not
-/// answer.
+/// Calls `on_message` with each message of the complete answers. Returns the sorted names of the nodes that
+/// did not answer.
 pub(crate) async fn ask_agents(
     sessions: &Sessions,
     state: &State,
     nodes: Vec<NodeId>,
     question: &What,
-    take: &mut (dyn FnMut(NodeId, Data) + Send),
+    on_message: &mut (dyn FnMut(NodeId, Data) + Send),
 ) -> Vec<String> {
     let deadline = Instant::now() + TIMEOUT;
     let ask =
@@ -32,7 +32,7 @@ pub(crate) async fn ask_agents(
     let mut missing = Vec::new();
     while let Some((node, answer)) = answers.next().await {
         match answer {
-            Ok(Some(parts)) => parts.into_iter().for_each(|part| take(node, part)),
+            Ok(Some(parts)) => parts.into_iter().for_each(|part| on_message(node, part)),
             _ => missing.push(state.node_name(node)),
         }
     }

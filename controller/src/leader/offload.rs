@@ -53,9 +53,12 @@ pub(crate) fn map_in_parallel<I: Sync, T: Send>(
     /// Only one caller at a time gets further threads, so that readers cannot multiply them.
     static PARALLEL_LOCK: Mutex<()> = Mutex::new(());
     let convert_all = &|part: &[I]| Vec::from_iter(part.iter().map(&convert));
-    let wanted = (task_count / TASKS_PER_THREAD).min(items.len());
-    let Some(_guard) = PARALLEL_LOCK.try_lock().filter(|_| wanted > 1) else { return convert_all(items) };
-    let threads = wanted.min(thread::available_parallelism().map_or(1, NonZero::get));
+    let wanted_threads = (task_count / TASKS_PER_THREAD).min(items.len());
+    if wanted_threads <= 1 {
+        return convert_all(items);
+    }
+    let Some(_guard) = PARALLEL_LOCK.try_lock() else { return convert_all(items) };
+    let threads = wanted_threads.min(thread::available_parallelism().map_or(1, NonZero::get));
     thread::scope(|scope| {
         let parts = items.chunks(items.len().div_ceil(threads));
         let started = Vec::from_iter(

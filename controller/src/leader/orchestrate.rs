@@ -60,8 +60,8 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
     }
 }
 
-/// Returns the pause after a decision. A decision examines whole services, and each report makes its service
-/// due again. So reports should collect after a long one.
+/// Returns the pause after a decision. A decision examines whole services, and each task report makes its
+/// service due again. So after a long decision, a pause lets many reports accumulate for the next one.
 fn choose_pause(task_count: usize, decision: Duration) -> Option<Duration> {
     let is_costly = task_count >= MIN_TASKS_FOR_PAUSE && decision > LONG_DECISION;
     is_costly.then(|| (decision * PAUSE_FACTOR).min(MAX_PAUSE))

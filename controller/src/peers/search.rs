@@ -1,9 +1,12 @@
-//! Finds controllers whose address has changed. A controller that reaches a leader tells it its new address
-//! with its Raft messages. This search is for the other cases: all addresses have changed, or a controller
-//! without a vote never calls first.
+//! Finds controllers whose address has changed.
 //!
-//! New addresses come from status requests, from the reports of other controllers, and from the controllers
-//! that `--join` names. An address is used once the missing controller has answered there.
+//! Usually a controller announces its new address to the leader with its Raft messages. This search handles
+//! the other cases: all addresses have changed at once, or the controller is a learner, which never sends the
+//! first message.
+//!
+//! Candidates for the new address come from incoming status requests (*calls*), from the reports of other
+//! controllers, and from the controllers that `--join` names. An address is used once the missing controller
+//! has answered there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,9 +1,10 @@
-//! Moves a running task: copies its volumes and a first checkpoint while it runs, pauses it, copies what has
-//! changed, and has the new node restore it.
+//! Live migration of a running task, with a checkpoint of its memory. The leader copies the task's volumes
+//! and a first checkpoint while it runs, freezes it, copies what has changed, and lets the new node restore
+//! it. With `run_with_restart`, the task is only stopped and started on the new node.
 //!
-//! The restored container stands still, and neither container has a network, until `EndTaskMove` is
-//! committed. The assignments then tell one node to continue and the other to kill. After a failure, this
-//! controller or the next leader ends the move as incomplete.
+//! The restored container stays frozen, and neither container has a network, until `EndTaskMove` is
+//! committed. The assignments then tell one node to resume its container and the other node to kill its
+//! container. After a failure, this controller or the next leader ends the move as incomplete.
 //!
 //! ```text
 //!  lock --MoveTask--> pre-copy --> freeze --> last copy --> restore --EndTaskMove--> runs on the new node
@@ -88,8 +89,8 @@ impl TaskMover {
         let service = state.task(self.task).and_then(|task| state.service(task.service));
         let is_replicated =
             service.is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }));
-        // This command rejects the tasks of other services. The move of their volume would stop them, maybe
-        // for good.
+        // `RestartTaskOn` rejects tasks of services that are not replicated. That is intended: moving their
+        // volume would stop them, and they might never start again.
         if volumes.is_empty() || !is_replicated {
             let command = Command::RestartTaskOn { task: self.task, node: to };
             return Ok(self.core.proposer.propose(Some(self.request_id), command).await.map(drop)?);
@@ -205,7 +206,8 @@ impl TaskMover {
         Err(first_refusal.context("the cluster has no other node")?.into())
     }
 
-    /// Does everything up to the decision. Returns since when the task is paused.
+    /// Does all steps before `EndTaskMove`: pre-copy, freeze, last copy and restore. Returns the time of the
+    /// freeze.
     async fn copy_and_restore(
         &self,
         task: &mut Transfer,
@@ -215,13 +217,15 @@ impl TaskMover {
     ) -> Result<Instant> {
         let from_name = self.find_node_name(self.from);
         let to_name = self.find_node_name(to);
+        // Prepare the new node.
         task.source.run(to_step(MoveStep::SaveRequirements(NoArguments {}))).await?;
         start_part(task, TaskPart::Requirements).await?;
-        // Volume jobs know nothing of the task's pause, so all rounds say that the programs run.
+        // All copies use `CopyMode::Run`, because the agent's copy code knows nothing of the task's freeze.
         task.finish(CopyMode::Run, number, None).await?;
         task.target.run(to_step(MoveStep::Prepare(NoArguments {}))).await?;
 
         let state = self.core.published.state();
+        // Pre-copy the volumes, the task's own files, and its memory.
         let mut volumes = Vec::new();
         for name in volume_names {
             let source =
@@ -292,7 +296,8 @@ impl TaskMover {
 
     async fn wait_for_arrival(&self, to: NodeId, paused_at: Instant) -> Result<(), Status> {
         let check = |state: &State| match state.task(self.task).filter(|task| !task.is_final()) {
-            Some(task) => task.status.pid.map(|_| Ok(())),
+            Some(task) if task.status.pid.is_some() => Some(Ok(())),
+            Some(_) => None,
             None => Some(Err(anyhow!("has ended"))),
         };
         let arrived = tokio::time::timeout(ARRIVAL_TIMEOUT, wait_for_state(&self.core, check)).await;

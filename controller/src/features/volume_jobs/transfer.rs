@@ -1,4 +1,8 @@
-//! Copies files from one agent to another in rounds, and shows the progress of a move to its client.
+//! Copies the files of a volume or task from one agent to another, and shows the progress of a move to its
+//! client.
+//!
+//! The data passes through the leader. In each *round*, the source agent sends the changes since the previous
+//! round, and the leader forwards them to the target agent.
 
 use std::{
     sync::Arc,
@@ -81,7 +85,8 @@ impl Transfer {
     }
 
     /// Copies the last changes, and has the target check and keep its copy for the move with this number.
-    /// `programs` is the state that the source checks.
+    /// `programs` says whether the containers should be stopped, paused or running, which the source
+    /// verifies.
     pub(super) async fn finish(
         &mut self,
         programs: CopyMode,
@@ -104,8 +109,8 @@ impl Transfer {
                 copied += count_data(&updates);
                 self.target.send(Step::Updates(updates)).await?;
             }
-            if let Some((client, total)) =
-                progress.filter(|_| reply.done || last_progress.elapsed() >= PROGRESS_INTERVAL)
+            if let Some((client, total)) = progress
+                && (reply.done || last_progress.elapsed() >= PROGRESS_INTERVAL)
             {
                 last_progress = Instant::now();
                 client.send_progress(if reply.done { total } else { copied }, total);

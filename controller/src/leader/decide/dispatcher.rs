@@ -1,5 +1,7 @@
-//! State of the dispatcher: the agents' sessions, the assignments and other messages that they are sent, the
-//! reports that they send, and the detection of nodes that are down.
+//! The dispatcher is the leader's side of the agents' sessions. It sends each agent its assignment and other
+//! updates, collects the agents' reports, and detects nodes that are down. This module is its state machine,
+//! without I/O. Each session has an *outbox*, which only marks what is outdated, so that several changes
+//! become one message.
 //!
 //! A [`DispatcherState`] exists for one term of this controller as leader. Its caller
 //!
@@ -296,10 +298,12 @@ impl DispatcherState {
         self.distribute_network_changes();
         let messages = self.take_from_session(session, state, Session::take_messages);
         // Many changes of networks need several messages.
-        match self.find_outbox(session).map(|outbox| outbox.changed_networks.is_empty()) {
-            Some(true) => _ = self.nodes_with_messages.remove(&session.node),
-            Some(false) => _ = self.nodes_with_messages.insert(session.node),
-            None => {}
+        if let Some(outbox) = self.find_outbox(session) {
+            if outbox.changed_networks.is_empty() {
+                self.nodes_with_messages.remove(&session.node);
+            } else {
+                self.nodes_with_messages.insert(session.node);
+            }
         }
         messages
     }

@@ -16,8 +16,9 @@ const MAX_WAITING_CHANGES: usize = 32;
 pub(super) async fn run(sessions: Arc<Sessions>, mut changes: Changes) -> LoopResult {
     loop {
         let change = changes.next().await.ok_or(ProposeError::Stopped)?;
-        // Changes are batched, because each `with_dispatcher` notifies all nodes of a changed network. They
-        // are collected before it reads the state, so that the state includes them.
+        // Changes are batched, because each call of `with_dispatcher` notifies all nodes of a changed
+        // network. The batch is collected before `with_dispatcher` reads the state, so that the state
+        // includes all changes of the batch.
         let waiting = std::iter::from_fn(|| changes.try_next()).take(MAX_WAITING_CHANGES);
         let all: Vec<Change> = std::iter::once(change).chain(waiting).collect();
         sessions.with_dispatcher(|dispatcher, state, _| {

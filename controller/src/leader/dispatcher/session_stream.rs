@@ -180,12 +180,13 @@ impl Sessions {
         let (answers, has_others) = self.with_dispatcher(|dispatcher, state, _| {
             (dispatcher.take_answers(key, state), dispatcher.has_messages(key))
         });
-        self.send(answers, outgoing).await.map(|()| has_others)
+        self.send(answers, outgoing).await?;
+        Ok(has_others)
     }
 
-    /// Waits until the session may build its messages, and answers the agent meanwhile. One change can
-    /// concern thousands of sessions. If all of them were ready to run, Raft's messages would wait for longer
-    /// than an election takes.
+    /// Waits for a permit to build the session's messages, and sends acknowledgements meanwhile. One change
+    /// can concern thousands of sessions. If all of their tasks were runnable at once, Raft's messages would
+    /// wait for longer than the election timeout.
     async fn wait_for_permit(
         &self,
         key: SessionKey,
@@ -197,7 +198,8 @@ impl Sessions {
             tokio::select! {
                 biased;
                 permit = &mut next_permit => break permit.map_err(|_| Disconnected)?,
-                // The permit may come at any time, so sending must not wait for the agent.
+                // Sends only if that cannot block. A blocked session could be granted the permit, and would
+                // then keep it from others.
                 () = session.messages_due.notified() => {
                     if outgoing.capacity() >= MAX_ANSWERS {
                         self.send_answers(key, outgoing).await?;

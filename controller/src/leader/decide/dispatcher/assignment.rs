@@ -1,5 +1,6 @@
-//! Assignment that one session sends to its agent: first all of the node's tasks, then differences. It
-//! remembers what the agent has received, so that each change is sent once.
+//! Builds the assignment messages of one agent's session: first all tasks of the node (`build_full`), and
+//! then only differences (`build_difference`). `Assignment` remembers what the agent has received, so that
+//! each change is sent once. `assign` converts one task to the message from which the agent runs it.
 
 use std::{
     borrow::Cow,
@@ -28,8 +29,8 @@ use wharf_proto::v1::{
 #[derive(Debug)]
 pub(super) struct Assignment {
     node: NodeId,
-    /// Number of the last update that was sent. The agent notices by it if an update is missing or from an
-    /// old leader.
+    /// Number of the last update that was sent. With it, the agent detects a missing update, or an old
+    /// leader.
     generation: Generation,
     sent: BTreeMap<TaskId, SentTask>,
     /// Secrets and configs that have to be sent before the tasks that use them. The agent deletes a file with
@@ -142,7 +143,8 @@ impl Assignment {
         let task = state.task(id).filter(|task| is_assigned_to(task, self.node))?;
         let service = state.service(task.service)?;
         let template = state.template_of(task)?;
-        // Tests activate this bug to prove that the simulation detects it.
+        // A task is arriving if it is being moved to this node. Tests activate the deliberate bug to prove
+        // that the simulation detects it.
         let arriving = task.node != Some(self.node) && !planted_bugs::is_active(Bug::ArrivalUnmarked);
         // An agent that does not know moves must not start the task either.
         let desired = if arriving { DesiredState::Ready } else { choose_desired_state(task) };
@@ -179,12 +181,14 @@ impl Assignment {
         let namespace_owners = task.allocation.iter().flat_map(|allocation| &allocation.namespace_owners);
         let allowed_sources = find_host_limits(state, task);
         let mut message = wharf_proto::v1::ContainerSpec::from(&*container);
+        // Host ports that only some source addresses may reach are sent in a field of their own, so that an
+        // agent which cannot enforce the limit does not publish them.
         let mut limited_ports = Vec::new();
         if allowed_sources.is_some() {
             let ports = container.ports.iter();
             let (host, ingress): (Vec<_>, Vec<_>) = ports.partition(|port| port.mode == PortMode::Host);
-            [limited_ports, message.ports] =
-                [host, ingress].map(|ports| ports.into_iter().map(Into::into).collect());
+            limited_ports = host.into_iter().map(Into::into).collect();
+            message.ports = ingress.into_iter().map(Into::into).collect();
         }
         Some(AssignedTask {
             id: id.to_string(),
@@ -263,9 +267,8 @@ fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSour
     allowed.limits_host_ports(&state.template_of(task)?.container).then_some(allowed)
 }
 
-/// Returns whether a task may reach the metadata service of its machine's cloud, which has the machine's
-/// credentials. A template of a non-admin user needs the permit for the node's network, which leads there
-/// anyway.
+/// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.
+/// Tasks of non-admin users need the permit `host-network`, with which they could reach that service anyway.
 fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
     let is_of_admin =
         service.templates.get(&task.template_version).is_some_and(|found| found.author.is_none());
@@ -278,7 +281,7 @@ fn describe_origin(service: &Service, task: &Task) -> TaskOrigin {
     // A rollback returns to a template that was created earlier.
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.to == task.template_version);
     let created = service.templates.get(&task.template_version).map(|template| template.created);
-    let deployed = rollout.map(|rollout| rollout.started).or(created).filter(|_| !service.is_run());
+    let deployed = if service.is_run() { None } else { rollout.map(|rollout| rollout.started).or(created) };
     TaskOrigin {
         stack: find_service_owner(&service.name, &service.spec).to_owned(),
         service_created: service.created.0,

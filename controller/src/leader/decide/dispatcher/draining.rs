@@ -21,7 +21,8 @@ use wharf_cluster::{
 #[derive(Debug, Default)]
 pub(super) struct DrainingTasks {
     tasks: BTreeMap<TaskId, DrainingTask>,
-    /// Senders of the task that was added last. During an update, the next tasks have the same senders.
+    /// Cached senders of the task that was added last. During a rollout, the next tasks have the same
+    /// senders.
     last_senders: Option<(Vec<Audience>, Arc<[NodeId]>)>,
 }
 
@@ -34,7 +35,7 @@ struct DrainingTask {
     senders: Arc<[NodeId]>,
     /// True for each of them that has confirmed that it sends no new connections.
     has_confirmed: Vec<bool>,
-    /// Number of the others.
+    /// Number of senders that have not confirmed yet.
     missing: usize,
 }
 
@@ -58,7 +59,9 @@ impl DrainingTasks {
         let mut draining = DrainingTasks::default();
         // A task without an address gets no connections.
         for task in state.tasks().filter(|task| !task.status.addresses.is_empty()) {
-            if let Some(node) = task.node.filter(|_| is_draining(state, task)) {
+            if let Some(node) = task.node
+                && is_draining(state, task)
+            {
                 draining.add(state, networks, task.id, node);
             }
         }
@@ -81,7 +84,7 @@ impl DrainingTasks {
         }
     }
 
-    /// Has the senders of the next task listed anew, because nodes have changed.
+    /// Invalidates the cached senders, because nodes have changed.
     pub(super) fn forget_senders(&mut self) {
         self.last_senders = None;
     }

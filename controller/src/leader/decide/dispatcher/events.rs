@@ -7,7 +7,7 @@ use super::{
 };
 use wharf_cluster::{
     event::Event,
-    ids::{NodeId, ServiceId},
+    ids::{NodeId, ServiceId, TaskId},
     model::{NodeState, PortMode},
     state::State,
 };
@@ -17,15 +17,13 @@ impl DispatcherState {
     /// somebody has decided whether agents must learn of it.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn observe(&mut self, state: &State, event: &Event) {
-        let moved = self
-            .node_tasks
-            .apply_move(event)
-            .into_iter()
-            .flat_map(|(task, nodes)| nodes.map(|node| (node, task)));
-        for (node, task) in moved.chain(self.node_tasks.apply_event(event)) {
-            self.update_outbox(node, |outbox| {
-                outbox.changed_tasks.insert(task);
-            });
+        // A move changes the assignments of both nodes.
+        if let Some((task, [from, to])) = self.node_tasks.apply_move(event) {
+            self.mark_task_changed(from, task);
+            self.mark_task_changed(to, task);
+        }
+        if let Some((node, task)) = self.node_tasks.apply_event(event) {
+            self.mark_task_changed(node, task);
         }
         self.observe_networks(state, event);
         self.observe_proxies(state, event);
@@ -168,12 +166,16 @@ impl DispatcherState {
         }
     }
 
+    fn mark_task_changed(&mut self, node: NodeId, task: TaskId) {
+        self.update_outbox(node, |outbox| {
+            outbox.changed_tasks.insert(task);
+        });
+    }
+
     fn mark_tasks_changed(&mut self, state: &State, service: ServiceId) {
         for task in state.tasks_of(service) {
             let Some(node) = task.node else { continue };
-            self.update_outbox(node, |outbox| {
-                outbox.changed_tasks.insert(task.id);
-            });
+            self.mark_task_changed(node, task.id);
         }
     }
 
@@ -219,7 +221,8 @@ impl DispatcherState {
 fn may_change_limits(state: &State, id: ServiceId, has_new_template: bool) -> bool {
     let templates = || state.service(id).into_iter().flat_map(|service| service.templates.values());
     let mut ports = templates().flat_map(|template| &template.spec.container.ports);
-    // Only an update that keeps the template leaves no trace of removed rules.
+    // An update that keeps the template may have removed rules, which the state no longer shows. After an
+    // update with a new template, the old templates still have their rules.
     ports.any(|port| port.mode == PortMode::Host)
         && (!has_new_template || templates().any(|template| !template.allowed_sources.is_empty()))
 }

@@ -162,11 +162,13 @@ impl FailureDetector {
 
     /// Returns whether [`FailureDetector::detect`] may find silent nodes.
     pub(super) fn is_due(&self, now: Duration) -> bool {
-        now >= self.not_before
-            && (self.mass_loss_guard.node_count() > 0
-                || [&self.deadlines, &self.join_deadlines]
-                    .iter()
-                    .any(|nodes| nodes.earliest().is_some_and(|next| next <= now)))
+        let has_expired = |deadlines: &Deadlines| deadlines.earliest().is_some_and(|next| next <= now);
+        if now < self.not_before {
+            return false;
+        }
+        self.mass_loss_guard.node_count() > 0
+            || has_expired(&self.deadlines)
+            || has_expired(&self.join_deadlines)
     }
 
     /// Returns when the next node may have to be declared down if no message arrives before.

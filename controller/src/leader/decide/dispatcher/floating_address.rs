@@ -1,4 +1,8 @@
-//! Chooses the nodes that may have the floating address. They agree among themselves on the one that has it.
+//! Chooses the candidates for the *floating address*: an IP address of the reverse proxy that moves to
+//! another node when its holder fails.
+//!
+//! The leader only ranks up to three healthy nodes, and sends each of them its *part*: the address and its
+//! rank. These candidates agree among themselves which of them holds the address.
 
 use std::{cmp::Reverse, collections::BTreeMap, net::Ipv4Addr};
 
@@ -28,7 +32,8 @@ pub fn has_floating_address(state: &State, node: &Node) -> bool {
 pub(super) fn assign_parts(state: &State) -> FloatingParts {
     let Some(address) = state.proxy_settings().floating_address else { return FloatingParts::new() };
     let chosen = rank_nodes(state, address, state.nodes().map(|node| &**node));
-    // Unless a node has had the address, it may belong to another machine, from which it must not be taken.
+    // The first candidate takes the address over only if a node that is no longer a candidate has it. If no
+    // node has it, it may belong to a foreign machine, from which it must not be taken.
     let needs_successor = state.nodes().any(|node| has_floating_address(state, node))
         && !chosen.iter().any(|node| has_floating_address(state, node));
     let create_part = |(node, rank): (&Node, u32)| {

@@ -28,8 +28,11 @@ impl KeptAddresses {
         let now = task
             .and_then(|task| Some(MovedTask { node: task.node?, addresses: task.kept_addresses.clone() }));
         let before = self.tasks.remove(&id);
-        let changed = before.iter().chain(&now).filter(|_| before != now);
-        let vnis = changed.flat_map(|task| &task.addresses).map(|(vni, _)| *vni).collect();
+        let mut vnis = Vec::new();
+        if before != now {
+            let addresses = before.iter().chain(&now).flat_map(|task| &task.addresses);
+            vnis.extend(addresses.map(|(vni, _)| *vni));
+        }
         self.tasks.extend(now.map(|task| (id, task)));
         vnis
     }

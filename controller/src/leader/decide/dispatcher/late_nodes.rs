@@ -1,8 +1,8 @@
-//! Tells a lost machine from a slow agent, so that its tasks are replaced sooner.
+//! Distinguishes a lost machine from a slow agent, so that the tasks of a lost machine are replaced sooner.
 //!
-//! An agent whose heartbeat is late is sent a message. The kernel of its machine acknowledges that message
-//! even if the agent is stopped or gets no processor time. Only a node whose machine stays silent too gets an
-//! earlier deadline.
+//! If a heartbeat is late, the leader sends the agent a message as a probe, and watches the TCP connection. A
+//! live kernel acknowledges the packet even if the agent is stopped or gets no processor time. So only a node
+//! whose packets stay unacknowledged gets an earlier deadline.
 
 use std::time::Duration;
 
@@ -26,8 +26,11 @@ impl DispatcherState {
         // The intervals of agents differ by a tenth.
         let late_after = heartbeat + heartbeat / 4;
         let unreachable_timeout = heartbeat.saturating_mul(self.timings.missed_if_unreachable);
-        for node in self.failure_detector.list_due_by((now + self.node_timeout()).saturating_sub(late_after))
-        {
+        // A node's deadline is `node_timeout` after its last message, so this selects the nodes that have
+        // been silent for `late_after`.
+        let late_nodes =
+            self.failure_detector.list_due_by((now + self.node_timeout()).saturating_sub(late_after));
+        for node in late_nodes {
             // Without a connection, nothing is known about the machine. Its agent may be restarting.
             let connection = self.sessions.get(&node).and_then(|session| read_connection(session.key));
             let deadline =
@@ -36,13 +39,14 @@ impl DispatcherState {
                     if connection.retransmissions >= MIN_RETRANSMISSIONS {
                         deadline
                     } else {
+                        // Too few retransmissions so far: keep the deadline in the future.
                         deadline.max(now + heartbeat / 4)
                     }
                 });
             self.failure_detector.set_early_deadline(node, deadline);
             if deadline.is_none() && connection.is_some_and(|connection| connection.silence >= heartbeat / 2)
             {
-                // Agents of all versions accept this message at any time.
+                // Send the probe. Agents of all versions accept this message at any time.
                 self.update_outbox(node, |outbox| outbox.acknowledges_heartbeat = true);
             }
         }

@@ -1,4 +1,5 @@
-//! Handling of agents' messages: checks them and applies their content. Times are durations since a fixed
+//! Input from agents to the dispatcher: `open_session` admits or refuses an agent after its first message
+//! (`Hello`), and `handle_message` checks and applies the later messages. Times are durations since a fixed
 //! moment (see `dispatcher.rs`).
 
 use std::time::Duration;
@@ -118,7 +119,8 @@ impl DispatcherState {
         // The only node of a cluster needs no address.
         if description.address_lost && state.nodes().nth(1).is_some() {
             let refusal = SessionRefusal::AddressLost(description.address.clone());
-            // A copy of the machine lacks the address, too, and must not speak for a node that works.
+            // The description is stored to explain the refusal to users. But a cloned machine lacks the
+            // address too, and must not overwrite the description of a node that works.
             if current.is_none_or(|session| session.process == hello.process) {
                 self.node_updates.set_refused_description(node, description);
             }

@@ -1,6 +1,9 @@
-//! Updates about nodes that wait to be proposed: nodes that respond again, descriptions of their machines,
-//! and their volumes. There is only one pending proposal at a time, so that "ready" and "down" cannot
-//! overtake each other.
+//! Buffers what agents report about their nodes until the dispatcher proposes it to Raft: that a node
+//! responds again, the description of its machine, and its volumes and directories.
+//!
+//! A newer report of a node replaces its waiting report, and `take_commands` leaves out what the state
+//! already has. Only one proposal is pending at a time, so that "ready" and "down" cannot overtake each
+//! other.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -148,14 +151,14 @@ impl NodeUpdates {
 
     /// Returns whether there are updates to propose.
     pub(super) fn is_due(&self) -> bool {
-        let has_updates = !self.responding.is_empty()
-            || !self.refused.is_empty()
-            || !self.deleted_volumes.is_empty()
+        let has_node_updates = !self.responding.is_empty() || !self.refused.is_empty();
+        let has_volume_updates = !self.deleted_volumes.is_empty()
             || !self.conflicts.is_empty()
-            || !self.interrupted_jobs.is_empty()
-            || (self.supports_volume_reports && !self.stored_volumes.is_empty())
-            || (self.supports_directory_reports && !self.used_directories.is_empty());
-        has_updates && !self.is_pending
+            || !self.interrupted_jobs.is_empty();
+        let has_volume_reports = self.supports_volume_reports && !self.stored_volumes.is_empty();
+        let has_directory_reports = self.supports_directory_reports && !self.used_directories.is_empty();
+        let has_reports = has_volume_reports || has_directory_reports;
+        !self.is_pending && (has_node_updates || has_volume_updates || has_reports)
     }
 
     /// Returns whether a proposal is pending.
@@ -171,24 +174,11 @@ impl NodeUpdates {
         self.is_pending = false;
     }
 
-    /// Returns the commands for the next updates, without the updates that would change nothing in the state.
-    ///
-    /// A node that responds becomes `ready`. But a node that was down may have to wait for others that were
-    /// lost with it (see `returning_nodes`). Then it becomes `unknown` first. `ready_again` are the nodes
-    /// that have waited long enough.
-    pub(super) fn take_commands(
-        &mut self,
-        state: &State,
-        now: Duration,
-        returning_nodes: &mut ReturningNodes,
-        ready_again: Vec<NodeId>,
-    ) -> Vec<Command> {
-        let mut commands = std::mem::take(&mut self.interrupted_jobs);
-        let mut new_states = Vec::new();
+    /// Adds the commands for the waiting reports about volumes and directories.
+    fn take_volume_commands(&mut self, state: &State, commands: &mut Vec<Command>) {
         while let Some((node, names)) = self.deleted_volumes.pop_first() {
             commands.push(Command::ForgetVolumes { node, names });
         }
-        // The volumes of a node have to be known before the node becomes ready for tasks.
         while self.supports_volume_reports
             && commands.len() < MAX_UPDATES
             && let Some((node, volumes)) = self.stored_volumes.pop_first()
@@ -212,6 +202,24 @@ impl NodeUpdates {
                 commands.push(Command::ReportConflicts { node, conflicts });
             }
         }
+    }
+
+    /// Returns the commands for the next updates, without the updates that would change nothing in the state.
+    ///
+    /// A node that responds becomes `ready`. But a node that was down may have to wait for others that were
+    /// lost with it (see `returning_nodes`). Then it becomes `unknown` first. `ready_again` are the nodes
+    /// that have waited long enough.
+    pub(super) fn take_commands(
+        &mut self,
+        state: &State,
+        now: Duration,
+        returning_nodes: &mut ReturningNodes,
+        ready_again: Vec<NodeId>,
+    ) -> Vec<Command> {
+        let mut commands = std::mem::take(&mut self.interrupted_jobs);
+        let mut new_states = Vec::new();
+        // The volumes of a node have to be known before the node becomes ready for tasks.
+        self.take_volume_commands(state, &mut commands);
         let make_ready = |node: &Node| {
             tracing::info!(node = %node.id, name = node.name, "a node is ready");
             (node.id, NodeState::Ready, String::new())
@@ -233,7 +241,8 @@ impl NodeUpdates {
                 }
             }
             let Some(mut reported) = description else { continue };
-            // Otherwise the loss of one node would change the descriptions of all others.
+            // Only ready nodes count as unreached. Otherwise, the loss of one node would change the
+            // descriptions of all others.
             let is_ready =
                 |id: &NodeId| state.node(*id).is_some_and(|other| other.status.state == NodeState::Ready);
             reported.unreached_nodes.retain(is_ready);

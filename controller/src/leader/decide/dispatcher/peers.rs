@@ -1,4 +1,9 @@
-//! Follows what nodes must know about each other: their descriptions, sites and relays.
+//! Index of what nodes must know about each other to build the tunnels of overlay networks: addresses, keys
+//! and sites.
+//!
+//! Nodes that cannot reach each other directly are *clients* of a *relay* node, which forwards their packets.
+//! A node's *partners* are its relays, or its clients. After a node has changed, `update` returns whom the
+//! dispatcher has to notify.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +19,8 @@ use wharf_proto::v1::NetworkPeer;
 #[derive(Debug, Default)]
 pub(super) struct PeerIndex {
     facts: BTreeMap<NodeId, PeerFacts>,
-    /// Nodes because of which relays may be needed. Without any, no change of a node needs a look at the
-    /// others.
+    /// Nodes that may need a relay. While there are none, an update skips the choice of relays, which scans
+    /// all nodes.
     separated: BTreeSet<NodeId>,
     /// Nodes whose agents run without root.
     pub(super) rootless: BTreeSet<NodeId>,
@@ -35,7 +40,7 @@ struct PeerFacts {
 
 /// Effects of a change of one node.
 pub(super) struct PeerChanges {
-    /// Nodes whose peers in all networks must be informed.
+    /// Nodes that have to be described again to the other nodes of their networks.
     pub(super) changed: BTreeSet<NodeId>,
     /// Nodes whose relays or clients have changed.
     pub(super) with_new_partners: BTreeSet<NodeId>,
@@ -82,8 +87,11 @@ impl PeerIndex {
         let relays = if self.separated.is_empty() { Relays::default() } else { Relays::choose(state) };
         let previous = std::mem::replace(&mut self.relays, relays);
 
+        // Nodes that have started or stopped using a relay.
         let mut changed = &previous.clients ^ &self.relays.clients;
-        changed.extend(has_changed.then_some(id));
+        if has_changed {
+            changed.insert(id);
+        }
         let mut with_new_partners = BTreeSet::new();
         for node in changed.iter().chain(previous.nodes.symmetric_difference(&self.relays.nodes)) {
             for (partner, _) in previous.list_partners(*node).chain(self.relays.list_partners(*node)) {

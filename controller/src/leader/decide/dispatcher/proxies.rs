@@ -1,4 +1,9 @@
-//! Sends routes, certificates, and answers to the challenges of ACME to the proxies of nodes.
+//! Sends the configuration of the reverse proxy to the agents: the routing table, certificates, and the
+//! answers to ACME challenges.
+//!
+//! `ProxyData` is shared by all sessions, and is derived lazily from the state. `SentToProxy` remembers what
+//! one session has sent, so that a `ProxyNews` message repeats neither the table nor a certificate. Each
+//! message has a sequence number, which the agent confirms in its `ProxyStatus`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,6 +26,10 @@ use wharf_cluster::{
 use wharf_proto::v1::{ProxyCertificate, ProxyFile, ProxyNews, ProxyStatus};
 use wharf_routes::control::{Challenge, Entrance};
 
+/// Limits of an agent's status. A proxy has one port for HTTP and one for HTTPS.
+const MAX_PROBLEM_CHARS: usize = 1000;
+const MAX_PORTS: usize = 2;
+
 /// Data that all proxies share.
 #[derive(Debug, Default)]
 pub(super) struct ProxyData {
@@ -41,10 +50,11 @@ pub(super) struct ProxyData {
 
 impl ProxyData {
     pub(super) fn refresh(&mut self, state: &State) {
-        if !std::mem::replace(&mut self.is_current, true) {
+        if !self.is_current {
+            self.is_current = true;
             self.routing = Arc::new(Routing::derive(state));
             self.private_hosts = list_private_hosts(&self.routing);
-            // A table has only keys that JSON can have.
+            // Serializing cannot fail, because JSON supports all keys of a table.
             self.table = serde_json::to_vec(&self.routing.table).unwrap_or_default().into();
             let lowered = self.routing.table.lower_for_old_agents();
             self.lowered_table = lowered.map(|table| serde_json::to_vec(&table).unwrap_or_default().into());
@@ -72,7 +82,8 @@ impl ProxyData {
 #[derive(Debug, Default)]
 pub(super) struct SentToProxy {
     sequence: u64,
-    /// Ports of the last message; `None` if the agent runs a proxy for an earlier session.
+    /// Ports of the last message. `None` until this session has sent one; a proxy may still run from an
+    /// earlier session.
     ports: Option<Vec<(Entrance, u16)>>,
     is_draining: bool,
     table: Bytes,
@@ -95,12 +106,9 @@ impl SentToProxy {
         let may_run = self.ports.as_ref().map_or(self.status.is_some(), |ports| !ports.is_empty());
         let sequence = self.sequence + 1;
         if ports.is_empty() {
-            *self = SentToProxy {
-                sequence,
-                ports: may_run.then(Vec::new).or(self.ports.take()),
-                status: self.status.take(),
-                ..Self::default()
-            };
+            // The node should run no proxy. A message without ports stops a proxy that may be running.
+            let ports = if may_run { Some(Vec::new()) } else { self.ports.take() };
+            *self = SentToProxy { sequence, ports, status: self.status.take(), ..Self::default() };
             return may_run.then(|| ProxyNews { sequence, ..ProxyNews::default() });
         }
         let find_port = |wanted| {
@@ -133,12 +141,13 @@ impl SentToProxy {
             news.certificate_ids.push(id);
         }
         let certificates: BTreeSet<String> = news.certificate_ids.iter().cloned().collect();
-        let is_unchanged = self.ports.as_ref() == Some(&ports)
-            && self.is_draining == news.is_draining
-            && self.table == data.table
-            && self.certificates == certificates
-            && self.challenges.keys().eq(data.challenges.keys());
-        if is_unchanged {
+        let has_same_listeners = self.ports.as_ref() == Some(&ports) && self.is_draining == news.is_draining;
+        let has_same_contents = || {
+            self.table == data.table
+                && self.certificates == certificates
+                && self.challenges.keys().eq(data.challenges.keys())
+        };
+        if has_same_listeners && has_same_contents() {
             return None;
         }
         if self.table != data.table {
@@ -176,7 +185,9 @@ impl DispatcherState {
                 | Event::SiteCertificateRemoved { .. }
         );
         if is_affected || is_certificate {
-            self.proxies.is_current &= !is_affected;
+            if is_affected {
+                self.proxies.is_current = false;
+            }
             self.update_all_outboxes(|outbox| outbox.proxy = true);
         } else if let Event::AvailabilityChanged { node, .. } = event {
             self.update_outbox(*node, |outbox| outbox.proxy = true);
@@ -195,9 +206,10 @@ impl DispatcherState {
 
     pub(super) fn handle_proxy_status(&mut self, node: NodeId, mut status: ProxyStatus) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
-        status.problem = status.problem.chars().take(1000).collect();
-        status.ports.truncate(2);
-        // The proxy may be left from a time when there were routes.
+        status.problem = status.problem.chars().take(MAX_PROBLEM_CHARS).collect();
+        status.ports.truncate(MAX_PORTS);
+        // The first status may show a proxy that is left from a time when there were routes, and has to be
+        // stopped.
         if session.proxy.status.replace(status).is_none() {
             self.update_outbox(node, |outbox| outbox.proxy = true);
         }

@@ -1,4 +1,8 @@
-//! Images that an agent pushes to handle a request. Registries accept no other pushes from agents.
+//! Derives from a request to an agent, such as a build, which images the agent will push. The cluster's
+//! registry accepts only these pushes from that agent.
+//!
+//! The *store* is the registry that holds the images of the cluster's Docker API, so that all nodes share
+//! them.
 
 use wharf_proto::v1::{
     Build, BuildImage, Commit, ImageAction, PushRequest, StoreAccess, image_action, interaction,
@@ -50,7 +54,10 @@ fn find_action_pushes(action: &ImageAction, is_limited: bool) -> Option<PushRequ
         What::Push(request) => push(vec![request.name.clone()]),
         What::Build(BuildImage { names, cache_to, .. }) => {
             let cache = push(vec![cache_to.clone()]);
-            let Some(stored) = store(names.clone()).filter(|_| is_shared) else { return cache };
+            if !is_shared {
+                return cache;
+            }
+            let stored = store(names.clone())?;
             Some(PushRequest { images: cache.unwrap_or_default().images, ..stored })
         }
         What::Tag(request) if is_shared => store(vec![request.name.clone()]),
@@ -71,7 +78,7 @@ fn push(mut images: Vec<String>) -> Option<PushRequest> {
     (!images.is_empty()).then(|| PushRequest { images, ..PushRequest::default() })
 }
 
-/// Returns the request to store an image of the cluster's endpoint of Docker's API. It can have no name.
+/// Returns the request to add an image to the store. The image may have no name.
 fn store(mut names: Vec<String>) -> Option<PushRequest> {
     names.retain(|name| !name.is_empty());
     let store_access = StoreAccess::Add.into();

@@ -87,9 +87,12 @@ impl ReportQueue {
 pub(super) fn remove_known(state: &State, reports: &mut Vec<TaskReport>) {
     let mut changed = BTreeSet::new();
     reports.retain(|report| {
-        // A report can take back an earlier one of this batch.
+        // After a needed report, later reports of the same task are needed too, because they may restore its
+        // old status.
         let is_needed = changed.contains(&report.task) || !state.has_report(report);
-        changed.extend(is_needed.then_some(report.task));
+        if is_needed {
+            changed.insert(report.task);
+        }
         is_needed
     });
 }

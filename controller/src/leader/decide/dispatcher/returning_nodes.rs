@@ -53,12 +53,15 @@ impl ReturningNode {
     /// Returns whether `other` is still down and was lost together with this node.
     fn waits_for(&self, other: &Node) -> bool {
         let since = other.status.since;
-        other.status.state == NodeState::Down
-            && match self.was_unknown {
-                // This node may have been lost long before the others were declared down.
-                true => since.plus(JOINT_LOSS_WINDOW) >= self.lost_at,
-                false => were_lost_together(self.lost_at, since),
-            }
+        if other.status.state != NodeState::Down {
+            return false;
+        }
+        if self.was_unknown {
+            // This node may have been lost long before the others were declared down.
+            since.plus(JOINT_LOSS_WINDOW) >= self.lost_at
+        } else {
+            were_lost_together(self.lost_at, since)
+        }
     }
 }
 

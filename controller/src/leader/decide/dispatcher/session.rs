@@ -1,4 +1,6 @@
-//! Session of one agent, with the messages that wait until they can be sent.
+//! Session of one agent on the leader. Events only set flags in its `Outbox`. When the agent can receive,
+//! `take_messages` builds the messages from the current state, in the order that the agent needs: whatever a
+//! task depends on (networks, registry logins, secrets) comes before the assignment with that task.
 
 use std::{collections::BTreeSet, mem::take, time::Duration};
 
@@ -51,7 +53,7 @@ pub(super) struct Outbox {
     pub(super) registry_settings: bool,
     /// True if the routes, certificates or challenges may have changed.
     pub(super) proxy: bool,
-    /// True if the node's part in the floating address has changed.
+    /// True if the node's rank as a candidate for the proxy's floating IP address has changed.
     pub(super) floating_address: bool,
     pub(super) changed_tasks: BTreeSet<TaskId>,
     /// True if everything about the node's networks has to be sent, instead of `changed_networks` only.
@@ -132,6 +134,7 @@ impl Session {
     /// Returns only the small messages for which the agent waits with a timeout, and removes them from the
     /// outbox.
     pub(super) fn take_answers(&mut self, context: &SessionContext<'_>) -> Vec<Message> {
+        // Runs `take_messages` on an outbox that has only these flags, and then puts the rest back.
         let mut rest = take(&mut self.outbox);
         self.outbox = Outbox {
             welcome: take(&mut rest.welcome),
