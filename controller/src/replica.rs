@@ -22,7 +22,8 @@ use wharf_codec::{decode_command, decode_snapshot, encode_snapshot};
 
 /// Number of batches that a subscriber may fall behind.
 const SUBSCRIBER_QUEUE: usize = 4096;
-/// The same for a subscriber to rare events.
+/// Number of batches that a subscriber with an event filter may fall behind. It receives only the rare
+/// batches that match.
 const RARE_SUBSCRIBER_QUEUE: usize = 64;
 /// Number of events that ends a batch. Few bytes of a command can cause many, and each takes up to 50
 /// microseconds in a large cluster.

@@ -215,7 +215,10 @@ impl Controller {
         let status = self.core.raft.status().borrow().clone();
         let voters = status.peers.iter().filter(|(id, peer)| peer.active && status.voters.contains(id));
         let successor = voters.max_by_key(|(_, peer)| peer.matched).map(|(id, _)| *id);
-        let Some(successor) = successor.filter(|_| self.core.is_leading()) else { return };
+        let Some(successor) = successor else { return };
+        if !self.core.is_leading() {
+            return;
+        }
         match tokio::time::timeout(TRANSFER_TIMEOUT, self.core.raft.transfer_leader(successor)).await {
             Ok(Ok(())) => tracing::info!(to = %ControllerId(successor), "transferred leadership"),
             Ok(Err(error)) => tracing::warn!(%error, "cannot transfer leadership"),

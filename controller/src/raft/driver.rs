@@ -1,5 +1,11 @@
-//! Runs a replica (a controller's copy of the Raft log, with the state) on its own thread: passes inputs to
-//! the core, which makes all decisions, and executes the effects that it returns.
+//! Runs a replica (a controller's copy of the Raft log, with the state) on its own thread.
+//!
+//! `RaftCore` makes all decisions, without I/O. Each round of `Driver::run` waits for an input (a tick, a
+//! peer's message, a request, or an event of a helper thread), passes all queued inputs to the core, and
+//! executes the core's effects: it sends messages, starts log writes, and starts work on snapshots.
+//!
+//! Writes normally go to the writer thread. While the disk is fast, this thread does a small write itself
+//! (*inline*).
 
 mod snapshots;
 
@@ -441,11 +447,10 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
         let has_unreported_progress = &mut self.has_unreported_progress;
         // The result of the closure decides whether watchers are notified.
         self.status.send_if_modified(|published| {
-            *has_unreported_progress |= *published != status;
-            let must_notify =
-                *has_unreported_progress && (is_progress_due || !published.has_only_progressed(&status));
+            let has_changes = *has_unreported_progress || *published != status;
+            let must_notify = has_changes && (is_progress_due || !published.has_only_progressed(&status));
             *published = status;
-            *has_unreported_progress &= !must_notify;
+            *has_unreported_progress = has_changes && !must_notify;
             must_notify
         });
     }

@@ -97,12 +97,11 @@ impl RaftStatus {
                 id == later_id && before.state == now.state && before.active == now.active
             });
         let raft_state = |status: &Self| (status.id, status.term, status.leader, status.role, status.leading);
-        have_same_peers
-            && raft_state(self) == raft_state(later)
-            && self.voters == later.voters
+        let have_same_members = self.voters == later.voters
             && self.voters_outgoing == later.voters_outgoing
-            && self.learners == later.learners
-            && self.failed == later.failed
+            && self.learners == later.learners;
+        let have_same_state = raft_state(self) == raft_state(later) && self.failed == later.failed;
+        have_same_peers && have_same_members && have_same_state
     }
 
     /// Returns whether the replica knows the members and is not one of them, so that it was removed.

@@ -34,7 +34,10 @@ pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a s
 impl Examination {
     /// Adds the problems of a volume that is a path of a project.
     pub(super) fn with_directory(mut self, state: &State, volume: &Volume, now: Timestamp) -> Self {
-        let Some(binding) = volume.find_binding().filter(|_| !volume.removing) else { return self };
+        if volume.removing {
+            return self;
+        }
+        let Some(binding) = volume.find_binding() else { return self };
         let nodes = volume.nodes.len() + state.nodes_with_copies(volume).count();
         // During a move, both nodes have the data for a moment.
         let is_split = nodes > 1 && binding != Binding::PerNode && volume.moving.is_none();

@@ -250,10 +250,10 @@ fn change_one(settings: &mut ProxySettings, name: &str, value: &str) -> Result<(
             acme.directory = directory;
         }
         "acme-ca-file" => {
-            acme.ca_pem = parse_authorities(value)
-                .map(|_| value.to_owned())
-                .ok()
-                .context("contains no certificate in PEM form")?;
+            if parse_authorities(value).is_err() {
+                bail!("contains no certificate in PEM form");
+            }
+            value.clone_into(&mut acme.ca_pem);
         }
         "email" if value.is_empty() || (value.contains('@') && !value.contains([' ', ',', '?'])) => {
             value.clone_into(&mut acme.email);

@@ -64,7 +64,8 @@ pub fn run_source_parser() -> io::Result<()> {
             Ok(stack) if stack.spec.encoded_len() > MAX_STACK_BYTES => {
                 return Err(io::ErrorKind::FileTooLarge.into());
             }
-            loaded => loaded.map(|_| BTreeSet::new()).map_err(|error| error.to_string()),
+            Ok(_) => Ok(BTreeSet::new()),
+            Err(error) => Err(error.to_string()),
         },
         Question::Build(request) => {
             request.list_used_images().map_err(|error| format!("the Dockerfile is invalid\n{error}"))

@@ -123,9 +123,10 @@ impl Peers {
         }
     }
 
-    /// Informs the replica if a peer whose stream has ended is its leader, and accepts no connections. The
-    /// streams of a running leader can end too, and at all followers together: when its certificate expires,
-    /// or the authority changes.
+    /// Tells the replica that its leader is gone, so that an election starts early. This is the case if the
+    /// peer whose stream has ended is the leader, and refuses a new connection. The ended stream alone is no
+    /// proof: a running leader's streams end at all followers when its certificate expires, or the CA
+    /// changes.
     async fn report_lost_leader(&self, peer: u64) {
         let raft = self.raft.get().filter(|raft| raft.status().borrow().leader == Some(peer));
         if let (Some(raft), Some(address)) = (raft, self.address(peer))

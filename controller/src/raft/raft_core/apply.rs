@@ -99,7 +99,8 @@ impl<T> ApplyQueue<T> {
     /// Removes entries that a snapshot covers.
     pub(super) fn clear(&mut self) {
         self.entries.clear();
-        (self.bytes, self.last_loaded) = (0, self.last_committed);
+        self.bytes = 0;
+        self.last_loaded = self.last_committed;
     }
 
     pub(super) fn defer_reply(&mut self, pending: PendingReply<T>) {

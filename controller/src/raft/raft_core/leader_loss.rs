@@ -1,8 +1,9 @@
-//! Shortens the time without a leader.
+//! Shortens the time without a leader, in two ways:
 //!
-//! An election starts early when the connection from the leader has ended. The kernel closes the connections
-//! of a process that has ended, but not the connections of a slow one. So this causes no elections on a busy
-//! machine, as a shorter timeout would.
+//! * An election starts early when the connection from the leader has ended. The kernel closes the
+//!   connections of a process that has ended, but not those of a slow process. So unlike a shorter timeout,
+//!   this causes no needless elections on a busy machine.
+//! * Of two simultaneous candidates, the one with the higher id withdraws, which avoids a split vote.
 
 use ::raft::{INVALID_ID, StateRole, eraftpb::Message};
 
@@ -25,7 +26,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         }
         // A follower votes for others only if it knows no leader.
         raft.leader_id = INVALID_ID;
-        // The voters take turns, because the first one may lack entries, or be down too.
+        // The election timer is advanced so that the voters start one after the other, in the order of their
+        // ids. The first voter may lack entries, or be down too.
         let turn = self.members.voters.iter().filter(|id| **id != peer && **id < self.config.id).count();
         let remaining = 1 + turn * TICKS_PER_CANDIDATE;
         let elapsed = raft.randomized_election_timeout().saturating_sub(remaining);

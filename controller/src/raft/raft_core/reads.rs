@@ -1,7 +1,9 @@
-//! Executes linearizable reads. Reads that arrive during a round of ReadIndex messages share the next round.
+//! Executes linearizable reads with Raft's ReadIndex protocol: the leader confirms its commit index, and the
+//! read is answered when this replica has applied that index.
 //!
-//! A round is never given up, because its response may only be far away. A later round starts beside it, and
-//! the response to any round also confirms the reads of all earlier ones.
+//! A *round* is one ReadIndex request and its response. Reads that arrive during a round share the next
+//! round. A round without a response is never abandoned, because the response may only be slow. A later round
+//! is started in addition, and the response to any round also confirms the reads of all earlier rounds.
 
 use std::collections::VecDeque;
 

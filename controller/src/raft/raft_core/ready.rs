@@ -1,4 +1,11 @@
 //! Converts the output of raft-rs to effects for the driver, such as writes and messages, in a safe order.
+//!
+//! raft-rs reports its output in a `Ready`: state and entries to write, messages to send, and committed
+//! entries to apply. Writes are asynchronous, so a `Ready` is handled in two steps:
+//!
+//! 1. `poll` updates the log in memory and requests the write. Messages that rely on the write, such as a
+//!    vote or the acknowledgement of entries, are held back with it. The other messages are sent at once.
+//! 2. The driver calls `confirm_writes` when the write is durable, which releases the held messages.
 
 use ::raft::eraftpb::{Message, MessageType};
 use ::raft::{Ready, StateRole};
@@ -97,9 +104,12 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         let waited = self.now - self.pending_writes.find_oldest_tick()?;
         let is_slow =
             (SLOW_WRITE_TICKS..HUNG_WRITE_TIMEOUTS * self.config.election_ticks as u64).contains(&waited);
+        if !is_slow {
+            return None;
+        }
         let response =
-            deferred.iter().rfind(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
-        let mut sign = response.filter(|_| is_slow)?.clone();
+            deferred.iter().rfind(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse)?;
+        let mut sign = response.clone();
         sign.reject = true;
         sign.context.clear();
         Some(sign)

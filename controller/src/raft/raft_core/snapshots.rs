@@ -1,4 +1,13 @@
-//! Creates, receives and restores snapshots.
+//! Creates, receives and restores snapshots. The slow work is done by jobs that the driver runs.
+//!
+//! A replica creates its own snapshots to shorten its log: `start_snapshot` captures the state when enough
+//! has changed, a job writes it, and `finish_snapshot` removes old entries.
+//!
+//! A follower that is too far behind receives a snapshot from the leader, which passes three stages:
+//!
+//! 1. *Arrived*: its bytes are in the store, and `step_snapshot` offers it to raft-rs, which may reject it.
+//! 2. *Installed*: raft-rs has accepted it, and the write that replaces the log with it is durable.
+//! 3. *Restoring*: a job decodes it, after which `finish_restore` replaces the state of the state machine.
 
 use ::raft::eraftpb::{Entry, Snapshot};
 use protobuf_for_raft::Message as _;
@@ -51,15 +60,11 @@ impl Snapshots {
 
     /// Resets the counters after a new snapshot of `bytes` bytes.
     pub(super) fn reset_counters(&mut self, bytes: u64) {
-        let entry_bytes = self.bytes_since.checked_div(self.entries_since).unwrap_or(0);
-        *self = Self {
-            bytes,
-            entry_bytes,
-            entries_since: 0,
-            bytes_since: 0,
-            is_requested: false,
-            ..std::mem::replace(self, Self::new(0))
-        };
+        self.bytes = bytes;
+        self.entry_bytes = self.bytes_since.checked_div(self.entries_since).unwrap_or(0);
+        self.entries_since = 0;
+        self.bytes_since = 0;
+        self.is_requested = false;
     }
 
     /// Removes and returns the record of a snapshot that raft-rs has accepted. The `data` of `snapshot` is
@@ -108,12 +113,11 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
             && snapshots.bytes_since >= self.machine.estimate_snapshot_cost();
         let is_due = snapshots.is_requested || (has_many_changes && is_worth_it);
         let is_covered = !self.raw.store().needs_snapshot_at(self.applied);
-        if !is_due
-            || is_covered
-            || snapshots.building
-            || self.now < snapshots.retry_at
-            || self.is_installing_snapshot()
-        {
+        if !is_due || is_covered {
+            return;
+        }
+        let must_wait = snapshots.building || self.now < snapshots.retry_at || self.is_installing_snapshot();
+        if must_wait {
             return;
         }
         let Ok(term) = self.raw.raft.raft_log.term(self.applied) else { return };
@@ -172,9 +176,10 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     /// Requests that the snapshot from the leader is read, which takes long. Until then, the replica handles
     /// messages and accepts entries, but applies none.
     pub(super) fn start_restore(&mut self) {
-        let Some(record) = self.snapshots.installed.as_ref().filter(|_| !self.snapshots.restoring) else {
+        if self.snapshots.restoring {
             return;
-        };
+        }
+        let Some(record) = &self.snapshots.installed else { return };
         self.effects.restore_job =
             Some(RestoreJob { record: record.clone(), decode: self.machine.decoder() });
         self.snapshots.restoring = true;

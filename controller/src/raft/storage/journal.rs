@@ -201,7 +201,8 @@ impl<'a> Record<'a> {
         let (mut header, payload) = area.get(at..)?.split_at_checked(HEADER_BYTES)?;
         let sum = take_u32(&mut header)?;
         let length = take_u32(&mut header)? as usize;
-        let (_, sequence) = (take_u64(&mut header)?, take_u64(&mut header)?);
+        let _epoch = take_u64(&mut header)?;
+        let sequence = take_u64(&mut header)?;
         // Every record has a payload. Unused space, which contains only zeros, has none.
         let payload = payload.get(..length).filter(|payload| !payload.is_empty())?;
         let checked = &area[at + 4..at + HEADER_BYTES + length];

@@ -72,11 +72,9 @@ impl<F: StorageBackend> StorageBackend for MemoryOverlay<F> {
             // Bytes after the new end must be zero if the file grows again.
             changes.unchanged_length = changes.unchanged_length.min(length);
             drop(changes.blocks.split_off(&length));
-            if let Some((start, block)) = changes.blocks.last_key_value() {
-                let (start, kept) = (*start, (length - start).min(block.len() as u64) as usize);
-                if let Some(block) = changes.blocks.get_mut(&start) {
-                    block[kept..].fill(0);
-                }
+            if let Some((start, last_block)) = changes.blocks.iter_mut().next_back() {
+                let kept_bytes = (length - start).min(last_block.len() as u64) as usize;
+                last_block[kept_bytes..].fill(0);
             }
         }
         changes.length = length;

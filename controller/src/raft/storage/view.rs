@@ -252,13 +252,12 @@ impl<D: Store> ::raft::Storage for LogView<D> {
         let is_usable = |record: &&SnapshotRecord| {
             let members = &record.conf_state;
             // A replica ignores snapshots in which it is not a member.
-            record.index >= request_index
-                && [&members.voters, &members.learners, &members.voters_outgoing]
-                    .iter()
-                    .any(|set| set.contains(&to))
+            let member_sets = [&members.voters, &members.learners, &members.voters_outgoing];
+            !self.is_snapshot_damaged
+                && record.index >= request_index
+                && member_sets.iter().any(|set| set.contains(&to))
         };
-        let Some(record) = self.snapshot.as_ref().filter(|_| !self.is_snapshot_damaged).filter(is_usable)
-        else {
+        let Some(record) = self.snapshot.as_ref().filter(is_usable) else {
             self.snapshot_wanted.set(true);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };
