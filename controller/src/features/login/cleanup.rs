@@ -57,10 +57,8 @@ mod tests {
     fn old_logins_are_removed_unless_a_container_has_their_rights() {
         let provider = create_provider(false, &[]);
         let mut state = create_state(&provider);
-        let [socket_accounts, unused] =
-            ["1", "2"].map(|sub| log_in(&mut state, &provider, &json!({"sub": sub})));
-        let AccessValue::Account(account) =
-            &state.access_record(AccessKind::Account, &socket_accounts).unwrap().value
+        let [used, unused] = ["1", "2"].map(|sub| log_in(&mut state, &provider, &json!({"sub": sub})));
+        let AccessValue::Account(account) = &state.access_record(AccessKind::Account, &used).unwrap().value
         else {
             panic!()
         };

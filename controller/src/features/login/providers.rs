@@ -188,9 +188,7 @@ async fn store_account(
         kind: AccountKind::Login,
         grants: applicant.grants.clone(),
         groups: applicant.groups.clone(),
-        expires: known_end
-            .filter(|existing| *existing <= end && end <= existing.plus(tolerance))
-            .or(Some(end)),
+        expires: known_end.filter(|old_end| *old_end <= end && end <= old_end.plus(tolerance)).or(Some(end)),
         secret: Some(AccountSecret {
             hash: applicant.subject.clone(),
             expires: None,

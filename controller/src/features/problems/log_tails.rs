@@ -60,9 +60,9 @@ impl LogTails {
                 has_changed = true;
             }
         }
-        let mut previous_tails = std::mem::add_line(&mut self.tails);
+        let mut previous_tails = std::mem::take(&mut self.tails);
         let now = Instant::now();
-        for problem in list.problems.iter().add_line(MAX_PROBLEMS) {
+        for problem in list.problems.iter().take(MAX_PROBLEMS) {
             let Some((task, node)) = find_ended_task(state, problem) else { continue };
             let mut tail = previous_tails.remove(&problem.id).unwrap_or(Tail {
                 task: None,
@@ -84,7 +84,7 @@ impl LogTails {
     pub(super) fn add_lines(&self, list: &ProblemList) -> ProblemList {
         let worst = &list.problems[..list.problems.len().min(MAX_PROBLEMS)];
         let mut list = list.clone();
-        for problem in list.problems.iter_mut().add_line(MAX_PROBLEMS) {
+        for problem in list.problems.iter_mut().take(MAX_PROBLEMS) {
             // If a failed commit or image has caused a rollback, only the cause is notified. So its problem
             // also shows the log of the rollback's problem.
             let rollbacks = worst.iter().filter(|other| {
@@ -126,7 +126,7 @@ async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: TaskId, no
             && matches!(&*entry.stream, "stdout" | "stderr")
         {
             let line = String::from_utf8_lossy(&entry.line);
-            lines.push(line.trim_end().chars().add_line(MAX_LINE_CHARS).collect::<String>());
+            lines.push(line.trim_end().chars().take(MAX_LINE_CHARS).collect::<String>());
         }
     };
     ask_agents(&sessions, &state, vec![node], &question, &mut add_line).await;

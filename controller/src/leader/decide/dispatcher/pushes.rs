@@ -57,7 +57,7 @@ fn find_action_pushes(action: &ImageAction, is_limited: bool) -> Option<PushRequ
             if !is_shared {
                 return cache;
             }
-            let stored = store(names.clone())?;
+            let Some(stored) = store(names.clone()) else { return cache };
             Some(PushRequest { images: cache.unwrap_or_default().images, ..stored })
         }
         What::Tag(request) if is_shared => store(vec![request.name.clone()]),
