@@ -10,14 +10,16 @@ const NAMED_NODES: usize = 3;
 
 impl View for v1::Node {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
-        let candidates: Box<dyn Iterator<Item = _>> = if filter.names.is_empty() {
-            Box::new(state.nodes())
-        } else {
-            let look_up =
-                |name: &String| [state.node_named(name), name.parse().ok().and_then(|id| state.node(id))];
-            Box::new(filter.names.iter().flat_map(look_up).flatten())
-        };
+        let mut candidates = Vec::new();
+        if filter.names.is_empty() {
+            candidates.extend(state.nodes());
+        }
+        for name in &filter.names {
+            candidates.extend(state.node_named(name));
+            candidates.extend(name.parse().ok().and_then(|id| state.node(id)));
+        }
         let selected = candidates
+            .into_iter()
             .filter(|node| filter.selects_node(node) && filter.selects_name_or_id(&node.name, &node.id));
         selected.map(|node| {
             (SortKey { number: node.id.0, ..SortKey::from_name(&node.name) }, convert_node(state, node))
