@@ -1,4 +1,5 @@
-//! Collects the facts about paths that should have one place.
+//! Finds problems of mounted paths that should be on one node, but exist on several (they are *split*), so
+//! that containers on different nodes see different data.
 
 use std::time::Duration;
 
@@ -33,7 +34,10 @@ pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a s
 impl Examination {
     /// Adds the problems of a volume that is a path of a project.
     pub(super) fn with_directory(mut self, state: &State, volume: &Volume, now: Timestamp) -> Self {
-        let Some(binding) = volume.find_binding().filter(|_| !volume.removing) else { return self };
+        if volume.removing {
+            return self;
+        }
+        let Some(binding) = volume.find_binding() else { return self };
         let nodes = volume.nodes.len() + state.nodes_with_copies(volume).count();
         // During a move, both nodes have the data for a moment.
         let is_split = nodes > 1 && binding != Binding::PerNode && volume.moving.is_none();
@@ -41,7 +45,9 @@ impl Examination {
             && (is_split || !state.list_conflicts(volume).is_empty())
         {
             let view = convert_volume(state, volume);
-            self.problems.extend(find_split_problem(&view).filter(|_| is_split));
+            if is_split {
+                self.problems.extend(find_split_problem(&view));
+            }
             self.problems.extend(find_conflict_problem(&view));
             self.repeat_soon(now);
         }
@@ -58,6 +64,6 @@ impl Examination {
     }
 
     fn repeat_soon(&mut self, now: Timestamp) {
-        self.deadline = self.deadline.into_iter().chain([now.plus(INTERVAL)]).min();
+        self.repeat_by(now.plus(INTERVAL));
     }
 }
