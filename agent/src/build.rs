@@ -99,8 +99,10 @@ impl ContainerRunner for NodeContainers {
             Ok(attached) => self.run_in(container, task, attached, output).await,
             Err(error) => Err(error),
         };
-        // The builder prints all sources of an error, which would repeat its cause.
-        clean_up.run().await.and(exit_code).map_err(|error| anyhow!(format_error(&error)))
+        let removal = clean_up.run().await;
+        // The error is flattened to one text. The builder prints all sources of an error, which would repeat
+        // its cause.
+        removal.and(exit_code).map_err(|error| anyhow!(format_error(&error)))
     }
 }
 
@@ -169,6 +171,7 @@ impl NodeContainers {
             (_, None) => Namespace::Isolated,
         };
 
+        // Write the container's `/etc/hosts`, `/etc/resolv.conf` and `/etc/hostname`.
         let own_network = container.network != RunNetwork::Host;
         let hostname = "build";
         // A file that the node lacks counts as empty.
@@ -184,11 +187,13 @@ impl NodeContainers {
             )
         };
         // Commands resolve names as tasks do. The node's own name servers may be on its loopback interface.
-        let node = read(&self.node_config.resolv_conf);
+        let node_resolv_conf = read(&self.node_config.resolv_conf);
         let dns = Dns::default();
-        let resolv_conf = match self.node_config.dns_server.filter(|_| attached.is_some()) {
-            Some(server) => spec::create_network_resolv_conf(&node, server, &dns),
-            None => spec::adapt_resolv_conf(&node, own_network, &dns),
+        let resolv_conf = match self.node_config.dns_server {
+            Some(server) if attached.is_some() => {
+                spec::create_network_resolv_conf(&node_resolv_conf, server, &dns)
+            }
+            _ => spec::adapt_resolv_conf(&node_resolv_conf, own_network, &dns),
         };
         let directory = self.node_config.task_dir(task);
         let files = [

@@ -1,12 +1,22 @@
-//! Measures the node, its services and its routes all the time, and answers the leader's questions about the
-//! past.
+//! Records the resource usage of the node, its services and its routes, and answers the leader's queries
+//! about this history.
 //!
-//! * `reading`: the counters at one moment; `sample`: what has happened between two of them
-//! * `archive`: samples in three resolutions; `files`: their format on disk; `summary`: the answer to a query
-//! * `recent`: the last minutes, which the leader gets without asking; `names`: tells it what this node can
-//!   answer
-//! * `outcomes`: the latest results of each route's requests; `largest_volumes`: the users of a disk with
-//!   little space
+//! A *reading* is a snapshot of cumulative counters. A *sample* is the difference between two readings: the
+//! usage in that interval. Three background loops run:
+//!
+//! * `store_samples` reads all containers once a minute, and stores one sample on disk.
+//! * `measure_recent` reads the machine and the proxy every few seconds. The session sends the result to the
+//!   leader, which detects problems from it.
+//! * `publish_names` lists the services and routes of which this node has data, so that the leader knows
+//!   which nodes to query.
+//!
+//! | module | content |
+//! |---|---|
+//! | `reading`, `sample` | readings and samples |
+//! | `archive`, `files` | stored samples in three resolutions, and their file format |
+//! | `summary` | the answer to a query |
+//! | `recent`, `outcomes`, `largest_volumes` | the results of `measure_recent` |
+//! | `names` | the list of `publish_names` |
 
 mod archive;
 mod files;
@@ -62,20 +72,21 @@ const PARALLEL_QUERIES: usize = 2;
 pub struct History {
     worker: Arc<Worker>,
     archive: Archive,
-    /// Locked until a sample is stored, so that queries find each moment exactly once. `None` before the
-    /// first reading.
+    /// Sample in progress; `None` before the first reading. The lock is held until a finished sample is
+    /// stored, so that a query finds each interval exactly once: here or in the archive.
     minute: tokio::sync::Mutex<Option<CurrentMinute>>,
     recent: Mutex<RecentMeter>,
-    /// `None` until the archive has been read.
+    /// Names that occur in the stored samples; `None` until the archive has been read.
     measured_names: Mutex<Option<MeasuredNames>>,
     recent_usage: watch::Sender<Option<RecentUsage>>,
     stored_names: watch::Sender<Option<StoredNames>>,
     queries: Arc<Semaphore>,
 }
 
-/// Time since the last stored sample.
+/// Usage since the last stored sample.
 struct CurrentMinute {
-    /// Usage up to `latest`. Queries add to it, so that nothing that they have shown is missing later.
+    /// Usage up to the reading `latest`. A query takes an additional reading and adds it here, so that the
+    /// stored sample includes everything that the query has shown.
     sample: Sample,
     latest: CounterSnapshot,
 }
@@ -115,7 +126,8 @@ impl History {
         history
     }
 
-    /// Returns the messages for a new session. Messages that exist are marked as changed.
+    /// Subscribes a new session to the messages for the leader. The current values are marked as changed, so
+    /// that the session sends them first.
     pub(crate) fn subscribe(&self) -> HistoryUpdates {
         let mut updates =
             HistoryUpdates { usage: self.recent_usage.subscribe(), names: self.stored_names.subscribe() };
@@ -124,13 +136,15 @@ impl History {
         updates
     }
 
-    /// Reads the containers, and keeps their memory for the next message to the leader.
+    /// Reads the counters of the node and its containers. Also notes the tasks that use the most memory, for
+    /// the next message to the leader.
     async fn take_reading(&self) -> CounterSnapshot {
         let reading = CounterSnapshot::take(&self.worker).await;
         self.recent.lock().largest_tasks = reading.find_largest_tasks();
         reading
     }
 
+    /// Stores a sample at the start of every minute. Never returns.
     async fn store_samples(self: Arc<Self>) {
         let first = CounterSnapshot { is_first: true, ..self.take_reading().await };
         *self.minute.lock().await = Some(CurrentMinute::new(first));
@@ -149,7 +163,7 @@ impl History {
             self.worker.prune_removed_logs().await;
             sleep(Duration::from_millis(MINUTE - now_millis() % MINUTE + SAMPLE_DELAY)).await;
             let result = self.store_sample().await;
-            if let (Err(error), false) = (&result, has_failed) {
+            if !has_failed && let Err(error) = &result {
                 tracing::warn!(%error, "cannot store measurements, so their history will have a gap");
             }
             has_failed = result.is_err();
@@ -162,13 +176,17 @@ impl History {
         current.add_reading(self.take_reading().await);
         let mut sample = current.take_sample();
         sample.series.extend(self.recent.lock().take_unsampled());
-        self.measured_names.lock().iter_mut().for_each(|names| names.add(&sample));
+        if let Some(names) = self.measured_names.lock().as_mut() {
+            names.add(&sample);
+        }
         let archive = self.archive.clone();
         spawn_blocking(move || archive.store(&sample)).await?
     }
 
+    /// Publishes the recent usage of the machine and the routes at a short interval. Never returns.
     async fn measure_recent(self: Arc<Self>, proxy: Option<Arc<Proxy>>) {
-        // Until the proxy of an earlier agent is found, all its requests would look new.
+        // Connect to a proxy that an earlier agent process has started before the first reading. Otherwise,
+        // all requests that this proxy has ever counted would look new.
         OptionFuture::from(proxy.as_ref().map(Proxy::update)).await;
         let mut largest_volumes = LargestVolumes::default();
         loop {
@@ -181,7 +199,7 @@ impl History {
             let running: Vec<TaskId> =
                 self.worker.assignments().iter().map(|task| task.id).filter(is_running).collect();
             let read = move || {
-                // In doubt, a task has data.
+                // If the directory cannot be checked, assume that the task has anonymous volumes.
                 let has_volumes =
                     |id: TaskId| anonymous_volumes_dir(&volumes, id).try_exists().unwrap_or(true);
                 let own_volumes: BTreeMap<u64, bool> =
@@ -200,6 +218,7 @@ impl History {
         }
     }
 
+    /// Publishes the names of which this node has measurements or logs, whenever they change. Never returns.
     async fn publish_names(self: Arc<Self>) {
         loop {
             let names = self.list_names();
@@ -207,7 +226,7 @@ impl History {
             self.stored_names.send_if_modified(|last| std::mem::replace(last, names.clone()) != names);
             sleep(NAMES_PAUSE).await;
             if is_known {
-                // A timeout is as good as a notification.
+                // The list is rebuilt when the logs of removed tasks change, and otherwise after the timeout.
                 let _ = timeout(RECENT_INTERVAL, self.worker.wait_for_removed_logs()).await;
             }
         }
@@ -236,7 +255,7 @@ impl History {
         spawn_blocking(summarize).await.unwrap_or_default()
     }
 
-    /// Returns what is not stored yet, if it begins before `until`.
+    /// Returns the usage that is not stored yet, unless it begins at or after `until`.
     async fn sample_current_minute(&self, until: u64) -> Option<Sample> {
         let mut minute = self.minute.lock().await;
         let minute = minute.as_mut().filter(|minute| minute.sample.start < until)?;

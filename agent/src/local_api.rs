@@ -111,7 +111,8 @@ impl LocalApi {
             Ok(response) => {
                 let mut objects = decode_objects(response).await?;
                 update_containers(&mut objects, |task| {
-                    let status = reports.get(task).filter(|_| unstored.contains(&task))?;
+                    let status = reports.get(task)?;
+                    unstored.contains(&task).then(|| status.report(task))?;
                     Some(status.report(task))
                 });
                 Ok(answer(body, |_| Ok(mem::take(&mut objects))).await)

@@ -101,7 +101,7 @@ async fn read_lines(
     let mut reader = run_blocking(move || LineReader::open(&dir, start)).await?;
     // `tail` only selects where reading starts. Lines that the task writes later are only sent to clients
     // that follow the log.
-    let mut remaining = options.tail.filter(|_| !options.follow);
+    let mut remaining = if options.follow { None } else { options.tail };
     loop {
         // This is checked before the log is read. If it were checked afterwards, lines that the task wrote in
         // between would be lost.

@@ -18,14 +18,14 @@ use crate::{usage::read_usage, worker::Worker};
 
 /// Smallest length of the token, so that nobody can guess it.
 const MIN_TOKEN_LENGTH: usize = 16;
-/// Longest wait for the request of a connection. Each has only one, so that strangers cannot keep all of
-/// them.
+/// Timeout for receiving a request. Each connection serves only one request, so that unauthenticated clients
+/// cannot occupy connections for long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest number of connections without the token. Strangers must not use up the files that the agent needs
-/// for its containers.
+/// Maximum number of connections that have not sent the token. They must not use up the file descriptors that
+/// the agent needs for its containers.
 const MAX_ANONYMOUS_CONNECTIONS: usize = 128;
 
-/// Open port.
+/// Listener for Prometheus scrapes, with the bearer token that they must send.
 pub(crate) struct MetricsPort {
     listener: TcpListener,
     token: String,

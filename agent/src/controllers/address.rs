@@ -1,6 +1,16 @@
-//! Follows changes of the machine's address. A detected address is replaced when it changes. An address from
-//! `--advertise` is never replaced, because it may belong to a VPN that the cluster's packets must not leave:
-//! the node reports the loss of the address instead.
+//! Tracks the address at which other nodes reach this node, and updates the tunnels and the node's
+//! description when it changes.
+//!
+//! Three addresses are involved. They are the same unless the node is behind NAT:
+//!
+//! * the *node's address*, to which other nodes send their packets;
+//! * the *local* address of the machine, at which these packets arrive;
+//! * the *translated* address, from which the controllers see the node's connections come.
+//!
+//! Without `--advertise`, the node's address is the source address of its connections to the controllers, and
+//! is detected again when the machine loses it. An address from `--advertise` is never replaced, because it
+//! may belong to a VPN that the cluster's packets must not leave: the node reports the loss of the address
+//! instead.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,44 +31,48 @@ use crate::network::router::Router;
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// File in the data directory with the last address from `--advertise` that the machine itself had.
-const FILE: &str = "advertised-address";
-/// File in the data directory with the address that a router has last given the node. Without it, the node
-/// would seem to be in another site for a moment after each start of its agent.
+const ADVERTISED_FILE: &str = "advertised-address";
+/// File in the data directory with the node's address and its last translated address, separated by a space.
+/// Without the file, the node would seem to be in another site for a moment after each start of its agent.
 const TRANSLATION_FILE: &str = "translated-address";
 
 /// Address at which other nodes reach this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeAddress {
     address: IpAddr,
+    /// How `address` was determined.
     origin: Origin,
+    /// Path of `ADVERTISED_FILE`.
     file: PathBuf,
     /// Local address at which the packets of other nodes arrive; `None` while there is none.
     local: Option<IpAddr>,
-    /// Address that a router gives the connections to the controllers.
+    /// Source address of the connections to the controllers after NAT; `None` if they are not translated.
     translated: Option<IpAddr>,
     /// Addresses that the node had before.
     former: BTreeSet<IpAddr>,
 }
 
+/// How the node's address was determined, which decides what happens if the machine does not have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     /// Source address of connections to the controllers.
     Detected,
-    /// The same, after the first one was lost. It may be a makeshift while a VPN is down, so it is checked
-    /// against the routes.
+    /// Detected again after the first address was lost. It may be a makeshift while a VPN is down, so every
+    /// check repeats the detection.
     Replaced,
-    /// From `--advertise`, and the machine has or had it.
+    /// From `--advertise`, and an interface of the machine has or had this address.
     Own,
-    /// From `--advertise`, and the machine never had it: a router forwards its packets.
+    /// From `--advertise`, and no interface of the machine ever had this address. The agent assumes that a
+    /// NAT gateway forwards it.
     Forwarded,
 }
 
 impl NodeAddress {
-    /// Returns the advertised address, or else the one towards the controllers. Returns `None` if there is
-    /// neither.
+    /// Returns the advertised address, or else the source address of connections to the controllers. Returns
+    /// `None` if there is neither.
     pub(crate) fn find(advertised: Option<IpAddr>, controllers: &[String], data_dir: &Path) -> Option<Self> {
         let address = advertised.or_else(|| find_address(controllers))?;
-        let file = data_dir.join(FILE);
+        let file = data_dir.join(ADVERTISED_FILE);
         let origin = match advertised {
             None => Origin::Detected,
             Some(_) if fs::read_to_string(&file).is_ok_and(|own| own == address.to_string()) => Origin::Own,
@@ -67,13 +81,13 @@ impl NodeAddress {
         let stored = fs::read_to_string(data_dir.join(TRANSLATION_FILE)).unwrap_or_default();
         let translated =
             stored.strip_prefix(&format!("{address} ")).and_then(|translated| translated.parse().ok());
-        Some(
-            NodeAddress { address, origin, file, local: None, translated, former: BTreeSet::new() }
-                .check(controllers),
-        )
+        let unchecked =
+            NodeAddress { address, origin, file, local: None, translated, former: BTreeSet::new() };
+        Some(unchecked.check(controllers))
     }
 
-    /// Returns the address as it is now. This may wait for a name server.
+    /// Compares the address with the machine's current addresses, and returns the updated state. This may
+    /// block on a DNS lookup.
     fn check(mut self, controllers: &[String]) -> Self {
         let is_present = is_local(self.address);
         self.local = match self.origin {
@@ -92,14 +106,16 @@ impl NodeAddress {
         self
     }
 
-    /// Takes the source address of connections to a controller. The current one stays if any controller is
-    /// reached from it.
+    /// Changes the address to the source address of connections to a controller, and returns it. The current
+    /// address stays if any controller is reached from it. Returns `None` if no controller has a route.
     fn detect_again(&mut self, controllers: &[String]) -> Option<IpAddr> {
         let sources = controllers.chunks(1).filter_map(find_address);
         let sources: Vec<IpAddr> =
             sources.filter(|source| source.is_ipv4() == self.address.is_ipv4()).collect();
         if !sources.contains(&self.address) {
-            self.former.insert(std::mem::replace(&mut self.address, *sources.first()?));
+            let new_address = *sources.first()?;
+            self.former.insert(self.address);
+            self.address = new_address;
         }
         self.origin = Origin::Replaced;
         Some(self.address)
@@ -109,7 +125,8 @@ impl NodeAddress {
         self.address
     }
 
-    /// Returns the local address for tunnels. While the address is lost, they wait for it.
+    /// Returns the local address for tunnels. While an advertised address is lost, the tunnels keep that
+    /// address and wait for its return.
     pub(crate) fn tunnel_address(&self) -> Option<IpAddr> {
         if self.is_lost() { Some(self.address) } else { self.local }
     }
@@ -140,7 +157,8 @@ impl NodeAddress {
         true
     }
 
-    /// Keeps the tunnels and the description up to date, for as long as the agent runs.
+    /// Keeps the tunnels and the description up to date, for as long as the agent runs. Each new session sets
+    /// `seen` to the source address that its controller sees.
     pub(crate) async fn follow(
         mut self,
         dialer: Dialer,
@@ -150,13 +168,13 @@ impl NodeAddress {
     ) {
         loop {
             sleep(CHECK_INTERVAL).await;
-            // Each session sets the address that its controller sees.
+
             let is_new_session = seen.has_changed().unwrap_or(false);
             let controllers = dialer.addresses();
-            let seen = seen.borrow_and_update().filter(|_| is_new_session);
+            let last_seen = *seen.borrow_and_update();
             let check = move || {
                 let mut checked = self.check(&controllers);
-                if let Some(seen) = seen {
+                if is_new_session && let Some(seen) = last_seen {
                     checked.detect_translation(seen, &controllers);
                 }
                 checked

@@ -1,5 +1,8 @@
-//! Keeps the CSI plugins in the description of the node up to date. Each plugin is polled in its own Tokio
-//! task, because a plugin may hang.
+//! Keeps the list of CSI plugins in the node's description up to date.
+//!
+//! A CSI plugin (a storage driver) runs as a task on this node. For each such task, a watcher probes the
+//! plugin and writes its capabilities, or the error, into the description. Each watcher is a Tokio task of
+//! its own, because a plugin may hang.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +26,9 @@ const FIRST_DELAY: Duration = Duration::from_millis(300);
 /// Interval at which a ready plugin is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Starts a watcher for each plugin that starts, and stops the watcher when the plugin ends. Never returns.
 pub(super) async fn update_csi_plugins(worker: Arc<Worker>, description: watch::Sender<NodeDescription>) {
+    // The key is the plugin's task and process id, so a restarted plugin gets a new watcher.
     let mut watchers: BTreeMap<(TaskId, u32), JoinHandle<()>> = BTreeMap::new();
     loop {
         let running = worker.list_csi_plugins();
@@ -31,16 +36,16 @@ pub(super) async fn update_csi_plugins(worker: Arc<Worker>, description: watch::
             .keys()
             .copied()
             .filter(|key| !running.iter().any(|(task, pid, _)| (*task, *pid) == *key));
-        for key in Vec::from_iter(ended) {
-            if let Some(watcher) = watchers.remove(&key) {
+        for (task, pid) in Vec::from_iter(ended) {
+            if let Some(watcher) = watchers.remove(&(task, pid)) {
                 watcher.abort();
-                // Afterwards, it cannot add its plugin again.
+                // Wait for the watcher to end, or it could add its plugin to the description again.
                 let _ = watcher.await;
             }
-            set_plugin(&description, key.0, None);
+            set_plugin(&description, task, None);
         }
         for (task, pid, role) in running {
-            let start = || tokio::spawn(watch_plugin(worker.clone(), description.clone(), (task, pid, role)));
+            let start = || tokio::spawn(watch_plugin(worker.clone(), description.clone(), task, pid, role));
             watchers.entry((task, pid)).or_insert_with(start);
         }
         sleep(INTERVAL).await;
@@ -50,36 +55,42 @@ pub(super) async fn update_csi_plugins(worker: Arc<Worker>, description: watch::
 async fn watch_plugin(
     worker: Arc<Worker>,
     description: watch::Sender<NodeDescription>,
-    (task, pid, role): (TaskId, u32, CsiRole),
+    task: TaskId,
+    pid: u32,
+    role: CsiRole,
 ) {
     // The specification does not let capabilities and ids change while a plugin runs.
-    let mut known: Option<CsiPlugin> = None;
+    let mut cached: Option<CsiPlugin> = None;
     let backoff = ExponentialBuilder::new().with_min_delay(FIRST_DELAY).with_max_delay(PROBE_INTERVAL);
     let backoff = backoff.with_factor(1.5).without_max_times();
     let mut delays = backoff.build();
     loop {
-        let asked = async {
+        let probe = async {
             let plugin = worker.connect_csi_plugin(task).await?;
             plugin.probe().await?;
-            match known.clone() {
-                Some(known) => Ok(known),
+            match cached.clone() {
+                Some(cached) => Ok(cached),
                 None => plugin.describe(role).await,
             }
         };
-        let asked = asked.await;
-        // The delays grow, because each new text of an error becomes an entry of the controllers' log.
-        if asked.is_ok() {
-            delays = backoff.build();
-        }
-        let interval = asked.is_err().then(|| delays.next()).flatten().unwrap_or(PROBE_INTERVAL);
-        known = asked.as_ref().ok().cloned().or(known);
-        let plugin =
-            asked.unwrap_or_else(|error| CsiPlugin { problem: format_error(&error), ..CsiPlugin::default() });
+        let (plugin, interval) = match probe.await {
+            Ok(plugin) => {
+                delays = backoff.build();
+                cached = Some(plugin.clone());
+                (plugin, PROBE_INTERVAL)
+            }
+            // The delays grow, because each new text of an error becomes an entry of the controllers' log.
+            Err(error) => {
+                let failed = CsiPlugin { problem: format_error(&error), ..CsiPlugin::default() };
+                (failed, delays.next().unwrap_or(PROBE_INTERVAL))
+            }
+        };
         set_plugin(&description, task, Some(CsiPlugin { task: task.to_string(), pid, ..plugin }));
         sleep(interval).await;
     }
 }
 
+/// Replaces the description's entry for `task`, or removes it if `plugin` is `None`.
 fn set_plugin(description: &watch::Sender<NodeDescription>, task: TaskId, plugin: Option<CsiPlugin>) {
     description.send_if_modified(|description| {
         let plugins = &mut description.csi_plugins;

@@ -201,8 +201,9 @@ impl Session {
         }
     }
 
-    /// Stops what the cluster may run elsewhere by now. Each step is idempotent, and stores its result for
-    /// the next agent. A cluster that accepts the node again, after a restore, sends everything anew.
+    /// Stops the tasks of services, the proxy's routes and the published ports of a removed node, because the
+    /// cluster may run them elsewhere by now. Each step is idempotent, and stores its result for the next
+    /// agent process. A cluster that accepts the node again, after a restore, sends everything anew.
     async fn stop_serving(&self) {
         self.worker.mark_refused();
         self.floating_address.resign().await;

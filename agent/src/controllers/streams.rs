@@ -1,5 +1,9 @@
-//! Opens streams that a controller requests through the session. The agent opens them, because controllers
-//! never connect to agents.
+//! Serves the controller's requests that need a stream of their own, such as logs, `exec` or the transfer of
+//! a volume.
+//!
+//! Controllers never connect to agents. So the controller sends `OpenStream` through the session, and the
+//! agent opens a gRPC stream whose first message is the id from that request. After its answer, the agent
+//! closes its side and waits until the controller has closed the other side, so that no data is lost.
 
 use std::sync::Arc;
 
@@ -51,7 +55,7 @@ impl Streams {
         Streams { history: Some(history), ..self }
     }
 
-    /// Returns what a new session tells the leader about the measurements.
+    /// Subscribes to the updates of the usage history, which a session forwards to the leader.
     pub(super) fn watch_history(&self) -> HistoryUpdates {
         self.history.as_deref().map(History::subscribe).unwrap_or_default()
     }
@@ -84,8 +88,8 @@ impl Streams {
         sender: mpsc::Sender<StreamData>,
         mut stream: Streaming<StreamData>,
     ) {
-        // Clients that only control a container get no data that could block other streams. Many may wait for
-        // an exit, and others must be able to stop a container while many read logs.
+        // Requests without bulk data do not count towards `MAX_STREAMS`: many clients may wait for the exit
+        // of a container, and users must be able to stop a container while many others read logs.
         let _permit = if has_no_data(request.as_ref()) {
             None
         } else {

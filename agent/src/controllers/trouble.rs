@@ -36,15 +36,20 @@ pub(crate) async fn update_trouble(
     loop {
         let is_full = disk.check(&directory).await;
         let shutting_down = worker.is_shutting_down();
-        let (trouble, cause) = match store.write_error() {
-            _ if shutting_down => (SHUTTING_DOWN.to_owned(), None),
-            _ if is_full => (describe_full_disk(&directory), Some(TroubleCause::Disk)),
-            Some(reason) => (reason.to_string(), Some(TroubleCause::Database)),
-            None => router
-                .as_ref()
-                .and_then(|router| router.find_damage().or_else(|| router.find_firewall_or_dns_trouble()))
-                .map(|reason| (reason, Some(TroubleCause::Network)))
-                .unwrap_or_default(),
+        let write_error = store.write_error();
+        // An empty `trouble` means that the node takes new tasks.
+        let (trouble, cause) = if shutting_down {
+            (SHUTTING_DOWN.to_owned(), None)
+        } else if is_full {
+            (describe_full_disk(&directory), Some(TroubleCause::Disk))
+        } else if let Some(reason) = write_error {
+            (reason.to_string(), Some(TroubleCause::Database))
+        } else if let Some(router) = &router
+            && let Some(reason) = router.find_damage().or_else(|| router.find_firewall_or_dns_trouble())
+        {
+            (reason, Some(TroubleCause::Network))
+        } else {
+            (String::new(), None)
         };
         let trouble: String = trouble.chars().take(MAX_REASON_CHARS).collect();
         description.send_if_modified(|description| {

@@ -42,7 +42,7 @@ pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, quer
     if NODE_NAMES.contains(&name.as_str()) {
         return Some(create_address_answer(query, node_addresses.iter().copied()));
     }
-    // Links come first, because a container may give a name of the network to another target.
+    // Links (aliases that only this client sees) come first, because a link may shadow a name of the network.
     let linked = index.data.client_links.get(&client).and_then(|links| links.get(&name));
     let name = linked.cloned().unwrap_or(name);
     let stack = index.data.client_stacks.get(&client).map(String::as_str);
@@ -87,7 +87,10 @@ fn normalize_name(name: &Name) -> Option<String> {
 /// Returns the address in the name of a reverse lookup: `10.2.3.4` for `4.3.2.10.in-addr.arpa`. Returns
 /// `None` for other names, and for names of address ranges such as `3.2.10.in-addr.arpa`.
 fn parse_reverse_lookup(name: &Name, normalized: &str) -> Option<IpAddr> {
-    let network = normalized.ends_with(".arpa").then(|| name.parse_arpa_name().ok())??;
+    if !normalized.ends_with(".arpa") {
+        return None;
+    }
+    let network = name.parse_arpa_name().ok()?;
     (network.prefix_len() == network.max_prefix_len()).then(|| network.addr())
 }
 
@@ -122,7 +125,7 @@ fn create_address_answer(query: &Query, addresses: impl Iterator<Item = IpAddr>)
 
 fn create_ptr_answer(query: &Query, name: &str) -> Answer {
     let is_requested = matches!(query.query_type, RecordType::PTR | RecordType::ANY);
-    let name = is_requested.then(|| parse_absolute_name(name)).flatten();
+    let name = if is_requested { parse_absolute_name(name) } else { None };
     let record = |name| Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
     create_authoritative_answer(name.into_iter().map(record).collect())
 }

@@ -183,7 +183,7 @@ fn convert_missing_records(no_records: NoRecords) -> Answer {
 fn parse_name_servers(resolv_conf: &str) -> Vec<IpAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();
-        (words.next()? == "nameserver").then(|| words.next()?.parse().ok())?
+        if words.next()? == "nameserver" { words.next()?.parse().ok() } else { None }
     };
     let servers: Vec<IpAddr> = resolv_conf.lines().filter_map(address).collect();
     if servers.is_empty() { vec![Ipv4Addr::LOCALHOST.into()] } else { servers }

@@ -1,5 +1,15 @@
-//! Lookup tables for the DNS names of services and tasks. They follow the updates from the controllers, and
-//! [`answer`](super::answer::answer) searches them for each query.
+//! Lookup tables for the DNS names of services and tasks. They are derived from the cluster view that the
+//! controllers send, and [`answer`](super::answer::answer) searches them for each query.
+//!
+//! Each network has a `Zone`, and a container sees only the zones of its own networks. For the service `web`
+//! of the stack `shop`, a zone resolves these names:
+//!
+//! | name | resolves to |
+//! |---|---|
+//! | `web`, `web.shop`, `shop_web`, an alias | the virtual IP, or the ready tasks if there is none |
+//! | `tasks.web` | the ready tasks |
+//! | a task's host name or alias | that task |
+//! | `web.2`, `web-2`, `shop-web-2` | the task in slot 2 |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -26,6 +36,7 @@ pub struct NameIndex {
 struct Zone {
     /// Full name of the network, such as `shop_back`.
     network: String,
+    /// Services in this network.
     members: HashMap<ServiceId, NamedService>,
     /// Services by name, alias, `NAME.STACK` and `STACK_NAME`. Several stacks may have services of the same
     /// name.
@@ -40,6 +51,7 @@ struct Zone {
 #[derive(Debug, PartialEq)]
 struct NamedService {
     stack: String,
+    /// Set if the stack is a preview: a temporary copy of another stack.
     is_preview: bool,
     /// Virtual IPs of the service; empty if its name resolves to the addresses of its tasks.
     addresses: Vec<IpAddr>,
@@ -100,7 +112,8 @@ impl NameIndex {
         index
     }
 
-    /// Follows a change of the data. If only tasks have changed, the entries of all others stay.
+    /// Updates the tables for new data. If only tasks have changed, only their entries are replaced.
+    /// Otherwise, the tables are rebuilt.
     pub fn update(&mut self, data: Arc<DnsData>) {
         let change = ViewChange::between(&self.data.view, &data.view);
         let Some(change) = change.filter(|change| change.services.is_empty()) else {
@@ -138,10 +151,11 @@ impl NameIndex {
                 zone.find(name, stack)
             })
         };
-        let own = client.stack.map(Some);
-        own.and_then(find)
+        client
+            .stack
+            .and_then(|stack| find(Some(stack)))
             .or_else(|| find(None))
-            .or_else(|| own.and_then(find_in_named_network))
+            .or_else(|| client.stack.and_then(|stack| find_in_named_network(Some(stack))))
             .or_else(|| find_in_named_network(None))
     }
 
@@ -171,7 +185,8 @@ fn find_task(view: &ClusterView, id: TaskId) -> Option<(&view::TaskEndpoint, boo
     ready.or_else(|| view.starting_tasks.get(&id).map(|task| (task, false)))
 }
 
-/// Returns the name of a network without the node on which a user has created it.
+/// Returns the name of a network as users know it, without the part that names the node on which it was
+/// created.
 fn find_network_name(view: &ClusterView, vni: u32) -> &str {
     let routed = view.networks.get(&vni).map(|network| &network.name);
     let name = routed.or_else(|| view.cni_networks.get(&vni).map(|network| &network.name));
@@ -263,8 +278,8 @@ impl Zone {
 
     /// Finds the services or tasks for a name, within one stack or in all of them. A name is tried as a
     /// service, as `tasks.SERVICE`, as the host name or alias of a task, and as `SERVICE.SLOT`.
-    /// `SERVICE-SLOT` and `STACK-SERVICE-SLOT` are known even if no task has this host name now, so that such
-    /// names are not asked outside.
+    /// `SERVICE-SLOT` and `STACK-SERVICE-SLOT` are answered even if no task has this host name now, so that
+    /// such queries are not forwarded to external name servers.
     fn find(&self, name: &str, stack: Option<&str>) -> Option<Vec<NameTarget<'_>>> {
         let is_in_stack = |service: &NamedService| match stack {
             Some(stack) => service.stack == stack,
@@ -310,13 +325,16 @@ fn prefer_ready(mut targets: Vec<NameTarget<'_>>) -> Vec<NameTarget<'_>> {
 }
 
 impl NamedService {
-    /// A preview has the names and aliases of its main stack, whose clients it must not get.
+    /// Returns whether containers of other stacks can find the service by `name`. A preview has the same
+    /// service names and aliases as its main stack, and must not receive the clients of that stack. So other
+    /// stacks find it only by a name that includes the preview's stack.
     fn is_known_to_others_as(&self, name: &str) -> bool {
         !self.is_preview
             || name.strip_suffix(&self.stack).is_some_and(|rest| rest.ends_with('.'))
             || name.strip_prefix(&self.stack).is_some_and(|rest| rest.starts_with('_'))
     }
 
+    /// Returns what the service's own name resolves to: its virtual IPs, or else its ready tasks.
     fn targets(&self) -> Vec<NameTarget<'_>> {
         match self.addresses.as_slice() {
             [] => self.tasks().collect(),

@@ -1,6 +1,13 @@
-//! DNS server process. The agent starts it, and it keeps running with the latest data when the agent stops.
-//! Each agent process starts a server of its own version, which takes over the sockets of the previous one,
-//! so that no query is lost.
+//! DNS server process. The agent starts it, and it keeps answering from the latest data when the agent stops.
+//!
+//! Each agent process starts a server of its own version, which takes over from the previous server without
+//! losing a query:
+//!
+//! 1. The new process sends `HandOver` to the control socket of each previous process, and receives the
+//!    sockets for queries. The previous process keeps answering.
+//! 2. The agent sends the first update, and the new process starts to answer.
+//! 3. The new process writes one more byte to each previous process, which then answers its pending queries
+//!    and exits.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -165,6 +172,8 @@ impl DnsProcess {
                 }
                 Request::HandOver => {
                     self.sockets.send_to(stream.get_ref())?;
+                    // The successor sends a byte when it answers queries itself. If it fails before, this
+                    // process continues.
                     return match stream.read_u8().await {
                         Ok(_) => self.shut_down().await,
                         Err(_) => Ok(()),

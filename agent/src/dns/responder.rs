@@ -21,7 +21,7 @@ use crate::network::view::DnsData;
 /// Maximum number of queries that wait for other name servers: in total and per container.
 const MAX_FORWARDED: (usize, usize) = (1024, 128);
 
-/// Time in seconds for which clients may cache in which domain a name was found.
+/// TTL in seconds of the CNAME records that connect a short name with the same name in a search domain.
 const ALIAS_TTL: u32 = 0;
 
 /// Answers DNS queries.
@@ -103,8 +103,9 @@ impl Responder {
         let is_short = query.name.num_labels() == 1;
         // In Docker, a single dot means no search domains.
         for domain in domains.iter().filter(|domain| is_short && *domain != ".") {
-            let found = Name::from_ascii(domain).and_then(|domain| query.name.clone().append_domain(&domain));
-            let Ok(mut full_name) = found else { continue };
+            let appended =
+                Name::from_ascii(domain).and_then(|domain| query.name.clone().append_domain(&domain));
+            let Ok(mut full_name) = appended else { continue };
             full_name.set_fqdn(true);
             let mut full_query = query.clone();
             full_query.name = full_name.clone();
@@ -123,8 +124,9 @@ impl Responder {
         self.forwarder.forward(query, servers).await
     }
 
-    /// Answers a query for a name such as `db.example.com`, which does not exist outside, as one for `db`, if
-    /// `example.com` is one of the container's search domains.
+    /// Strips one of the container's search domains from a name that the external name servers could not
+    /// resolve, and answers from the cluster's data. With the domain `example.com`, a query for
+    /// `db.example.com` is answered like a query for `db`.
     fn answer_without_domain(&self, client: IpAddr, query: &Query, domains: &[String]) -> Option<Answer> {
         let short_name = domains.iter().find_map(|domain| {
             let domain = Name::from_ascii(domain).ok()?;

@@ -1,5 +1,5 @@
-//! Finds the task whose container has connected to the socket of the cluster's endpoint. Controllers give the
-//! connection the rights of this container.
+//! Identifies the task whose container has connected to the cluster's Docker socket, by the process id of the
+//! peer. Controllers give the connection the permissions of this container.
 
 use std::fs::File;
 use std::io;

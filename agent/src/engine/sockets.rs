@@ -1,5 +1,5 @@
-//! Opens the sockets of the Docker Engine API. systemd keeps them while the agent restarts: clients wait, and
-//! containers that have mounted a socket can continue to use it.
+//! Opens the sockets of the Docker Engine API. They are kept in systemd's file descriptor store while the
+//! agent restarts: clients wait, and containers that have mounted a socket can continue to use it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Permissions};
@@ -17,7 +17,7 @@ use wharf_engine::bind_socket;
 use super::cluster_socket;
 use crate::settings::Settings;
 
-/// Members of this group may use the socket of the node, and so have the rights of root on it.
+/// Members of this group may use the socket of the node, and so have root privileges on the node.
 const SOCKET_GROUP: &str = "wharf";
 /// Names of the sockets among the file descriptors that systemd stores.
 const NODE_FD_NAME: &str = "docker";
@@ -77,7 +77,7 @@ fn prepare_directory(socket: &Path, run_dir: &Path, group: Option<u32>) -> io::R
     // With a user namespace for containers, the directory is not private: the group of their root user needs
     // access to it.
     let is_private = fs::metadata(directory)?.permissions().mode() & 0o077 == 0;
-    if let Some(group) = group.filter(|_| is_private) {
+    if is_private && let Some(group) = group {
         chown(directory, None, Some(group))?;
         fs::set_permissions(directory, Permissions::from_mode(0o710))?;
     }

@@ -11,7 +11,7 @@ use wharf_proto::history::{DAY, HOUR, MINUTE, RESOLUTIONS};
 use super::files::SampleFiles;
 use super::sample::{Sample, align, merge_samples};
 
-/// Period of a file, and the size of all files in bytes, for each of [`RESOLUTIONS`].
+/// For each of [`RESOLUTIONS`]: the time that one file covers, and the maximum size of all files in bytes.
 const FILE_LIMITS: [(u64, u64); 3] = [(HOUR, 24_000_000), (6 * HOUR, 10_000_000), (DAY, 14_000_000)];
 
 /// Samples of a node, the finest first. Only one caller may write at a time.
@@ -28,23 +28,26 @@ impl Archive {
         }))
     }
 
-    /// Adds the sample of a minute that has just ended.
+    /// Adds the sample of a minute that has just ended. Also downsamples if a period of the next resolution
+    /// has ended, and deletes old files.
     pub(super) fn store(&self, sample: &Sample) -> io::Result<()> {
         let now = sample.start.saturating_add(sample.millis);
-        let next = self.0[1].resolution;
+        let next_resolution = self.0[1].resolution;
         let mut result = self.0[0].append(sample);
-        if align(sample.start, next) != align(now, next) {
+        if align(sample.start, next_resolution) != align(now, next_resolution) {
             result = result.and(self.compact(now));
         }
         // Old files must go also if the disk is full.
         result.and(self.0.iter().try_for_each(|files| files.prune(now)))
     }
 
-    /// Computes the coarse samples whose time has ended.
+    /// Downsamples each coarse period that has ended and is not stored yet, by merging the finer samples in
+    /// it.
     pub(super) fn compact(&self, now: u64) -> io::Result<()> {
         for (fine, coarse) in self.0.iter().zip(&self.0[1..]) {
             let mut periods: BTreeMap<u64, Vec<Sample>> = BTreeMap::new();
-            fine.read(&(coarse.find_end(now)..align(now, coarse.resolution)), &mut |sample| {
+            let missing = coarse.find_end(now)..align(now, coarse.resolution);
+            fine.read(&missing, &mut |sample| {
                 periods.entry(align(sample.start, coarse.resolution)).or_default().push(sample);
             });
             periods.values().try_for_each(|samples| coarse.append(&merge_samples(samples)))?;
@@ -52,16 +55,17 @@ impl Archive {
         Ok(())
     }
 
-    /// Calls `visit` with the samples in a range: the coarsest that fit into `step`, and finer ones for the
-    /// time after these.
+    /// Calls `visit` with the samples in a range. It begins with the coarsest resolution that divides `step`,
+    /// and continues with finer resolutions for the time that is not downsampled yet.
     pub(super) fn read(&self, step: u64, mut range: Range<u64>, visit: &mut dyn FnMut(Sample)) {
         for files in self.0.iter().rev().filter(|files| step.is_multiple_of(files.resolution)) {
-            let mut rest = range.start;
+            let mut covered_until = range.start;
             files.read(&range, &mut |sample| {
-                rest = rest.max(align(sample.start, files.resolution).saturating_add(files.resolution));
+                covered_until =
+                    covered_until.max(align(sample.start, files.resolution).saturating_add(files.resolution));
                 visit(sample);
             });
-            range.start = rest;
+            range.start = covered_until;
         }
     }
 }

@@ -23,8 +23,9 @@ const HEADER: &[u8] = b"wharf history 1\n";
 #[derive(Clone, Debug)]
 pub(super) struct SampleFiles {
     pub(super) directory: PathBuf,
-    /// Length of a sample, and of the period of a file.
+    /// Time that one sample covers.
     pub(super) resolution: u64,
+    /// Time that one file covers.
     pub(super) period: u64,
     /// Limits for the age of the samples, and for the size of all files.
     pub(super) max_age: u64,
@@ -37,8 +38,8 @@ struct Frame<'a> {
     message: &'a [u8],
 }
 
-/// Returns the frames of a file up to the first damaged one, and the length of this part. It is 0 without a
-/// valid header.
+/// Returns the frames of a file up to the first damaged frame, and the length of this intact part in bytes.
+/// The length is 0 if the header is invalid.
 fn parse_frames(content: &[u8]) -> (Vec<Frame<'_>>, usize) {
     fn split_frame(rest: &[u8]) -> Option<(Frame<'_>, &[u8])> {
         let (length, rest) = rest.split_first_chunk()?;
@@ -58,7 +59,7 @@ fn parse_frames(content: &[u8]) -> (Vec<Frame<'_>>, usize) {
 }
 
 impl SampleFiles {
-    /// Stores a sample durably, in place of a damaged end of its file.
+    /// Appends a sample to its file durably. A damaged end of the file is cut off first.
     pub(super) fn append(&self, sample: &Sample) -> io::Result<()> {
         let path = self.directory.join(align(sample.start, self.period).to_string());
         let (_, length) = parse_frames(&if_exists(fs::read(&path))?.unwrap_or_default());
@@ -112,6 +113,8 @@ impl SampleFiles {
     pub(super) fn prune(&self, now: u64) -> io::Result<()> {
         let mut files = self.list();
         let mut bytes = 0;
+        // Files are kept in this order until the size limit is reached: the newest first, and files from the
+        // future last.
         files.sort_by_key(|(start, _)| (*start > now, now.abs_diff(*start)));
         for (start, path) in files {
             bytes += fs::metadata(&path)?.len();

@@ -1,5 +1,8 @@
-//! Lists the names of which this node has measurements or logs. They are hashes, so the leader can keep the
-//! names of all nodes.
+//! Lists the names (of stacks, services, routes and tasks) for which this node has measurements or logs, so
+//! that the leader knows which nodes to query for a name.
+//!
+//! The list contains 32-bit hashes, so that the leader can keep the lists of all nodes in memory. If there
+//! are too many names, the list is empty and has the flag `overflows`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +12,8 @@ use wharf_proto::v1::StoredNames;
 use super::sample::{Sample, Series};
 use crate::worker::Worker;
 
-/// Milliseconds after which no file has a sample any more.
+/// Age in milliseconds at which a sample is certainly deleted: the retention of the coarsest resolution, plus
+/// the period of its files.
 const MAX_AGE: u64 = RESOLUTIONS[2].1 + DAY;
 
 /// Names in the stored samples.
@@ -17,7 +21,7 @@ const MAX_AGE: u64 = RESOLUTIONS[2].1 + DAY;
 pub(super) struct MeasuredNames {
     /// Start of the last sample, by the hash of the name.
     last_seen: BTreeMap<u32, u64>,
-    /// Start of the last sample with a name for which there was no room.
+    /// Start of the last sample with a name that was dropped, because `last_seen` was full.
     last_overflow: Option<u64>,
 }
 
@@ -36,8 +40,8 @@ impl MeasuredNames {
         }
     }
 
-    /// Returns these names, the names of the logs of removed tasks, and the names of tasks and routes that
-    /// are in no sample yet.
+    /// Returns the names in the stored samples, in the logs of removed tasks, and of the tasks and routes
+    /// that are in no sample yet.
     pub(super) fn list(&mut self, now: u64, worker: &Worker, unsampled: &[Series]) -> StoredNames {
         let is_stored = |seen: u64| now.saturating_sub(seen) < MAX_AGE;
         self.last_seen.retain(|_, seen| is_stored(*seen));

@@ -1,5 +1,5 @@
-//! Latest results of the requests of each route. They show that a site is broken even if it has only a few
-//! visitors.
+//! Tracks the latest successes and failures of each route's requests. A streak of failures shows that a site
+//! is broken even if it has too few visitors for a meaningful error rate.
 
 use wharf_proto::history::FAILURE_STREAK;
 use wharf_proto::v1::RouteOutcomes;
@@ -15,7 +15,9 @@ const MAX_CAUSE_CHARS: usize = 200;
 pub(super) struct Results {
     pub(super) requests: u64,
     successes: u64,
+    /// Requests with a status of 500 or above.
     pub(super) errors: u64,
+    /// Slow requests whose client gave up before the response.
     pub(super) unanswered: u64,
     /// Reason of the proxy for the last error.
     cause: String,
@@ -53,8 +55,9 @@ impl Results {
         }
     }
 
-    /// Adds these requests, which have ended between two times. Their order is unknown, so any success ends
-    /// the streak.
+    /// Records these requests, which have ended between `start` and `end`, in `outcomes`. Its `streak` lists
+    /// the times of the failures since the last success. The order of the requests is unknown, so any success
+    /// among them ends the streak.
     pub(super) fn update_outcomes(&self, outcomes: &mut RouteOutcomes, start: u64, end: u64) {
         let failures = self.errors + self.unanswered;
         if failures > 0 {

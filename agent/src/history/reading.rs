@@ -14,7 +14,7 @@ use crate::worker::Worker;
 /// Counters at one moment.
 #[derive(Debug)]
 pub(super) struct CounterSnapshot {
-    /// Milliseconds since 1970. Durations come from `clock`, because this time can jump.
+    /// Wall-clock time in milliseconds since 1970. It can jump, so durations are computed from `clock`.
     pub(super) at: u64,
     pub(super) clock: Instant,
     /// True for the reading at the start of the agent.
@@ -37,6 +37,7 @@ pub(super) struct Resources {
 #[derive(Debug)]
 pub(super) struct TaskCounters {
     service: Subject,
+    /// Time of the deployment that created the task.
     deployed: u64,
     /// Number of the starts of its program that were restarts.
     restarts: u64,
@@ -53,7 +54,7 @@ impl Resources {
             counters.add(Value::BytesRead, disk.bytes_read);
             counters.add(Value::BytesWritten, disk.bytes_written);
         }
-        // `/` comes first, so the last one has the volumes.
+        // The file systems are sorted by mount point. `/` comes first, so the last one contains the volumes.
         let disk = usage.file_systems.values().next_back();
         Resources {
             counters,
@@ -75,8 +76,8 @@ impl Resources {
         self.counters.get(Value::CpuMicros)
     }
 
-    /// Returns the use in the last `millis`. Without an `earlier` state, the counters have begun in this
-    /// time.
+    /// Returns the usage in the last `millis`. `earlier` is the reading at the start of that interval, or
+    /// `None` if the counters have started from zero within it.
     fn compute_use(&self, earlier: Option<&Resources>, millis: u64) -> Totals {
         let mut totals = earlier
             .map_or_else(|| self.counters.clone(), |earlier| self.counters.subtract(&earlier.counters));
@@ -135,8 +136,10 @@ impl CounterSnapshot {
     pub(super) fn compare(&self, later: &CounterSnapshot) -> Sample {
         let millis = u64::try_from(later.clock.duration_since(self.clock).as_millis()).unwrap_or(u64::MAX);
         let mut node = later.node.compute_use(Some(&self.node), millis);
+        // A start of the agent counts as a restart of the node.
         node.add(Value::Restarts, u64::from(self.is_first));
-        let mut all = BTreeMap::from([(Subject { kind: Kind::Node.into(), ..Subject::default() }, node)]);
+        let mut by_subject =
+            BTreeMap::from([(Subject { kind: Kind::Node.into(), ..Subject::default() }, node)]);
         for (id, task) in &later.tasks {
             let before = self.tasks.get(id);
             let mut totals = Totals::default();
@@ -147,17 +150,19 @@ impl CounterSnapshot {
                 if earlier.is_some_and(|earlier| resources.get_cpu_time() < earlier.get_cpu_time()) {
                     restarts = restarts.max(1);
                 }
-                totals = resources.compute_use(earlier.filter(|_| restarts == 0), millis);
+                // A restart resets the counters.
+                let baseline = if restarts == 0 { earlier } else { None };
+                totals = resources.compute_use(baseline, millis);
             }
             totals.add(Value::Restarts, restarts);
             if before.is_none() || self.is_first {
                 totals.add_deployment(task.deployed);
             }
             if totals != Totals::default() {
-                all.entry(task.service.clone()).or_default().add_all(&totals);
+                by_subject.entry(task.service.clone()).or_default().add_all(&totals);
             }
         }
-        Sample { start: self.at, millis, series: list_series(all) }
+        Sample { start: self.at, millis, series: list_series(by_subject) }
     }
 }
 

@@ -1,5 +1,9 @@
-//! Measurements of the last minutes, from which the leader finds problems. The agent keeps them, so a new
-//! leader knows them at once.
+//! Keeps the measurements of the last minutes: the machine's CPU, memory and disks, and the requests of each
+//! route. The leader detects problems from them, such as a disk that fills up or a route that fails. The
+//! agent keeps the sliding windows, so a new leader has them at once.
+//!
+//! The proxy's counters are cumulative. The difference between two readings goes into the route's window, and
+//! also into `unsampled`, from which the next stored sample takes it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,8 +20,9 @@ use super::outcomes::{Results, SLOW_BUCKET};
 use super::reading::Resources;
 use super::sample::{Series, Subject, Totals, Value};
 
-/// Times for which requests are counted.
+/// Long window over which the requests of a route are summed.
 const REQUESTS_WINDOW: Duration = Duration::from_secs(300);
+/// Short window, for the sums named `latest_*`.
 const LATEST_WINDOW: Duration = Duration::from_secs(15);
 /// Time over which the growth of a disk is measured.
 const DISK_WINDOW: Duration = Duration::from_secs(3600);
@@ -52,9 +57,8 @@ struct RouteHistory {
 }
 
 impl RecentMeter {
-    /// Adds a reading, and returns the message for the leader. `clock` is the same moment as `now`, in
-    /// milliseconds since
-    /// 1970. `counters` is `None` if no proxy has answered.
+    /// Adds a reading, and returns the message for the leader. `clock` is the same moment as `now`, as Unix
+    /// time in milliseconds. `counters` is `None` if no proxy has answered.
     pub(super) fn measure(
         &mut self,
         now: Instant,
@@ -64,7 +68,8 @@ impl RecentMeter {
     ) -> RecentUsage {
         match counters {
             Some(counters) => self.add_counters(now, clock, sum_by_route(counters)),
-            // All requests of a proxy that starts later are new.
+            // No proxy has counted anything yet. The baseline is zero, so that all requests of a proxy that
+            // starts later count as new.
             None if self.counters.as_ref().is_none_or(BTreeMap::is_empty) => {
                 self.counters = Some(BTreeMap::new());
                 self.counted_at = clock;
@@ -110,7 +115,8 @@ impl RecentMeter {
     }
 
     fn add_counters(&mut self, now: Instant, clock: u64, counters: BTreeMap<RouteName, (Totals, Results)>) {
-        // The first counters contain the requests from the time of an earlier agent.
+        // The first reading is only the baseline, because it includes the requests from before this agent
+        // process.
         if let Some(earlier) = &self.counters {
             for (name, (totals, results)) in &counters {
                 let new = match earlier.get(name) {
@@ -135,6 +141,7 @@ impl RecentMeter {
         self.counted_at = clock;
     }
 
+    /// Drops what has left the windows, and returns the sums and the outcomes of each route.
     fn count_requests(&mut self, now: Instant, clock: u64) -> Vec<RecentRoute> {
         self.requests.retain(|_, RouteHistory { readings, outcomes }| {
             readings.retain(|(then, _)| now - *then < REQUESTS_WINDOW);
@@ -199,7 +206,7 @@ fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, (Totals, Results)> {
         for (kind, counts) in &route.requests {
             totals.add(Value::Requests, counts.count);
             totals.add(Value::Errors, if kind.code >= 500 { counts.count } else { 0 });
-            // These last as long as their clients like.
+            // WebSockets and event streams are not timed, because they last as long as their clients like.
             if !matches!(&*kind.protocol, "websocket" | "sse") {
                 totals.add(Value::TimedRequests, counts.count);
                 totals.add(Value::RequestMicros, (counts.seconds * 1e6) as u64);
@@ -210,7 +217,8 @@ fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, (Totals, Results)> {
     sums
 }
 
-/// Returns the lowest growth in the thirds of the readings, in bytes per hour.
+/// Returns how fast a disk fills up, in bytes per hour. The readings of its free space are split into thirds,
+/// and the lowest rate of the three is used, so that a single burst of writes does not count as growth.
 fn compute_steady_growth(readings: &VecDeque<(Instant, u64)>) -> u64 {
     let Some(last) = readings.len().checked_sub(1).filter(|last| *last >= 3) else { return 0 };
     let growth = |third: usize| {

@@ -1,7 +1,8 @@
-//! Usage of a node, its services and its routes in some time. All values are sums, so samples merge by
-//! addition.
+//! A sample: the usage of a node, its services and its routes in one interval. All values are sums, so
+//! samples merge by addition.
 //!
-//! These messages are stored. New fields and values are added at the end, and earlier versions ignore them.
+//! These protobuf messages are stored on disk. New fields and values are added at the end, and earlier
+//! versions ignore them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ pub(super) struct Sample {
     /// Start, in milliseconds since 1970.
     #[prost(uint64, tag = "1")]
     pub(super) start: u64,
-    /// Time in which the agent has measured.
+    /// Length of the interval in milliseconds, without gaps in which the agent did not measure.
     #[prost(uint64, tag = "2")]
     pub(super) millis: u64,
     #[prost(message, repeated, tag = "3")]
@@ -36,9 +37,10 @@ pub(super) struct Subject {
     /// A [`Kind`].
     #[prost(int32, tag = "1")]
     pub(super) kind: i32,
-    /// Stack whose roles apply, and the full name. Both are empty for the node.
+    /// Stack of the subject, which decides who may read the measurements; empty for the node.
     #[prost(string, tag = "2")]
     pub(super) stack: String,
+    /// Full name of the service or route; empty for the node.
     #[prost(string, tag = "3")]
     pub(super) name: String,
     /// Creation time of a service; 0 for the others.
@@ -55,7 +57,7 @@ impl Subject {
 /// Sums of one subject.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Totals {
-    /// By [`Value`]. Missing ones are 0.
+    /// Sums, indexed by [`Value`]. Entries beyond the end are 0.
     #[prost(uint64, repeated, tag = "1")]
     values: Vec<u64>,
     /// Times of the deployments that have brought new tasks.
@@ -63,7 +65,8 @@ pub(super) struct Totals {
     pub(super) deployments: Vec<u64>,
 }
 
-/// Position of a sum. Levels are multiplied with their duration.
+/// Index of a sum in [`Totals`]. Gauges, such as memory, are multiplied by their duration, so that they can
+/// be summed too.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value {
     CpuMicros,
@@ -124,12 +127,12 @@ impl<const N: usize> From<[(Value, u64); N]> for Totals {
     }
 }
 
-/// Converts sums by their subjects.
+/// Converts a map of sums into a list of series.
 pub(super) fn list_series(totals: BTreeMap<Subject, Totals>) -> Vec<Series> {
     totals.into_iter().map(|(subject, totals)| Series { subject, totals }).collect()
 }
 
-/// Returns one sample for the time of all, which begins with the first one.
+/// Merges samples into one, which starts with the first of them.
 pub(super) fn merge_samples(samples: &[Sample]) -> Sample {
     let mut totals: BTreeMap<Subject, Totals> = BTreeMap::new();
     for series in samples.iter().flat_map(|sample| &sample.series) {
@@ -142,7 +145,7 @@ pub(super) fn merge_samples(samples: &[Sample]) -> Sample {
     }
 }
 
-/// Returns the start of the period of this length that contains a time.
+/// Rounds `time` down to a multiple of `length`.
 pub(super) fn align(time: u64, length: u64) -> u64 {
     time - time % length.max(1)
 }

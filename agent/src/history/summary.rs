@@ -1,4 +1,8 @@
-//! Turns samples into the answer to a query.
+//! Aggregates samples into the answer to a `UsageQuery`.
+//!
+//! The query's time range is divided into steps. The answer has a series with one point per step for each
+//! selected subject (the node, a service or a route), and *marks* for the restarts and deployments in the
+//! range. Subjects that the user may not read are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +14,13 @@ use super::sample::{Sample, Series, Subject, Totals, Value, align};
 /// Sums of the samples so far, by the start of their step.
 pub(super) struct Summary<'a> {
     query: &'a UsageQuery,
-    /// Milliseconds in which the agent has measured.
+    /// Milliseconds in which the agent has measured, by the start of the step.
     measured: BTreeMap<u64, u64>,
-    /// By name and stack.
+    /// Sums by the subject's name and stack, and then by the start of the step.
     series: BTreeMap<(String, String), BTreeMap<u64, Totals>>,
-    /// By time and service.
+    /// Number of restarts, by the start of the step and the service.
     restarts: BTreeMap<(u64, String), u64>,
+    /// Time and service of each deployment.
     deployments: BTreeSet<(u64, String)>,
     is_truncated: bool,
 }
@@ -42,8 +47,9 @@ impl<'a> Summary<'a> {
         *self.measured.entry(at).or_default() += sample.millis;
         for Series { subject, totals } in &sample.series {
             let is_wanted = subject.kind == query.kind && is_named(subject, &query.names);
-            // The marks of a node include the marks of its services.
-            if !(is_wanted || query.kind() == Kind::Node) || !may_read(query, subject, sample.start) {
+            // A query for the node also shows the marks of its services.
+            let wants_marks = is_wanted || query.kind() == Kind::Node;
+            if !wants_marks || !may_read(query, subject, sample.start) {
                 continue;
             }
             if totals.get(Value::Restarts) > 0 {
@@ -89,6 +95,9 @@ fn is_named(subject: &Subject, names: &[String]) -> bool {
         || names.iter().any(|name| list_names(&subject.stack, &subject.name).contains(&name.as_str()))
 }
 
+/// Returns whether the user of the query may see the subject in a sample that begins at `start`. The
+/// permission covers a stack only from its creation, so that it does not reveal an earlier stack of the same
+/// name.
 fn may_read(query: &UsageQuery, subject: &Subject, start: u64) -> bool {
     // A route has no creation time, so a sample that began before its stack may contain requests of an
     // earlier stack of the same name.

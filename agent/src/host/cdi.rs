@@ -157,6 +157,7 @@ impl DeviceCatalogue {
 }
 
 impl KnownDevice {
+    /// Returns how many tasks may use the device at the same time.
     fn tasks(&self) -> u32 {
         let annotations = [&self.device.annotations, &self.specification.annotations];
         let tasks = annotations.into_iter().find_map(|annotations| annotations.get(TASKS_ANNOTATION));

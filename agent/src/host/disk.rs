@@ -1,4 +1,8 @@
-//! Decides whether the disk of the agent's data is full.
+//! Decides whether the disk of the agent's data is full, which keeps the node from taking new tasks.
+//!
+//! A disk is full if it has less than a minimum of free bytes or inodes. So that the state does not flap, it
+//! changes only after several checks in a row, and a full disk needs twice the minimum to be usable again. A
+//! nearly exhausted disk counts as full at once.
 
 use std::path::Path;
 
@@ -51,6 +55,7 @@ impl FreeSpace {
         self.bytes < bytes / 4 || self.inodes < inodes / 4
     }
 
+    /// Returns the minimum number of free bytes and of free inodes.
     fn minimum(&self) -> (u64, u64) {
         ((self.total_bytes / 20).min(MAX_MIN_BYTES), (self.total_inodes / 100).min(MAX_MIN_INODES))
     }

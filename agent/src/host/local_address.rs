@@ -24,13 +24,13 @@ pub fn find_route(controllers: &[String]) -> Option<(IpAddr, Option<u32>)> {
 }
 
 /// Returns the local address at which packets for this node's `address` arrive. The two addresses differ if
-/// `address` belongs to a router, or to the machine outside of a rootless agent's namespaces.
+/// `address` belongs to a NAT gateway, or to the machine outside of a rootless agent's namespaces.
 pub fn find_inner_address(address: IpAddr) -> Option<IpAddr> {
     if is_local(address) { Some(address) } else { find_address(&[OUTSIDE_ADDRESS.to_owned()]) }
 }
 
-/// Returns whether the machine has an address. A lack of file descriptors or ports does not make it look
-/// lost.
+/// Returns whether an interface of the machine has this address. Errors with other causes, such as a lack of
+/// file descriptors or ports, count as `true`, so that the address does not seem lost.
 pub fn is_local(address: IpAddr) -> bool {
     let is_missing = |error: std::io::Error| {
         matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT | libc::EINVAL))

@@ -62,7 +62,8 @@ pub(crate) async fn start<I: AsRef<OsStr>>(
         // Fails if the process has just ended.
         let _ = child.start_kill();
     }
-    result.map_err(|_| anyhow!("the process did not start within {} s", TIMEOUT.as_secs()))?.map(|()| child)
+    let ready = result.map_err(|_| anyhow!("the process did not start within {} s", TIMEOUT.as_secs()))?;
+    ready.map(|()| child)
 }
 
 /// Connection to a process's socket. Each request and each answer is one line of JSON.

@@ -21,8 +21,8 @@ use wharf_identity::{Connected, Dialer, explain};
 /// Longest time until a controller has answered a read, and a write. The election of a leader takes less.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Divisor of these times for a call after one that no controller has answered, so that users do not wait
-/// long again.
+/// Factor by which these timeouts shrink after a call has timed out, so that users do not wait long again
+/// while the controllers are unreachable.
 const UNREACHABLE_DIVISOR: u32 = 5;
 /// Delay before a call is repeated, possibly at another controller.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -113,7 +113,8 @@ impl Controllers {
         Ok(connected.insert(new).channel.clone())
     }
 
-    /// Starts with another controller next time.
+    /// Drops the connection, and moves its controller to the end of the list, so that the next call tries
+    /// another controller first.
     fn disconnect(&self) {
         // A call that holds the lock is connecting already, which takes seconds for each controller that
         // drops packets.

@@ -1,4 +1,5 @@
-//! Interactions with containers of this node, and their logs, for the engine, which serves Docker's API.
+//! Serves the streaming calls behind the node's Docker socket without a controller: `Interact` (such as
+//! `exec` and `attach`) and `Logs`. The caller is the engine, which translates Docker's API into these calls.
 
 use std::pin::Pin;
 use std::sync::Arc;

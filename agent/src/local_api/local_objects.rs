@@ -1,5 +1,9 @@
-//! Objects of the cluster as far as this node knows them, for reads while no controller responds, and the
-//! states of this node's containers, which the controllers learn later.
+//! Describes objects from this node's own data, for the node's Docker socket:
+//!
+//! * While no controller responds, `LocalObjects::get` builds tasks, services, volumes and networks from the
+//!   stored assignment, so that `docker ps` keeps working.
+//! * When a controller does respond, `update_containers` replaces states of containers that are newer on this
+//!   node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,7 +75,8 @@ impl LocalObjects {
             status.unwrap_or_else(|| TaskReport { state: "accepted".to_owned(), ..TaskReport::default() });
         let container = task.container.unwrap_or_default();
         // As in the answers of controllers, only standalone containers have this field.
-        let networks = container.lifecycle.as_ref().map(|_| container.networks.clone()).unwrap_or_default();
+        let networks =
+            if container.lifecycle.is_some() { container.networks.clone() } else { Default::default() };
         let mut described = v1::Task {
             id: task.id,
             name: task.name,
@@ -99,8 +104,9 @@ impl LocalObjects {
         ObjectKind::Task(described)
     }
 
-    /// Returns the name of the node. Names of containers that its users have created contain it. Without one,
-    /// only the host name is known, to which the controllers may have added a number.
+    /// Returns the node's name in the cluster. A container that was created through this node's socket has
+    /// that name in its own name. Without such a container, the host name is used, although the controllers
+    /// may have appended a number to it.
     fn node_name(&self, tasks: &[AssignedTask]) -> String {
         let name = tasks.iter().find_map(|task| creating_node(&task.service));
         name.map_or_else(|| self.description.borrow().hostname.clone(), ToOwned::to_owned)
@@ -161,7 +167,8 @@ fn set_state(task: &mut v1::Task, report: TaskReport) {
     task.ports = report.ports;
     task.paused = report.paused;
     task.container = report.container;
-    // A report contains addresses without the names of their networks, so it only shows that there are none.
+    // A report lists addresses without the names of their networks, so they cannot be copied. Only their
+    // absence is applied.
     if report.addresses.is_empty() {
         task.addresses.clear();
     }

@@ -90,7 +90,7 @@ pub struct AddressPool {
     subnet: Subnet,
     /// Addresses in use, as numbers.
     allocated: BTreeSet<u32>,
-    /// Addresses that containers have taken to other nodes.
+    /// Addresses that containers have kept when they moved to other nodes.
     lent: BTreeSet<u32>,
     /// Address at which the search for a free one starts.
     next: u32,
@@ -104,7 +104,8 @@ impl AddressPool {
         AddressPool { subnet, allocated, lent: BTreeSet::new(), next }
     }
 
-    /// Sets the addresses that containers on other nodes have. Only a request for such an address gets it.
+    /// Sets the addresses of this subnet that containers on other nodes use. `allocate_next` skips them, but
+    /// `allocate_specific` does not.
     pub fn set_lent(&mut self, addresses: impl Iterator<Item = Ipv4Addr>) {
         self.lent = addresses.map(Ipv4Addr::to_bits).collect();
     }

@@ -1,5 +1,6 @@
-//! Attachments of tasks, each stored in a file. Namespaces and links remain in the kernel when the agent
-//! stops, and the files record which task each of them belongs to.
+//! The attachment of a task: its network namespace, addresses and published ports, and the file that stores
+//! them. Namespaces and links remain in the kernel when the agent stops, and the files tell the next agent
+//! process which task each of them belongs to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -161,8 +162,9 @@ impl From<&PublishedPort> for model::PublishedPort {
     }
 }
 
-/// Name under which limited ports are stored. After a downgrade, the agent would otherwise publish them
-/// without their limit.
+/// Key under which the ports are stored instead of `ports`, if only some sources may connect to them. An
+/// older agent ignores `allowed_sources`, so after a downgrade it would publish the ports to everyone if it
+/// found them.
 const LIMITED_PORTS: &str = "limited_ports";
 
 fn encode_attachment(attached: &Attachment) -> serde_json::Result<Vec<u8>> {

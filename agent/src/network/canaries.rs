@@ -1,9 +1,14 @@
-//! Gives canaries their share of the connections to virtual IPs and published ports. This module does no I/O.
+//! Gives canaries their share of the connections to virtual IPs and published ports. A canary is a task of a
+//! rollout's new template that receives only a percentage of the traffic.
+//!
+//! Connections are distributed round-robin over a list of targets, called a round. So a share is implemented
+//! by repeating the ordinary tasks in the list and inserting canaries between them: with 25 percent, the list
+//! begins `a b a CANARY b a b CANARY`. This module does no I/O.
 
 use super::path_fault::PathFault;
 use super::view::{ClusterView, TaskEndpoint};
 
-/// Smallest number of turns of ordinary tasks in a round with canaries, so that a share of one percent is
+/// Minimum number of entries for ordinary tasks in a round with canaries, so that a share of one percent is
 /// possible.
 const MIN_TURNS: usize = 100;
 
@@ -13,7 +18,7 @@ impl ClusterView {
         self.starting_tasks.values().filter(|task| self.is_usable_canary(task))
     }
 
-    /// Returns whether one of the starting tasks is a canary that no broken path cuts off.
+    /// Returns whether a starting task is a canary, and no network path from this node to it is broken.
     pub(super) fn is_usable_canary(&self, task: &TaskEndpoint) -> bool {
         let mut networks = task.addresses.keys().filter_map(|vni| self.networks.get(vni));
         task.canary.is_some()
@@ -21,14 +26,15 @@ impl ClusterView {
     }
 }
 
-/// Returns a round in which `canaries` have at most `percent` of the turns, counted from its start up to any
-/// turn. The ordinary tasks are repeated for that. Neither list may be empty.
+/// Returns a round in which the canaries have at most `percent` of the entries. This also holds for every
+/// prefix of the round. Neither list may be empty.
 pub(super) fn mix_canaries<T: Copy>(ordinary: &[T], canaries: &[T], percent: usize) -> Vec<T> {
     let mut round = Vec::new();
     let mut canary_turns = 0;
     for target in ordinary.iter().cycle().take(MIN_TURNS.next_multiple_of(ordinary.len())) {
         round.push(*target);
-        if (canary_turns + 1) * 100 <= percent * (round.len() + 1) {
+        let has_room_for_canary = (canary_turns + 1) * 100 <= percent * (round.len() + 1);
+        if has_room_for_canary {
             round.push(canaries[canary_turns % canaries.len()]);
             canary_turns += 1;
         }

@@ -5,11 +5,12 @@ use std::collections::HashSet;
 
 use wharf_proto::v1::NetworkNews;
 
-/// Number of tasks from which an update takes no further ones. Each addition examines all of them.
+/// Number of tasks at which an update is full. The limit bounds the cost of `add`, which scans all tasks of
+/// the update.
 const MAX_TASKS: usize = 1000;
 
-/// Returns whether `next` can be added to `first`. Only changes of tasks can, because their order does not
-/// matter.
+/// Returns whether `next` can be merged into `first`. It can if it changes nothing but tasks, because the
+/// order of such changes does not matter.
 pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
     let NetworkNews {
         sequence: _,
@@ -24,10 +25,11 @@ pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
         relay_partners,
         peer_changes,
     } = next;
-    let others =
+    let other_changes =
         networks.len() + gone_networks.len() + services.len() + gone_services.len() + peer_changes.len();
-    let size = first.tasks.len() + first.starting_tasks.len() + first.gone_tasks.len();
-    !first.full && size < MAX_TASKS && !full && others == 0 && relay_partners.is_none()
+    let changes_only_tasks = !full && other_changes == 0 && relay_partners.is_none();
+    let task_count = first.tasks.len() + first.starting_tasks.len() + first.gone_tasks.len();
+    !first.full && task_count < MAX_TASKS && changes_only_tasks
 }
 
 /// Changes `first`, so that it has the effect of both updates.

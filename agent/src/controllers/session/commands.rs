@@ -10,10 +10,11 @@ use wharf_proto::v1::{OwnedCommand, OwnedCommands};
 
 use crate::worker::Worker;
 
-/// Interval between questions. A node without commands asks none.
+/// Interval between two requests to the leader. A node without `exec` commands sends no request.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs for as long as the session.
+/// Sends the owners of the running commands to the leader, and kills the commands that the leader returns as
+/// unauthorized. Runs for as long as the session.
 pub(super) async fn end_unauthorized_commands(
     worker: &Worker,
     mut client: AgentApiClient<Channel>,
@@ -24,14 +25,14 @@ pub(super) async fn end_unauthorized_commands(
         if commands.is_empty() {
             continue;
         }
-        let ended = match client.check_commands(OwnedCommands { commands }).await {
+        let unauthorized = match client.check_commands(OwnedCommands { commands }).await {
             Ok(response) => response.into_inner().commands,
             Err(status) => {
                 tracing::debug!(reason = status.message(), "cannot check the owners of commands");
                 continue;
             }
         };
-        for OwnedCommand { task, owner } in ended {
+        for OwnedCommand { task, owner } in unauthorized {
             match worker.runtime().kill_commands(&task, &owner).await {
                 Ok(()) => tracing::info!(task, owner, "killed the commands of a client that has lost access"),
                 Err(error) => {

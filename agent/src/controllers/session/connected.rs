@@ -1,4 +1,10 @@
-//! Exchanges messages with the controller while a session is connected.
+//! Runs a connected session: applies the controller's messages to the worker, the proxy and the networks, and
+//! sends changes of the node's state to the controller. `Exchange` handles the protocol below it: heartbeats,
+//! task reports and the order of assignments.
+//!
+//! Each part of the node's state, such as its description or its volumes, is a `watch` channel. The session
+//! sends the value whenever the channel is marked as changed. So a new session marks the channels whose value
+//! the controller may not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -51,7 +57,8 @@ struct ConnectedSession<'a> {
     /// Status of the proxy. Marked as changed if the controller does not have the current one.
     proxy_status: watch::Receiver<Option<ProxyStatus>>,
     to_controller: mpsc::Sender<AgentMessage>,
-    /// Set once this session has named the node's part in the floating address.
+    /// Set once the controller has told the node in this session which part it has in holding the floating
+    /// address, an IP address that fails over between nodes.
     has_floating_part: bool,
     /// Services whose load the leader wants to know.
     load_query: watch::Sender<wharf_proto::v1::LoadQuery>,
@@ -102,16 +109,17 @@ impl Session {
             Some(proxy) => exchange.keep_alive_during(proxy.begin_session()).await,
             None => watch::channel(None).1,
         };
-        let checks = end_unauthorized_commands(&self.worker, client.clone());
+        // These futures run alongside the message loop, and end with the session.
+        let command_checks = end_unauthorized_commands(&self.worker, client.clone());
         let (load_query, load_queries) = watch::channel(wharf_proto::v1::LoadQuery::default());
-        let loads = super::load::report_load(
+        let load_reports = super::load::report_load(
             &self.worker,
             self.proxy.as_deref(),
             load_queries,
             exchange.to_controller.clone(),
         );
         let neighbours = self.worker.images().neighbours();
-        let offers = OptionFuture::from(
+        let image_offers = OptionFuture::from(
             neighbours.map(|neighbours| neighbours.follow_session(channel, exchange.to_controller.clone())),
         );
         let connected = ConnectedSession {
@@ -129,9 +137,9 @@ impl Session {
         };
         tokio::select! {
             ended = connected.run(exchange) => ended,
-            never = checks => match never {},
-            never = Box::pin(loads) => match never {},
-            Some(never) = offers => match never {},
+            never = command_checks => match never {},
+            never = Box::pin(load_reports) => match never {},
+            Some(never) = image_offers => match never {},
         }
     }
 }
@@ -219,8 +227,8 @@ impl ConnectedSession<'_> {
         }
     }
 
-    /// Removes the volume of a plugin in the background, because the plugin may take long or not run. This
-    /// ends with the session, and the next one requests it again.
+    /// Removes the volume of a plugin in the background, because the plugin may be slow or down. The removal
+    /// is cancelled when the session ends, and the controller requests it again in the next session.
     fn start_plugin_removal(&self, name: String) {
         let worker = self.session.worker.clone();
         let to_controller = self.to_controller.clone();
@@ -244,6 +252,8 @@ impl ConnectedSession<'_> {
         match message {
             Some(Message::Full(full)) => {
                 let generation = full.generation.unwrap_or_default();
+                // No part in the floating address has preceded the full assignment, so the node gives up any
+                // part from an earlier session.
                 if !self.has_floating_part {
                     self.session.floating_address.resign().await;
                 }
@@ -321,17 +331,18 @@ impl ConnectedSession<'_> {
             Some(Message::RemoveVolumes(remove)) => {
                 // Users can move a volume to another node. The volumes in `brought_by` are removed only if
                 // the move with the given number has copied them to this node.
-                let (of_plugins, others): (Vec<_>, Vec<_>) =
+                let (plugin_volumes, local_volumes): (Vec<_>, Vec<_>) =
                     remove.names.into_iter().partition(|name| worker.is_plugin_volume(name));
-                of_plugins.into_iter().for_each(|name| self.start_plugin_removal(name));
-                let all = others.into_iter().map(|name| (name, None));
+                plugin_volumes.into_iter().for_each(|name| self.start_plugin_removal(name));
+                let unconditional = local_volumes.into_iter().map(|name| (name, None));
                 let moved = remove.brought_by.into_iter().map(|(name, number)| (name, Some(number)));
-                let names = worker.remove_volumes(all.chain(moved).collect()).await;
+                let names = worker.remove_volumes(unconditional.chain(moved).collect()).await;
                 let removed = agent_message::Message::VolumesRemoved(VolumesRemoved { names });
                 send(&self.to_controller, removed).await?;
             }
             Some(Message::HeartbeatTaken(taken)) => worker.set_releases_tasks(taken.releases_tasks),
-            // An empty list of controllers is ignored. The exchange has handled the others.
+            // An empty list of controllers is ignored. `Exchange::handle` has already processed the other
+            // messages.
             Some(
                 Message::Controllers(_)
                 | Message::Pace(_)

@@ -1,5 +1,12 @@
-//! The protocol of one session: its start, heartbeats, the order of assignments, and reports. It knows
-//! nothing about containers, so the nodes of benchmarks use it, too.
+//! The agent's side of the session protocol: the handshake, heartbeats, the order of assignments, and task
+//! reports. It knows nothing about containers, so the simulated nodes of benchmarks use it, too.
+//!
+//! [`Exchange::open`] sends `Hello` and waits for `Welcome`. The caller then alternates between
+//! [`Exchange::wait`], which is cancel-safe and so can be a branch of `select!`, and [`Exchange::handle`],
+//! which is not.
+//!
+//! Only one batch of task reports is in flight at a time. The next batch is sent after the controller has
+//! acknowledged the previous one with `ReportsTaken`.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -130,7 +137,7 @@ impl<'a> Exchange<'a> {
         self.heartbeats.get_period()
     }
 
-    /// Waits for work. Nothing is lost if the wait is cancelled.
+    /// Waits for the next event. Nothing is lost if the wait is cancelled.
     ///
     /// # Errors
     /// If the session has ended, or the controller is silent for too long.
@@ -150,13 +157,13 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Does the work. Returns a received message, which the node has to apply. An assignment in it is in the
-    /// right order.
+    /// Handles an event from [`Exchange::wait`]: sends the reports or the heartbeat, or checks a received
+    /// message and returns it for the node to apply. A returned assignment has passed the check of its order.
     ///
     /// # Errors
     /// If the session has to end.
-    pub async fn handle(&mut self, due: SessionEvent) -> Result<Option<Message>, SessionError> {
-        let outgoing = match due {
+    pub async fn handle(&mut self, event: SessionEvent) -> Result<Option<Message>, SessionError> {
+        let outgoing = match event {
             SessionEvent::Received(received) => {
                 self.last_received = Instant::now();
                 // An empty message may be one that only newer versions know.
@@ -172,7 +179,8 @@ impl<'a> Exchange<'a> {
         send(&self.to_controller, outgoing).await.map(|()| None)
     }
 
-    /// Adds the updates of networks that have arrived right after `first` to it.
+    /// Merges the network updates that are already queued behind `first` into it. The first message that
+    /// cannot be merged is kept for the next `wait`.
     pub(super) fn coalesce_network_updates(&mut self, first: &mut NetworkNews) {
         while self.received.is_none() {
             match self.inbound.message().now_or_never() {
@@ -187,6 +195,7 @@ impl<'a> Exchange<'a> {
         }
     }
 
+    /// Updates the state of the protocol with a received message, and returns the message.
     fn accept(&mut self, message: Message) -> Result<Message, SessionError> {
         match &message {
             Message::Full(full) => _ = self.position.accept_full(full.generation)?,

@@ -1,5 +1,10 @@
-//! Reports the load of services with autoscaling. The leader names these services; if it names none, nothing
-//! is measured.
+//! Reports the load of autoscaled services to the leader: the CPU and memory usage of their tasks, and the
+//! requests that this node's proxy has seen. The leader's `LoadQuery` names these services; if it names none,
+//! nothing is measured.
+//!
+//! Rates are computed from the difference between the current counters and earlier readings. A report is sent
+//! at a fixed interval, and also at once when the proxy holds a request that waits for its service to be
+//! started (a *wake*).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -19,7 +24,7 @@ use crate::worker::Worker;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Number of intervals over which rates are averaged.
 const WINDOW: usize = 2;
-/// Shortest time between two reports for waiting requests.
+/// Shortest time between two reports that are triggered by wakes.
 const WAKE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Counters at one moment.
@@ -59,19 +64,24 @@ pub(super) async fn report_load(
         };
         let tasks = if is_wake { BTreeMap::new() } else { read_tasks(worker, &query.measured).await };
         let at = Instant::now();
-        let counters =
-            OptionFuture::from(proxy.filter(|_| !query.counted.is_empty()).map(Proxy::read_counters));
-        let reading =
-            LoadCounters { at, tasks, demand: counters.await.flatten().and_then(|counters| counters.demand) };
+        let demand = match proxy {
+            Some(proxy) if !query.counted.is_empty() => {
+                proxy.read_counters().await.and_then(|counters| counters.demand)
+            }
+            _ => None,
+        };
+        let reading = LoadCounters { at, tasks, demand };
         let mut report = create_report(&readings, &reading, &query.counted);
         if is_wake {
-            // A request waits for this report, and containers take long to read.
+            // A request waits for this report, and containers take long to read, so the last measurements are
+            // repeated.
             report.tasks = last.as_ref().map(|last| last.tasks.clone()).unwrap_or_default();
         } else {
             readings.push_back(reading);
             readings.drain(..readings.len().saturating_sub(WINDOW));
         }
-        if !report.tasks.is_empty() || !report.services.is_empty() || last.as_ref() != Some(&report) {
+        let is_empty = report.tasks.is_empty() && report.services.is_empty();
+        if !is_empty || last.as_ref() != Some(&report) {
             last = Some(report.clone());
             // This fails only if the session has ended.
             let _ = to_controller
@@ -84,6 +94,7 @@ pub(super) async fn report_load(
     }
 }
 
+/// Returns the CPU time and the memory of each running task of these services, by the task's id.
 async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, (u64, u64)> {
     let runtime = worker.runtime();
     let mut tasks = BTreeMap::new();
@@ -92,7 +103,7 @@ async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, (u64, u6
         if task.service_id.parse::<ServiceId>().is_ok_and(|id| services.contains(&id.0))
             && let Ok(stats) = runtime.stats(&task.id.to_string()).await
         {
-            // More tasks would not make the cache of files smaller.
+            // The page cache is not counted as load, because more replicas would not make it smaller.
             tasks.insert(task.id.0, (stats.cpu_nanos, stats.memory.saturating_sub(stats.active_page_cache)));
         }
     }
@@ -101,7 +112,8 @@ async fn read_tasks(worker: &Worker, services: &[u64]) -> BTreeMap<u64, (u64, u6
 
 /// Returns the load between the `earlier` readings, oldest first, and `now`. A task needs two readings.
 fn create_report(earlier: &VecDeque<LoadCounters>, now: &LoadCounters, counted: &[u64]) -> LoadReport {
-    // A request right after the first reading is no high rate.
+    // The elapsed time counts as at least one interval. Otherwise, a single request right after the first
+    // reading would yield a high rate.
     let compute_rate =
         |growth: u64, since: &LoadCounters| growth as f64 / (now.at - since.at).max(INTERVAL).as_secs_f64();
     let tasks = now.tasks.iter().filter_map(|(id, (cpu, memory))| {
