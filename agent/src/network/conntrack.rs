@@ -132,7 +132,8 @@ fn delete_entries(socket: &mut Socket, changes: &Changes) -> nix::Result<()> {
     let node_addresses = if changes.targets.is_empty() { BTreeSet::new() } else { list_node_addresses()? };
     let is_only_tcp =
         changes.targets.is_empty() && changes.stopped.iter().all(|(protocol, _)| *protocol == Protocol::Tcp);
-    // Kernels before 5.15 ignore this filter.
+    // TCP entries are outdated only if they are unanswered, so the kernel can leave out the others. Kernels
+    // before 5.15 ignore this filter.
     let unanswered = [encode_number(STATUS, 0), encode_number(STATUS_MASK, SEEN_REPLY)];
     let filter: &[Vec<u8>] = if is_only_tcp { &unanswered } else { &[] };
     let all_families = libc::AF_UNSPEC as u8;
@@ -170,10 +171,12 @@ impl Changes {
 
     fn is_outdated(&self, entry: &Entry, node_addresses: &BTreeSet<IpAddr>) -> bool {
         let is_stopped = self.stopped.contains(&(entry.protocol, entry.target));
-        let targets = self.targets.get(&entry.port).filter(|_| node_addresses.contains(&entry.destination));
+        let is_to_node = node_addresses.contains(&entry.destination);
+        let has_wrong_target = is_to_node
+            && self.targets.get(&entry.port).is_some_and(|targets| !targets.contains(&entry.target));
         match entry.protocol {
             Protocol::Tcp => is_stopped && !entry.is_answered,
-            Protocol::Udp => is_stopped || targets.is_some_and(|targets| !targets.contains(&entry.target)),
+            Protocol::Udp => is_stopped || has_wrong_target,
         }
     }
 }

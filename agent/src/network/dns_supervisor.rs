@@ -54,12 +54,12 @@ pub(crate) enum Request<'a> {
     Stop,
 }
 
-/// New data for the server. What is missing stays as it is.
+/// Incremental update of the server's data. It has either the whole view of the cluster or a change to it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct DnsUpdate<'a> {
     view: Option<Cow<'a, ClusterView>>,
     change: Option<ViewChange>,
-    /// Everything but the view.
+    /// Data about this node's containers, which is everything except the view; `None` if it is unchanged.
     clients: Option<Cow<'a, DnsData>>,
 }
 
@@ -129,13 +129,13 @@ impl Supervisor {
         match &*state {
             ServerState::Stopped => return,
             ServerState::Failed(time) if time.elapsed() < RETRY_DELAY => return,
-            ServerState::Running(_, known) if Arc::ptr_eq(known, &current) => return,
+            ServerState::Running(_, last_sent) if Arc::ptr_eq(last_sent, &current) => return,
             _ => {}
         }
         // If this function is cancelled, it is unknown what the process has received.
         let previous = std::mem::replace(&mut *state, ServerState::NotRunning);
-        let connection = if let ServerState::Running(mut connection, known) = previous
-            && send_data(&mut connection, &current, Some(&*known)).await.is_ok()
+        let connection = if let ServerState::Running(mut connection, last_sent) = previous
+            && send_data(&mut connection, &current, Some(&*last_sent)).await.is_ok()
         {
             Ok(connection)
         } else {
@@ -149,7 +149,8 @@ impl Supervisor {
             Ok(connection) => ServerState::Running(connection, current),
             Err(_) => ServerState::Failed(Instant::now()),
         };
-        if std::mem::replace(&mut *self.trouble.lock(), trouble.clone()) != trouble {
+        let previous_trouble = std::mem::replace(&mut *self.trouble.lock(), trouble.clone());
+        if previous_trouble != trouble {
             match trouble {
                 Some(reason) => tracing::error!(reason, "containers of this node resolve no names; retrying"),
                 None => tracing::info!("the DNS server has started"),
@@ -201,7 +202,7 @@ impl Supervisor {
 
 /// Returns the port on which the DNS server is to listen at `gateway`, the address of the bridge.
 pub(super) async fn choose_port(run_dir: &Path, bridge: &str, gateway: Ipv4Addr) -> u16 {
-    // A running server keeps its port, because the kernel keeps leading tracked connections to that port.
+    // A running server keeps its port, because the kernel keeps translating tracked connections to that port.
     let socket = run_dir.join(DIRECTORY).join(SOCKET);
     if let Ok(Ok(address)) = tokio::task::spawn_blocking(move || ask_for_address(&socket)).await
         && address.ip() == gateway
@@ -250,11 +251,16 @@ fn supervise(supervisor: Weak<Supervisor>, mut child: Child) -> BoxFuture<'stati
     })
 }
 
-/// Sends data to a process, as far as it differs from the data that the process has.
-async fn send_data(connection: &mut Connection, data: &DnsData, known: Option<&DnsData>) -> io::Result<()> {
-    let change = known.and_then(|known| ViewChange::between(&known.view, &data.view));
+/// Sends a process the difference between `data` and `last_sent`, or everything if `last_sent` is `None`.
+async fn send_data(
+    connection: &mut Connection,
+    data: &DnsData,
+    last_sent: Option<&DnsData>,
+) -> io::Result<()> {
+    let change = last_sent.and_then(|last_sent| ViewChange::between(&last_sent.view, &data.view));
     let view = change.is_none().then_some(Cow::Borrowed(&data.view));
-    let clients = known.is_none_or(|known| !known.has_same_clients(data)).then_some(Cow::Borrowed(data));
+    let clients =
+        last_sent.is_none_or(|last_sent| !last_sent.has_same_clients(data)).then_some(Cow::Borrowed(data));
     let request = Request::Update(Box::new(DnsUpdate { view, change, clients }));
     connection.send::<bool>(&request).await.map(drop)
 }

@@ -1,5 +1,14 @@
-//! Sets up the encryption of traffic to other nodes: by the kernel's WireGuard, or by a separate process if
-//! the kernel has none.
+//! Sets up the WireGuard device that encrypts traffic to other nodes. The router calls
+//! `Encryption::set_peers` when the peers change, and for periodic checks.
+//!
+//! The device has one of two implementations:
+//!
+//! * the kernel's WireGuard (`kernel`), which is preferred;
+//! * the *encryption process* (`process_client`), a WireGuard in user space that outlives the agent. It is
+//!   used if the kernel has no WireGuard or the peers need the process, and for as long as it keeps running.
+//!
+//! With the kernel's WireGuard, a node has a current key and a next key. The controllers distribute both, so
+//! other nodes accept the next key as soon as it comes into use.
 
 mod kernel;
 mod peers;
@@ -56,6 +65,18 @@ pub(super) struct Encryption {
     connected_since: parking_lot::Mutex<Option<Instant>>,
 }
 
+/// State of the WireGuard device after its peers were set.
+struct AppliedPeers {
+    keys: Keys,
+    /// Source address of this node's packets on the device. The encryption process uses the tunnel address.
+    /// The kernel needs a separate source address for each key ([`derive_key_address`]).
+    source: Ipv6Addr,
+    /// Set if the device did not exist before.
+    is_created: bool,
+    /// Key that has just been replaced.
+    previous_key: Option<Key>,
+}
+
 impl Encryption {
     pub(super) fn new(options: EncryptionOptions) -> Self {
         let (configured_peers, device, keys, connected_since) = Default::default();
@@ -98,40 +119,24 @@ impl Encryption {
         let request =
             Request::SetPeers { tunnel_address, node_address, peers: peers.nodes.clone(), key_lifetime };
         let client = ProcessClient(&self.options);
-        let mut previous_key = None;
-        // A process of an older version is replaced only if that is necessary, because the new one has
+        // A process of an older version is replaced only if a peer is behind NAT, because the new process has
         // another key.
         let passes_nat = peers.needs_process || peers.nodes.iter().any(|peer| peer.way.passes_nat());
         let is_usable = !passes_nat || client.send_if_running(&Request::ConfirmNatSupport).await.is_some();
-        let running = if is_usable { client.send_if_running(&request).await } else { None };
-        // An encryption process accepts all packets of a node from its address on the device. The kernel
-        // needs a source address for each key ([`derive_key_address`]).
-        let (keys, source, is_created) = if let Some(key) = running {
-            (Keys::from(key), tunnel_address, false)
-        } else {
-            // The periodic check of the keys can find this before the comparison with the kernel does.
-            if self.device().is_some() && netlink.find_link(WIREGUARD_DEVICE).await?.is_none() {
-                tracing::warn!("the WireGuard device is missing: repairing it");
-            }
-            create_directory(&self.options.directory).map_err(failed)?;
-            let kernel_device = if peers.needs_process {
-                netlink.delete_link(WIREGUARD_DEVICE).await.map(|_| KernelWireguard::Unavailable)?
-            } else {
-                netlink.create_wireguard(WIREGUARD_DEVICE).await?
-            };
-            if kernel_device != KernelWireguard::Unavailable {
-                let mut kernel = KernelDevice::open(&self.options.directory).map_err(failed)?;
-                let (keys, previous) = kernel.set_peers(&peers.nodes, self.max_key_age()).await?;
-                previous_key = previous;
-                (keys, derive_key_address(keys.key), kernel_device == KernelWireguard::Created)
-            } else {
-                (client.start_and_send(node_address, &request).await?.into(), tunnel_address, true)
-            }
+        let process_key = if is_usable { client.send_if_running(&request).await } else { None };
+        let AppliedPeers { keys, source, is_created, previous_key } = match process_key {
+            Some(key) => AppliedPeers {
+                keys: Keys::from(key),
+                source: tunnel_address,
+                is_created: false,
+                previous_key: None,
+            },
+            None => self.apply_without_running_process(netlink, &peers, node_address, &request).await?,
         };
         let device =
             WireguardDevice { address: tunnel_address, source, mtu: calculate_wireguard_mtu(underlay_mtu) };
-        // The kernel also reports settings that stay the same, and each report causes a comparison of all
-        // networks.
+        // Unchanged settings are not written. The kernel would send a notification all the same, and each
+        // notification makes the router compare all networks.
         if is_created || self.device() != Some(device) {
             netlink.configure_wireguard(WIREGUARD_DEVICE, device).await?;
             *self.device.lock() = Some(device);
@@ -146,6 +151,46 @@ impl Encryption {
         self.keys.send_if_modified(|current| current.replace(keys) != Some(keys));
         *configured_peers = Some(peers);
         Ok(is_created)
+    }
+
+    /// Gives the peers to the kernel's WireGuard if possible. Otherwise, starts the encryption process and
+    /// sends it `request`.
+    async fn apply_without_running_process(
+        &self,
+        netlink: &Netlink,
+        peers: &Peers,
+        node_address: Ipv4Addr,
+        request: &Request,
+    ) -> Result<AppliedPeers, NetworkError> {
+        // The periodic check of the keys can notice a missing device before the router's comparison with the
+        // kernel does.
+        if self.device().is_some() && netlink.find_link(WIREGUARD_DEVICE).await?.is_none() {
+            tracing::warn!("the WireGuard device is missing: repairing it");
+        }
+        create_directory(&self.options.directory).map_err(failed)?;
+        let kernel_device = if peers.needs_process {
+            netlink.delete_link(WIREGUARD_DEVICE).await?;
+            KernelWireguard::Unavailable
+        } else {
+            netlink.create_wireguard(WIREGUARD_DEVICE).await?
+        };
+        if kernel_device == KernelWireguard::Unavailable {
+            let key = ProcessClient(&self.options).start_and_send(node_address, request).await?;
+            return Ok(AppliedPeers {
+                keys: Keys::from(key),
+                source: self.options.tunnel_address,
+                is_created: true,
+                previous_key: None,
+            });
+        }
+        let mut kernel = KernelDevice::open(&self.options.directory).map_err(failed)?;
+        let (keys, previous_key) = kernel.set_peers(&peers.nodes, self.max_key_age()).await?;
+        Ok(AppliedPeers {
+            keys,
+            source: derive_key_address(keys.key),
+            is_created: kernel_device == KernelWireguard::Created,
+            previous_key,
+        })
     }
 
     /// Returns the age at which the next key replaces the current one, or `None` while other nodes may not

@@ -1,6 +1,10 @@
-//! Lists the links, entries and sysctls that the node's networks consist of, and finds what the kernel lacks.
-//! The router adds the same lists when it configures a network, so it compares exactly what it has set up.
-//! This module does no I/O.
+//! Describes the kernel configuration that the node's networks need (links, sysctls, and *entries*:
+//! addresses, routes, neighbours and rules), and finds where the kernel differs from it. This module does no
+//! I/O.
+//!
+//! To detect drift, the router reads the kernel's configuration, creates a `Comparison`, adds each network
+//! and container, and repairs the `Difference`s that `finish` returns. The router also uses the `list_*`
+//! functions when it first configures a network, so it compares exactly what it has set up.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -160,7 +164,7 @@ pub(super) struct Comparison<'a> {
 pub(super) struct Findings {
     /// Differences, in the order in which they must be repaired.
     pub(super) differences: Vec<Difference>,
-    /// Selects the notifications after which the result may be another.
+    /// Selects the kernel's notifications that call for a new comparison.
     pub(super) filter: NotificationFilter,
     /// All compared sysctls. The kernel reports no changes of some of them.
     pub(super) sysctls: Vec<Sysctl>,
@@ -239,8 +243,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Adds a network with its peers. `choose_transport` tells how a VXLAN device reaches other nodes, if it
-    /// can.
+    /// Adds a network with its peers. `choose_transport` returns how the network's VXLAN device reaches other
+    /// nodes, or `None` if it has no such device.
     pub(super) fn add_network(
         &mut self,
         vni: u32,
@@ -251,10 +255,14 @@ impl<'a> Comparison<'a> {
         if network.ipv6 && bridge.is_some() {
             self.sysctls.push(Sysctl::enable_ipv6(&self.bridge.name));
         }
-        let second = network.needs_second_tunnel().then(|| network.select_tunnel(true));
-        for tunnel in [network.select_tunnel(network.encrypted)].into_iter().chain(second) {
+        // An unencrypted network may have a second, encrypted tunnel for some of its peers.
+        let main_tunnel = network.select_tunnel(network.encrypted);
+        let second_tunnel = network.needs_second_tunnel().then(|| network.select_tunnel(true));
+        for tunnel in [main_tunnel].into_iter().chain(second_tunnel) {
             let Some(transport) = choose_transport(&tunnel) else {
-                if let Some(bridge) = bridge.filter(|_| tunnel.encrypted == network.encrypted) {
+                // Without the main tunnel, the node's addresses are on the bridge.
+                let is_main_tunnel = tunnel.encrypted == network.encrypted;
+                if is_main_tunnel && let Some(bridge) = bridge {
                     self.entries.extend(list_network_entries(&tunnel, bridge, None));
                 }
                 continue;
@@ -286,9 +294,12 @@ impl<'a> Comparison<'a> {
         let settings = LinkSettings { mac_address, group: Some(self.bridge.group), mtu: None };
         let Some(link) = self.add_link(&end.name, LinkRole::Container(end.task), settings) else { return };
         self.sysctls.push(Sysctl::forward_from(&end.name));
-        self.sysctls.extend(end.accepts_connections.then(|| Sysctl::route_localnet(&end.name)));
-        self.sysctls
-            .extend(end.addresses.iter().any(IpAddr::is_ipv6).then(|| Sysctl::enable_ipv6(&end.name)));
+        if end.accepts_connections {
+            self.sysctls.push(Sysctl::route_localnet(&end.name));
+        }
+        if end.addresses.iter().any(IpAddr::is_ipv6) {
+            self.sysctls.push(Sysctl::enable_ipv6(&end.name));
+        }
         for address in &end.addresses {
             self.entries.extend(list_container_entries(link, *address, end.mac_address));
         }
@@ -310,8 +321,8 @@ impl<'a> Comparison<'a> {
             .extend(sysctls.iter().filter(|sysctl| !is_set(sysctl)).cloned().map(Difference::ChangedSysctl));
         entries.sort_unstable();
         entries.dedup();
-        // While a container moves, its address belongs to this node and to another node. The move decides on
-        // the route.
+        // While a container moves, its address belongs to this node and to another node, so two routes claim
+        // the same destination. Neither is repaired, because the move decides which one is right.
         let mut claims: BTreeMap<(u32, Cidr), usize> = BTreeMap::new();
         for entry in &entries {
             if let Entry::Route(route) = entry {

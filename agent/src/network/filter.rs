@@ -1,5 +1,13 @@
-//! Applies the packet filter rules that the module [`rules`](super::rules) computes to the kernel. Changes go
-//! through netlink. `nft` writes the whole table at the start, and whenever it is not as it should be.
+//! Keeps the agent's nftables table equal to the rules that the module [`rules`](super::rules) computes.
+//!
+//! There are two ways to write it. Normally, only the changes are committed through netlink. At the start,
+//! after a failed commit, and when another program has damaged the table, the program `nft` writes the whole
+//! table.
+//!
+//! The table also records in a set to which remote tasks this node has forwarded connections. When a task
+//! stops, `take_reached_tasks` uses these records to decide whether the slow search for its conntrack entries
+//! is needed. A rewritten table has lost its records, so all tasks then count as *unrecorded*: possibly
+//! reached.
 
 mod comparison;
 mod listing;
@@ -30,7 +38,8 @@ use super::view::TaskEndpoint;
 use listing::Listing;
 pub(super) use nftables::Nftables;
 
-/// Largest transaction that a thread of the runtime commits itself. Heartbeats would wait for a long one.
+/// Largest transaction that is committed on a thread of the async runtime. Larger ones use a blocking thread,
+/// so that they do not delay heartbeats.
 const MAX_INLINE_CHANGES: usize = 256;
 
 /// The agent's table, and the rules that it contains.
@@ -39,10 +48,12 @@ pub(super) struct PacketFilter {
     bridge: BridgeConfig,
     nftables: Arc<Nftables>,
     table: Arc<Mutex<Table>>,
+    /// Cached listing of a chain that is never empty. It shows cheaply whether the table was flushed.
     guard_chain: Listing,
     /// Addresses of tasks that may have connections of which the table has no record.
     unrecorded: parking_lot::Mutex<BTreeSet<IpAddr>>,
-    /// Number of the kernel's transactions before the last comparison.
+    /// The kernel's transaction counter at the last comparison. The table cannot have changed while the
+    /// counter is the same.
     compared_at: parking_lot::Mutex<Option<u32>>,
     /// Number of transactions of other programs when the table was last compared or written.
     known_foreign_changes: parking_lot::Mutex<Option<u32>>,
@@ -54,7 +65,7 @@ struct Table {
     byte_order: ByteOrder,
     /// Set if the kernel may have other rules, so that the whole table has to be written.
     is_outdated: bool,
-    /// Published UDP ports whose change of targets no caller has been told yet.
+    /// Published UDP ports whose targets have changed since `apply` last returned.
     changed_targets: UdpTargets,
 }
 
@@ -119,6 +130,8 @@ impl PacketFilter {
         Ok(std::mem::take(&mut table.changed_targets))
     }
 
+    /// Replaces the whole table with `nft`. A probe first shows in which byte order this version of `nft`
+    /// writes elements.
     async fn write_table(&self, table: &mut Table) -> Result<(), NetworkError> {
         self.mark_tasks_unrecorded(table.rules.inputs());
         let (probe, key) = ByteOrder::create_probe(&self.bridge.name);
@@ -127,7 +140,7 @@ impl PacketFilter {
         table.byte_order = if is_swapped { ByteOrder::Swapped } else { ByteOrder::Correct };
         let before = self.nftables.count_foreign_transactions();
         run_nft(&table.rules.render(&self.bridge, table.byte_order)).await?;
-        // To the kernel, `nft` is another program, too.
+        // The transaction of `nft` counts as foreign, because it does not use the agent's netlink socket.
         *self.known_foreign_changes.lock() = before.map(|count| count.wrapping_add(1));
         table.is_outdated = false;
         Ok(())
@@ -151,7 +164,8 @@ impl PacketFilter {
         self.unrecorded.lock().extend(addresses);
     }
 
-    /// Deletes the records of the connections to stopped tasks. Returns the tasks that may have had any.
+    /// Returns the stopped tasks to which this node may have forwarded connections, and deletes their
+    /// records.
     pub(super) fn take_reached_tasks(&self, stopped: &BTreeSet<IpAddr>) -> StoppedTasks {
         let mut reached = StoppedTasks::new();
         let mut deletions = Vec::new();
@@ -163,7 +177,9 @@ impl PacketFilter {
                 if is_unrecorded || is_recorded != Ok(false) {
                     reached.insert((protocol, *address));
                 }
-                deletions.extend((is_recorded == Ok(true)).then_some(Change::DeleteElement(key)));
+                if is_recorded == Ok(true) {
+                    deletions.push(Change::DeleteElement(key));
+                }
             }
         }
         // A record that stays only causes one needless search.
@@ -212,8 +228,8 @@ impl PacketFilter {
         Ok(())
     }
 
-    /// Computes all rules again, and compares them with the result of the single changes, here and in the
-    /// kernel.
+    /// Computes all rules from scratch, and compares them first with the incrementally updated rules and then
+    /// with the kernel's table.
     async fn find_differences(&self) -> Result<Vec<String>, NetworkError> {
         let list = format!("list table inet {}\n", self.bridge.name);
         let table = self.table.lock().await;

@@ -1,9 +1,11 @@
-//! Other packet filters of the node. Each of them sees the packets of containers, and may drop packets that
-//! the agent's own table accepts.
+//! Copes with the node's other firewalls. Each of them also sees the packets of containers, and may drop
+//! packets that the agent's own table accepts. The router runs the check periodically.
 //!
-//! The agent opens iptables, which Docker, ufw and many cloud images use, with chains of its own ([`jumps`]).
-//! It does not change firewalld or tables that an administrator wrote. If these block containers
-//! ([`ruleset`]), the node is troubled.
+//! * In iptables, which Docker, ufw and many cloud images use, the agent adds chains of its own that accept
+//!   these packets ([`jumps`]). This is called *opening* the firewall.
+//! * The agent does not change firewalld or nftables tables that an administrator wrote. It only evaluates
+//!   their rules ([`ruleset`]). If they block containers, the node reports this as its trouble, and takes no
+//!   new tasks.
 
 mod iptables;
 mod jumps;
@@ -45,6 +47,7 @@ pub(super) struct Firewalls {
     logged: Mutex<BTreeSet<String>>,
 }
 
+/// Result of a check, which is reused while the rules have the same version.
 #[derive(Debug)]
 struct Check {
     /// Version of the rules before the check.
@@ -55,7 +58,9 @@ struct Check {
 /// Values that change with everything that a check depends on. Reading them starts no process.
 #[derive(Debug, PartialEq, Eq)]
 struct Version {
+    /// Number of nftables transactions of other programs.
     nftables: u32,
+    /// Hashes of the tables of iptables' legacy backend.
     legacy: Vec<u64>,
     ipv6: bool,
 }
@@ -100,7 +105,7 @@ impl Firewalls {
         // Firewalls block everything for a moment while they reload, so only a second check confirms a new
         // blockage.
         let is_confirmed = last_check.as_ref().is_none_or(|last| last.blockage.is_some());
-        self.report(blockage.as_ref().filter(|_| is_confirmed));
+        self.report(if is_confirmed { blockage.as_ref() } else { None });
         *last_check = Some(Check { version, blockage });
     }
 
@@ -151,7 +156,11 @@ impl Firewalls {
                 Backend::Legacy => legacy::has_filter_table(tool.ipv6),
             };
             if is_in_use {
-                blockage = blockage.or(self.open_iptables(tool).await.filter(|_| ipv6 || !tool.ipv6));
+                let remaining = self.open_iptables(tool).await;
+                // A blockage of IPv6 matters only if containers use IPv6.
+                if ipv6 || !tool.ipv6 {
+                    blockage = blockage.or(remaining);
+                }
             }
         }
         for table in list_foreign_tables(&chains, &self.bridge) {
@@ -172,8 +181,8 @@ impl Firewalls {
         let (listed, program) = match read.await {
             Ok(read) => read,
             Err(error) => {
-                // `nft` shows the rules of the other backend, and they are examined like the rules of any
-                // table.
+                // Rules of the nftables backend need no warning: `nft` can list them, so they are examined
+                // like any other table.
                 if tool.backend == Backend::Legacy {
                     self.warn_of_unread_rules(&error);
                 }
@@ -227,7 +236,8 @@ impl Firewalls {
 
     fn report(&self, blockage: Option<&BlockingFirewall>) {
         let cause = blockage.map(|blockage| blockage.cause.clone());
-        if std::mem::replace(&mut *self.trouble.lock(), cause.clone()) == cause {
+        let previous_cause = std::mem::replace(&mut *self.trouble.lock(), cause.clone());
+        if previous_cause == cause {
             return;
         }
         match blockage {

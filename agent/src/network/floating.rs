@@ -1,8 +1,12 @@
-//! Keeps the cluster's floating address on one of the nodes in its network.
+//! Keeps the cluster's floating address on exactly one node. The floating address is a virtual IP in the
+//! nodes' local network that fails over between nodes, as with VRRP.
 //!
-//! The leader only names the nodes that may have the address. They agree among themselves by ARP, so the
-//! address also survives the loss of a machine that has the only controller. The kernel removes it when its
-//! agent stops renewing it.
+//! The leader only names the candidates and gives each a rank. That assignment is the node's `Part`. The
+//! candidates elect the holder among themselves by ARP (`claim`), so failover also works when the lost
+//! machine has the only controller.
+//!
+//! The holder adds the address with a short lifetime and keeps renewing it, like a lease. So the kernel
+//! removes the address if the agent hangs or dies.
 
 mod arp;
 mod claim;
@@ -28,8 +32,9 @@ use claim::{Action, Claim, TICK, TickInput};
 
 /// File in the run directory with the address and the rank, so that a restarted agent needs no controller.
 const FILE: &str = "floating-address";
-/// Seconds for which the address stays after its last renewal, and after the agent was asked to stop.
+/// Seconds for which the address stays after its last renewal.
 const LEASE_SECONDS: u32 = 2;
+/// Seconds for which the address stays after the agent was asked to stop.
 const RESTART_SECONDS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CLOUD_ADVICE: &str = "use the provider's load balancer or floating IP instead";
@@ -45,11 +50,15 @@ pub struct FloatingAddress {
     is_held: watch::Sender<bool>,
 }
 
+/// Candidacy of this node for the address.
 #[derive(Debug)]
 struct Part {
     address: Ipv4Addr,
+    /// Position among the candidates. The node with the lowest rank takes a free address first.
     rank: u32,
+    /// Set if the leader wants this node to take the address at the next tick, even from another holder.
     takes_over: bool,
+    /// `None` until the link was found, and after an error.
     link: Option<Link>,
     /// Last message about the address, so that it is logged once.
     status: String,
@@ -91,15 +100,15 @@ impl FloatingAddress {
         self.is_held.subscribe()
     }
 
-    /// Takes the part that the leader has given this node. Without an address, the node has none.
+    /// Applies the leader's order. An order without an address ends this node's candidacy.
     pub(crate) async fn assign(&self, order: &v1::FloatingAddress) {
         let mut part = self.part.lock().await;
         let address = order.address.parse().ok();
         if address.is_none() && part.is_none() {
             return;
         }
-        if let Some(Part { address, link: Some(link), .. }) = part.take_if(|old| Some(old.address) != address)
-        {
+        let outdated = part.take_if(|old| Some(old.address) != address);
+        if let Some(Part { address, link: Some(link), .. }) = outdated {
             if let Err(error) = link.netlink.remove_address(link.index, address.into()).await {
                 tracing::warn!(%error, "the floating address stays until its lifetime ends");
             }
@@ -142,7 +151,8 @@ impl FloatingAddress {
         }
     }
 
-    /// Leaves the address to the next agent for a few seconds, because a move would end all its connections.
+    /// Extends the lease, so that the address stays while the agent restarts. A failover would end all
+    /// connections to the address.
     pub(crate) async fn hold_for_restart(&self) {
         if let Some(Part { address, link: Some(link), .. }) = self.part.lock().await.take()
             && link.claim.is_held()
@@ -175,24 +185,25 @@ impl Part {
         delay
     }
 
-    /// Returns who has the address, if this tick shows it.
+    /// Reads the ARP packets, and performs the action that the claim decides on. Returns a text that says who
+    /// has the address, if this tick shows it.
     async fn tick(&mut self, is_connected: bool) -> Result<Option<String>> {
-        // The leader's request is out of date if it cannot be followed now.
         let address = self.address;
+        // The request to take over is dropped even if this tick fails, because it would be out of date later.
         let takes_over = std::mem::take(&mut self.takes_over);
         let link = match &mut self.link {
             Some(link) => link,
             missing => missing.insert(Link::find(address).await?),
         };
-        let Some(own) = link.netlink.find_mac_address(link.index).await? else {
+        let Some(own_mac) = link.netlink.find_mac_address(link.index).await? else {
             bail!("its link is disconnected, or does not use ARP");
         };
-        let other = link.socket.find_other_user(own, address);
+        let other = link.socket.find_other_user(own_mac, address);
         if takes_over {
             link.claim = Claim::take();
         }
         let ask = |socket: &ArpSocket, sender| {
-            socket.ask(own, sender, address).context("cannot send an ARP packet")
+            socket.ask(own_mac, sender, address).context("cannot send an ARP packet")
         };
         match link.claim.tick(TickInput { has_heard_other: other.is_some(), is_connected, rank: self.rank }) {
             Action::Wait => {}
@@ -212,6 +223,7 @@ impl Part {
 }
 
 impl Link {
+    /// Finds the link with the most specific subnet that contains the address.
     async fn find(address: Ipv4Addr) -> Result<Self> {
         let netlink = Netlink::open().context("cannot open a netlink socket")?;
         let (same, others): (Vec<_>, Vec<_>) =
@@ -223,7 +235,8 @@ impl Link {
             others.into_iter().filter(|(own, prefix, _)| Subnet::new(*own, *prefix).contains(address));
         let (.., index) = around.max_by_key(|(_, prefix, _)| *prefix).with_context(explain_missing_link)?;
         let socket = ArpSocket::open(index).context("cannot open a socket for ARP")?;
-        // The previous agent has left the address.
+        // If the link has the address already, the previous agent process held it, and this process continues
+        // to hold it.
         let claim =
             if same.iter().any(|(.., link)| *link == index) { Claim::take() } else { Claim::default() };
         Ok(Link { netlink, index, socket, claim })

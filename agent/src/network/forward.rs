@@ -113,7 +113,8 @@ pub(crate) async fn forward_tcp(
             // closed.
             if let Ok(Ok(mut container)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await {
                 let (_, _) = (client.set_nodelay(true), container.set_nodelay(true));
-                // A narrower limit also ends open connections. The end of the limit's sender does not.
+                // The connection ends if the limit changes so that it excludes this client. It continues if
+                // the limit's sender is dropped.
                 let refused = async {
                     limit.wait_for(|limit| !is_allowed(limit.as_deref(), address.ip())).await.is_ok()
                 };

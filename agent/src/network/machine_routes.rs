@@ -1,4 +1,4 @@
-//! Follows the routes of the machine that the agent has not added, such as a VPN's routes. New networks avoid
+//! Watches the routes of the machine that the agent has not added, such as a VPN's routes. New networks avoid
 //! their subnets. If a network overlaps such a route, the node reports a limitation.
 
 use std::collections::BTreeSet;
@@ -38,8 +38,8 @@ pub struct RouteTable {
 }
 
 impl RouteTable {
-    /// Takes a new list of the kernel. A foreign route stays known for as long as a route of the agent has
-    /// its place.
+    /// Replaces the routes with a new list from the kernel. A foreign route that the agent has overwritten
+    /// with its own route to the same subnet is remembered, so that the conflict is still reported.
     pub fn update(&mut self, routes: Vec<MachineRoute>) {
         let (own, foreign): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.is_own);
         self.own = own.into_iter().map(|route| route.subnet).collect();
@@ -48,14 +48,14 @@ impl RouteTable {
         self.foreign.extend(foreign.into_iter().filter(|route| route.subnet.prefix() > SUMMARY_PREFIX));
     }
 
-    /// Returns the subnets that new networks should avoid. Private ones come first, because pools are
-    /// private.
+    /// Returns the subnets that new networks should avoid. Private subnets come first and so survive the
+    /// truncation, because networks get their subnets from private ranges.
     #[must_use]
     pub fn list_foreign_subnets(&self) -> Vec<Subnet> {
         let widen = |subnet: Subnet| Subnet::new(subnet.network_address(), subnet.prefix().min(MAX_PREFIX));
         let sorted: BTreeSet<Subnet> = self.foreign.iter().map(|route| widen(route.subnet)).collect();
         let mut subnets = Vec::from_iter(sorted);
-        // A subnet comes directly before its parts.
+        // In sorted order, a subnet comes directly before the smaller subnets inside it, which are dropped.
         subnets.dedup_by(|part, whole| whole.overlaps(*part));
         subnets.sort_by_key(|subnet| !subnet.network_address().is_private());
         subnets.truncate(MAX_SUBNETS);

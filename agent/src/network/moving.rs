@@ -1,4 +1,5 @@
-//! Interface for the network of a container that moves to another node. `router/moving.rs` implements it.
+//! Interface for the network operations of a live migration: a container is checkpointed on one node and
+//! restored on another, and keeps its addresses and TCP connections. `router/moving.rs` implements it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -26,21 +27,21 @@ pub trait MovingNetwork: Send + Sync {
     /// for connections to the outside.
     async fn forget_connections(&self, connections: &[ServiceConnection]) -> Result<(), NetworkError>;
 
-    /// Makes the node translate these connections of a container, unless it does so already. Only the node on
-    /// which the container continues may do that: on any other node, the entries would spoil the packets
-    /// between the container and a server there.
+    /// Creates the conntrack entries for these connections of a container, unless they exist. Only the node
+    /// on which the container continues may call this: on any other node, the entries would wrongly translate
+    /// packets between the container and a server on that node.
     async fn add_connections(
         &self,
         task: TaskId,
         connections: &[ServiceConnection],
     ) -> Result<(), NetworkError>;
 
-    /// Routes the addresses of a container that has arrived to it. An agent that starts during the move
-    /// routes them to the old node.
+    /// Routes the addresses of a container that has arrived on this node to the container. This is needed
+    /// because an agent that starts during the move routes them to the old node.
     async fn claim_routes(&self, task: TaskId) -> Result<(), NetworkError>;
 
-    /// Gives a container the `addresses` that it lacks, without routes, or takes them away again. A socket
-    /// can be restored only while its address exists.
+    /// Temporarily adds those of `addresses` that a container lacks, without routes, or removes them again if
+    /// `is_lent` is false. A socket can be restored only while its local address exists.
     async fn lend_addresses(
         &self,
         task: TaskId,
@@ -54,5 +55,6 @@ pub trait MovingNetwork: Send + Sync {
 pub struct ServiceConnection {
     pub(super) client: SocketAddr,
     pub(super) service: SocketAddr,
+    /// Address of the task to which the virtual IP was translated.
     pub(super) task: IpAddr,
 }

@@ -1,4 +1,6 @@
-//! Netlink messages to the kernel's packet filter and to its connection tracking.
+//! Minimal netlink client for netfilter, which `filter/nftables.rs` and `conntrack.rs` share. A message is a
+//! netlink header, a netfilter header, and attributes in type-length-value format, which can be nested. The
+//! callers know the meaning of the attributes.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -79,7 +81,8 @@ impl Socket {
     ) -> nix::Result<()> {
         let request: Vec<u8> = messages.iter().map(Message::encode).collect::<Vec<_>>().concat();
         if request.len() > SMALL_REQUEST_BYTES {
-            // A rootless agent may not do that. Sending then fails if the buffer is really too small.
+            // A rootless agent may not enlarge the buffer. Sending then fails if the buffer is really too
+            // small.
             let _ =
                 setsockopt(&self.socket, sockopt::SndBufForce, &request.len().max(4 * SMALL_REQUEST_BYTES));
         }
@@ -104,15 +107,22 @@ impl Socket {
                 {
                     (NLMSG_ERROR | NLMSG_DONE, Some((code, _))) => {
                         let code = i32::from_ne_bytes(*code);
-                        failure = failure.or((code < 0).then(|| Errno::from_raw(-code)));
+                        if code < 0 && failure.is_none() {
+                            failure = Some(Errno::from_raw(-code));
+                        }
                     }
                     (_, Some((header, attributes))) => receive(header[0], attributes),
                     (_, None) => {}
                 }
+                // Messages are aligned to four bytes.
                 rest = rest.get((answer.length() as usize).next_multiple_of(4)..).unwrap_or_default();
             }
         }
-        failure.or((!is_answered).then_some(Errno::ENOMSG)).map_or(Ok(()), Err)
+        match failure {
+            Some(error) => Err(error),
+            None if is_answered => Ok(()),
+            None => Err(Errno::ENOMSG),
+        }
     }
 }
 

@@ -5,6 +5,12 @@
 //! Containers reach those on other nodes through a VXLAN device for each network. The VXLAN packets of
 //! encrypted networks pass through the node's only WireGuard device. A plain network that has nodes in other
 //! sites has a second VXLAN device for them, which is like the device of an encrypted network.
+//!
+//! Each node has its own subnet of a network, and a *peer* is another node in that network. So one route per
+//! peer is enough, plus one for each *fixed address*: a container's address outside of its node's subnet.
+//!
+//! `choose_networks` computes the desired configuration, and `list_steps` compares it with the current one.
+//! `find_changed_routes` is a fast path for updates that change only some peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -106,7 +112,7 @@ pub(super) fn choose_networks(view: &ClusterView, has_ipv6: bool) -> NetworkConf
     view.networks.iter().map(configure).collect()
 }
 
-/// Parts of the desired and of the observed configuration, outside of which both are equal.
+/// Desired and observed configuration, reduced to the peers that have changed.
 #[derive(Debug)]
 pub(super) struct ChangedRoutes {
     pub(super) desired: NetworkConfigs,
@@ -121,6 +127,7 @@ pub(super) fn find_changed_routes(
     observed: &NetworkConfigs,
 ) -> Option<ChangedRoutes> {
     let change = ViewChange::between(old, new)?;
+    // Faults other than `Broken` limit the MTU of routes.
     let [old_mtus, new_mtus] =
         [old, new].map(|view| view.path_faults.iter().filter(|(_, fault)| **fault != PathFault::Broken));
     let has_ipv6_task = change.tasks.iter().any(|(_, task)| task.as_ref().is_some_and(|task| task.ipv6));
@@ -147,14 +154,19 @@ pub(super) fn find_changed_routes(
     Some(routes)
 }
 
-/// Returns what the routes to a peer depend on, and nothing else, so that they stay when anything else
-/// changes. Returns `None` if the peer cannot be reached.
+/// Returns a copy of a peer with only the fields that its routes depend on, so that changes of other fields
+/// do not replace the routes. Returns `None` if the peer cannot be reached.
 fn choose_route(view: &ClusterView, network: &NodeNetwork, id: NodeId, peer: &PeerNode) -> Option<PeerNode> {
-    let address = match network.encrypts(peer) {
-        // Packets between nodes use IPv4 only.
-        _ if peer.address.is_ipv6() => return None,
-        false => peer.address,
-        true => peer.keys.map(|_| wireguard::derive_tunnel_address(id).into())?,
+    // Packets between nodes use IPv4 only.
+    if peer.address.is_ipv6() {
+        return None;
+    }
+    let address = if network.encrypts(peer) {
+        // Encrypted packets cannot reach a node that has reported no keys.
+        peer.keys?;
+        wireguard::derive_tunnel_address(id).into()
+    } else {
+        peer.address
     };
     let fixed_addresses = peer.fixed_addresses.clone();
     let route_mtu = view.find_path_mtu(network, id);
@@ -171,7 +183,8 @@ pub(super) fn list_wireguard_peers(view: &ClusterView) -> Option<wireguard::Peer
         let IpAddr::V4(address) = peer.address else { return None };
         Some((id, wireguard::Peer::new(id, address, peer.translated_address, peer.way, peer.keys?)))
     });
-    // These come last, so that their way counts if they share a network, too.
+    // Relay partners come last, so that their entry replaces the entry of the same node as a peer of a
+    // network.
     let partners = view.relay_partners.iter().filter_map(|(id, peer)| Some((*id, (*peer)?)));
     let nodes = peers.chain(partners).collect::<BTreeMap<_, _>>().into_values().collect();
     let needs_process = !view.relay_partners.is_empty()

@@ -1,6 +1,12 @@
-//! Health of the network paths to other nodes: lists the paths, schedules their probes, and steers
-//! connections away from broken paths. `paths/ping.rs` and `paths/forwarding.rs` send the probes. This module
-//! does no I/O.
+//! Health of the network paths to other nodes. A path is the tunnel to one node, either plain or encrypted.
+//! It can break while the controllers still see both nodes as healthy, for example because of a firewall
+//! between them.
+//!
+//! * `list_targets` lists the paths, and `Schedule` decides which of them are probed in each round.
+//!   `paths/ping.rs` and `paths/forwarding.rs` send the probes.
+//! * `UnreachableTasks` steers new connections away from the tasks behind broken paths.
+//!
+//! This module does no I/O. `router/paths.rs` drives it.
 
 mod forwarding;
 pub(super) mod ping;
@@ -66,25 +72,26 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
     targets
 }
 
-/// Follows which tasks are behind broken paths. The path to a lost node stays broken for long, so a change of
-/// one task must not examine all others meanwhile.
+/// Index of the tasks that are behind broken paths. It is updated incrementally: the path to a lost node
+/// stays broken for long, and meanwhile a change of one task must not examine all others.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableTasks {
-    /// Nodes that a network does not reach, each after its VNI.
+    /// VNI and node of each peer that a network does not reach.
     broken: BTreeSet<(u32, NodeId)>,
     /// This node, while its network is damaged.
     pub(super) damaged_node: Option<NodeId>,
     /// Tasks that the following fields describe.
     tasks: OrdMap<TaskId, TaskEndpoint>,
+    /// Tasks behind a broken path.
     cut_off: BTreeSet<TaskId>,
-    /// The other tasks, each after its service.
+    /// Service and id of all other tasks.
     reached: BTreeSet<(ServiceId, TaskId)>,
 }
 
 impl UnreachableTasks {
-    /// Returns the view in which tasks behind a broken path or on a damaged node count as not healthy yet, so
-    /// that they get no new connections. A service with no other tasks keeps them: a firewall may drop only
-    /// the packets of the check.
+    /// Returns a view in which the tasks behind a broken path or on a damaged node are moved to
+    /// `starting_tasks`, so that they get no new connections. They are not moved if their service has no
+    /// reachable task on another node, because a firewall may drop only the probes.
     pub(super) fn avoid_broken_paths(&mut self, view: &ClusterView) -> ClusterView {
         let mut broken = BTreeSet::new();
         for (vni, network) in &view.networks {
@@ -101,16 +108,20 @@ impl UnreachableTasks {
         if self.broken.is_empty() && self.damaged_node.is_none() {
             return usable;
         }
-        self.follow_tasks(&view.tasks);
+        self.update_index(&view.tasks);
         let cut_off = self.cut_off.iter().filter_map(|id| view.tasks.get_key_value(id));
-        let own = self
+        let on_damaged_node = self
             .damaged_node
             .iter()
-            .flat_map(|own| view.tasks.iter().filter(move |(_, task)| task.node == *own));
-        for (id, task) in cut_off.chain(own) {
-            // A damaged node prefers its own tasks to tasks that it cannot reach.
-            let mut others = self.reached.range((task.service, TaskId(0))..=(task.service, TaskId(u64::MAX)));
-            if others.any(|(_, other)| view.tasks.get(other).is_some_and(|other| other.node != task.node)) {
+            .flat_map(|node| view.tasks.iter().filter(move |(_, task)| task.node == *node));
+        for (id, task) in cut_off.chain(on_damaged_node) {
+            // Only reachable tasks count as an alternative, so a damaged node prefers its own tasks to tasks
+            // that it cannot reach.
+            let mut reachable =
+                self.reached.range((task.service, TaskId(0))..=(task.service, TaskId(u64::MAX)));
+            let has_alternative = reachable
+                .any(|(_, other)| view.tasks.get(other).is_some_and(|other| other.node != task.node));
+            if has_alternative {
                 usable.tasks.remove(id);
                 usable.starting_tasks.insert(*id, task.clone());
             }
@@ -118,7 +129,7 @@ impl UnreachableTasks {
         usable
     }
 
-    fn follow_tasks(&mut self, tasks: &OrdMap<TaskId, TaskEndpoint>) {
+    fn update_index(&mut self, tasks: &OrdMap<TaskId, TaskEndpoint>) {
         let known = std::mem::replace(&mut self.tasks, tasks.clone());
         for (id, task) in list_changes(&known, tasks) {
             if let Some(old) = known.get(&id) {

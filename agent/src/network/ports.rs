@@ -1,5 +1,12 @@
-//! Published ports of the node. Each of them is bound to a socket, so that no other program of the node can
-//! use a port that is forwarded to a container.
+//! Allocates the node's published ports. The packet filter forwards their traffic, so no socket is needed for
+//! that. Each port is bound to a socket all the same, so that no other process of the node can use it.
+//!
+//! There are two kinds:
+//!
+//! * *Host ports* (`mode: host`) belong to one task on this node. The task fails to start if the port is in
+//!   use.
+//! * *Ingress ports* are published by every node. If another process of this node listens on one, the port is
+//!   *taken*: this node leaves it to that process, and does not publish it.
 
 mod listeners;
 mod taken;
@@ -81,9 +88,9 @@ impl PortBinder for SocketBinder {
             Protocol::Udp => SockType::Datagram,
         };
         let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
-        // Other processes may bind the same port: the node's DNS server binds one of two. Of a rootless
-        // agent, the process that keeps the namespaces binds every published port, too, to forward it from
-        // the machine's network.
+        // Two other processes must be able to share the port: the node's DNS server, and in a rootless agent
+        // the process that holds the namespaces, which binds every published port to forward it from the
+        // machine's network.
         let is_rootless = is_rootless();
         setsockopt(&socket, ReusePort, &(is_rootless || [DNS_PORT, OWN_DNS_PORT].contains(&port)))?;
         let address = std::net::SocketAddrV4::new(host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port);
@@ -102,7 +109,7 @@ impl PortBinder for SocketBinder {
         let serves_loopback = host_ip.is_none() && !is_rootless;
         Ok(BoundPort {
             _socket: socket,
-            _loopback: serves_loopback.then(|| LoopbackListener::start(protocol, port)).flatten(),
+            _loopback: if serves_loopback { LoopbackListener::start(protocol, port) } else { None },
         })
     }
 }
@@ -172,8 +179,9 @@ impl<B: PortBinder> PortAllocator<B> {
         self.reserve_ingress_ports(missing.map(|(port, _)| *port).collect(), list_listening);
     }
 
-    /// A port that cannot be bound is published anyway if that takes nothing from a program. Its socket may
-    /// be an outgoing connection, or listen on an address that published ports spare.
+    /// Binds the ports that are not taken. A port that cannot be bound is still published, because no
+    /// listener loses its traffic: the socket in the way is an outgoing connection, or listens on an address
+    /// that published ports do not cover.
     fn reserve_ingress_ports(
         &mut self,
         ports: Vec<NodePort>,
@@ -185,7 +193,8 @@ impl<B: PortBinder> PortAllocator<B> {
         let listening = list_listening();
         let now = Instant::now();
         for port @ (protocol, number) in ports {
-            // A task that had the port with `mode: host` is being replaced. The socket is this agent's.
+            // If a task of this node still has the port with `mode: host`, the listening socket is this
+            // agent's own.
             let is_own = self.find_conflicting_task(None, protocol, number).is_some();
             let is_taken = self.taken.observe(port, listening.contains(&port) && !is_own, now);
             let binding = if is_taken { None } else { self.binder.bind_port(None, protocol, number).ok() };

@@ -1,6 +1,13 @@
-//! Connects a node's containers in the network namespace that the agent runs in. Every container has a link
-//! to the node, which routes packets between its containers, to other nodes, and to the outside
-//! (docs/adr/0012-networks-are-routed.md).
+//! The `Router` implements [`Network`] with the kernel's routing, in the network namespace that the agent
+//! runs in. Every container has a veth link to the node, which routes packets between its containers, through
+//! VXLAN tunnels to other nodes, and to the outside (docs/adr/0012-networks-are-routed.md).
+//!
+//! The desired state has two sources: the *attachments* of this node's tasks, and the *view*, which is the
+//! controllers' description of the cluster's networks, services and tasks. The router applies both to the
+//! kernel's links and routes, to the packet filter, and to the DNS server.
+//!
+//! This file has the type and its start. The submodules add its methods: `attach` for tasks, `reconcile` for
+//! updates of the view, `repair` for drift in the kernel, and `paths` for probes of other nodes.
 
 mod attach;
 mod change_networks;
@@ -97,9 +104,12 @@ pub struct Router {
     bridge: BridgeConfig,
     /// Set while the bridge has an IPv6 address, and the node forwards IPv6.
     has_ipv6: AtomicBool,
+    /// Detects changes that other programs make to the node's networks.
     kernel_watch: KernelWatch,
+    /// Repairs that have failed.
     damage: Damage,
     node: Option<NodeId>,
+    /// Address and MTU that the tunnels use.
     underlay: Mutex<Underlay>,
     /// Set if the MTU for packets to other nodes does not follow the MTU of a link.
     has_fixed_mtu: bool,
@@ -160,6 +170,8 @@ impl Router {
         let netlink =
             Netlink::open().map_err(NetworkError::io("open a netlink socket for", &options.run_dir))?;
         let name = options.name;
+
+        // Load the tasks of the previous agent process, and set up the bridge.
         let mut attached = attachment_store.load()?;
         // Drops tasks whose namespace is gone, such as one that a killed agent process was detaching.
         // `remove_leftovers` removes their records.
@@ -181,6 +193,8 @@ impl Router {
             dns_port,
             guarded_ports: options.guarded_ports,
         };
+
+        // Restore the state in memory, and create the components.
         let view_file = ViewFile::new(&options.run_dir);
         let cni_connections = attached
             .iter()
@@ -209,7 +223,8 @@ impl Router {
             // address because it was only started to remove the node's networks.
             encryption::stop(&netlink, &keys).await?;
         }
-        // Without the ingress network, such rules belong to another agent of the machine.
+        // If this node has no ingress network, any legacy routing rules belong to another agent of the
+        // machine.
         let legacy_rules = match state.view().find_network(INGRESS_NETWORK) {
             Some(_) => netlink.migrate_legacy_rules().await?,
             None => LegacyRules::default(),
@@ -244,6 +259,7 @@ impl Router {
             view_file: Mutex::new(view_file),
             _reservation: reservation,
         };
+        // Bring the kernel in line with the restored state.
         router.netlink.remove_legacy_rules(legacy_rules).await?;
         router.restore_networks().await?;
         router.remove_leftovers().await?;
@@ -351,10 +367,12 @@ impl Router {
         Ok(())
     }
 
-    /// Makes UDP clients reach the current targets of published ports, and no `stopped` tasks. Waits for
-    /// that, because such a task is stopped as soon as all nodes have confirmed that they do not use it any
-    /// more. The start or the end of a local task may have applied the new targets first, so this also waits
-    /// for the deletions of other callers.
+    /// Deletes the conntrack entries that lead to `stopped` tasks, or from published UDP ports to former
+    /// targets.
+    ///
+    /// Waits for the deletion, because a task is stopped as soon as all nodes have confirmed that they no
+    /// longer use it. It also waits for the deletions of other callers, because the start or end of a local
+    /// task may have applied the new targets first.
     async fn delete_outdated_connections(&self, changed_targets: UdpTargets, stopped: StoppedTasks) {
         self.conntrack.add_changes(changed_targets, stopped);
         if self.conntrack.has_work() {

@@ -1,10 +1,15 @@
-//! Computes the contents of the agent's nftables table. This module does no I/O. The table itself is written
-//! once. While the agent runs, only the elements of its maps and sets change, and the chains that these refer
-//! to.
+//! Computes the contents of the agent's nftables table, and the changes that an update requires. This module
+//! does no I/O. The fixed part of the table (`table`) is written once. While the agent runs, only the
+//! elements of its maps and sets change, and the load-balancing chains that these refer to.
+//!
+//! Updates are incremental, by reference counting. Each `Owner` (a peer, a service, a task) lists its
+//! `Need`s, such as "this map element" or "this address as a target of that chain". For an update, the old
+//! needs of the changed owners are subtracted and their new needs are added. A need whose count leaves or
+//! reaches zero becomes a `Change`.
 //!
 //! Connections to a service's virtual IP, or to a port that is published on every node, are distributed to
-//! its tasks in turn. Only the first packet of a connection is looked up in the maps: a task that was removed
-//! from them keeps its open connections.
+//! its tasks round-robin. Only the first packet of a connection is looked up in the maps: a task that was
+//! removed from them keeps its open connections.
 
 mod entries;
 mod limits;
@@ -72,10 +77,10 @@ impl BridgeConfig {
 #[derive(Debug)]
 pub(super) struct Rules {
     inputs: Inputs,
-    /// Number of times that each part is needed.
+    /// Reference count of each need.
     needs: BTreeMap<Need, usize>,
     chains: BTreeMap<Chain, ChainTargets>,
-    /// Blocks of the map of targets that belong to chains.
+    /// Blocks in use. All chains share one map of targets, and each chain owns one block of its keys.
     blocks: BTreeSet<u16>,
     /// Block at which the search for a free one starts. Blocks are used in turn, because a packet that meets
     /// a transaction must not find the tasks of another service through the rule of a deleted chain.
@@ -145,7 +150,7 @@ impl Rules {
             && self.chains.values().zip(other.chains.values()).all(|(one, other)| one.is_equivalent_to(other))
     }
 
-    /// Follows a change of the inputs.
+    /// Replaces the inputs, and returns the changes that the table needs.
     pub(super) fn update(&mut self, inputs: Inputs) -> Update {
         let owners = self.inputs.list_changed_owners(&inputs);
         let mut differences = BTreeMap::new();
@@ -155,7 +160,8 @@ impl Rules {
         self.apply_differences(differences)
     }
 
-    /// Changes the number of times that parts are needed.
+    /// Adds `differences` to the reference counts, and returns the changes for the needs that have appeared
+    /// or disappeared.
     fn apply_differences(&mut self, differences: BTreeMap<Need, isize>) -> Update {
         let mut update = Update::default();
         // Former values of elements, and the added and removed targets of chains.
@@ -165,6 +171,7 @@ impl Rules {
             let before = self.needs.get(&need).copied().unwrap_or(0);
             let after = before.saturating_add_signed(difference);
             match &need {
+                // The need has neither appeared nor disappeared.
                 _ if (before == 0) == (after == 0) => {}
                 Need::Element(key, _) => {
                     elements.entry(key.clone()).or_insert_with(|| self.find_value(key));
@@ -198,7 +205,9 @@ impl Rules {
         for (key, old) in elements {
             let new = self.find_value(&key);
             if new != old {
-                update.changes.extend(old.map(|_| Change::DeleteElement(key.clone())));
+                if old.is_some() {
+                    update.changes.push(Change::DeleteElement(key.clone()));
+                }
                 update.changes.extend(new.map(|value| Change::AddElement(key, value)));
             }
         }
@@ -215,6 +224,8 @@ impl Rules {
         update
     }
 
+    /// Adds and removes targets of a chain. Creates the chain with its first target, and deletes it with its
+    /// last.
     fn update_chain(
         &mut self,
         chain: Chain,
@@ -246,7 +257,7 @@ impl Rules {
         self.chains.insert(chain, targets);
     }
 
-    /// Returns the canaries of a chain, each after its share.
+    /// Returns the percentage and the address of each canary of a chain.
     fn list_canaries(&self, chain: Chain) -> Vec<(u32, IpAddr)> {
         let needs = self.needs.range(Need::Canary(chain, 0, Ipv4Addr::UNSPECIFIED.into())..);
         let canaries = needs.map_while(|(need, _)| match need {
@@ -269,7 +280,8 @@ impl Rules {
         Some(block)
     }
 
-    /// Returns the value of an element, if the element exists.
+    /// Returns the value of an element, if the element exists. If owners need different values for the key,
+    /// the greatest wins. `Value::Absent` is the greatest of all, and suppresses the element.
     fn find_value(&self, key: &Key) -> Option<Value> {
         match self.needs.range(..=Need::Element(key.clone(), Value::Absent)).next_back()? {
             (Need::Element(found, value), _) if found == key && *value != Value::Absent => {

@@ -1,5 +1,6 @@
-//! Configures the kernel's WireGuard through netlink. The device holds the current key and keeps working
-//! while no agent runs.
+//! Configures the kernel's WireGuard through netlink, and rotates this node's key. The device holds the
+//! current private key and keeps working while no agent runs. The next key is stored in a file until it comes
+//! into use.
 
 use std::fs;
 use std::io;
@@ -36,6 +37,14 @@ pub(super) struct KernelDevice<'a> {
     directory: &'a Path,
 }
 
+/// Configuration that the kernel reports for the device.
+struct DeviceState {
+    /// Public key; `None` for a new device.
+    key: Option<Key>,
+    port: u16,
+    peers: KernelPeers,
+}
+
 impl<'a> KernelDevice<'a> {
     /// Opens a connection to the kernel for the network namespace that the calling thread is in. `directory`
     /// holds the next key.
@@ -60,7 +69,7 @@ impl<'a> KernelDevice<'a> {
         peers: &[Peer],
         lifetime: Option<Duration>,
     ) -> Result<(Keys, Option<Key>), NetworkError> {
-        let (previous_key, port, current) = self.read_device().await?;
+        let DeviceState { key: previous_key, port, peers: current } = self.read_device().await?;
         if previous_key.is_some() && port != WIREGUARD_PORT {
             tracing::warn!(port, "another program has changed the port of {WIREGUARD_DEVICE}: repairing it");
             let name = WireguardAttribute::IfName(WIREGUARD_DEVICE.to_owned());
@@ -143,8 +152,7 @@ impl<'a> KernelDevice<'a> {
         self.send(message, NLM_F_REQUEST | NLM_F_ACK).await.map(drop)
     }
 
-    /// Reads the device's public key, if it has one, its port and its peers.
-    async fn read_device(&mut self) -> Result<(Option<Key>, u16, KernelPeers), NetworkError> {
+    async fn read_device(&mut self) -> Result<DeviceState, NetworkError> {
         let attributes = vec![WireguardAttribute::IfName(WIREGUARD_DEVICE.to_owned())];
         let message = WireguardMessage { cmd: WireguardCmd::GetDevice, attributes };
         let mut key = None;
@@ -164,7 +172,7 @@ impl<'a> KernelDevice<'a> {
                 _ => {}
             }
         }
-        Ok((key, port, found))
+        Ok(DeviceState { key, port, peers: found })
     }
 
     /// Sends a message to the kernel, and returns the attributes of all responses.

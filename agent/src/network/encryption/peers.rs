@@ -41,34 +41,37 @@ pub(super) enum Change {
 /// Returns the changes after which exactly these nodes are peers.
 pub(super) fn list_changes(peers: &[Peer], current: &KernelPeers) -> Vec<Change> {
     let last_handshake = |key: Key| current.get(&key).and_then(|peer| peer.last_handshake);
-    let mut wanted = BTreeSet::new();
+    let mut wanted_keys = BTreeSet::new();
     let mut changes = Vec::new();
     for peer in peers {
         let key = peer.keys.key;
-        let in_use = peer.keys.next.filter(|next| last_handshake(*next) > last_handshake(key)).unwrap_or(key);
+        let key_in_use =
+            peer.keys.next.filter(|next| last_handshake(*next) > last_handshake(key)).unwrap_or(key);
         for key in peer.keys.all() {
-            wanted.insert(key);
+            wanted_keys.insert(key);
             let mut addresses = BTreeSet::from([derive_key_address(key)]);
-            if key == in_use {
+            if key == key_in_use {
                 addresses.insert(peer.tunnel_address);
             }
             let existing = current.get(&key);
             let endpoint = choose_endpoint(peer, key, current);
-            let keepalive = if key == in_use && peer.way.passes_nat() { KEEPALIVE_SECONDS } else { 0 };
-            if existing.is_some_and(|existing| {
-                (existing.endpoint, &existing.addresses, existing.keepalive)
-                    == (Some(endpoint), &addresses, keepalive)
-            }) {
+            let keepalive = if key == key_in_use && peer.way.passes_nat() { KEEPALIVE_SECONDS } else { 0 };
+            let is_unchanged = existing.is_some_and(|existing| {
+                existing.endpoint == Some(endpoint)
+                    && existing.addresses == addresses
+                    && existing.keepalive == keepalive
+            });
+            if is_unchanged {
                 continue;
             }
             let has_other_key =
                 || current.values().any(|other| other.addresses.contains(&peer.tunnel_address));
-            let handshake = existing.is_none() && key == in_use && has_other_key();
+            let handshake = existing.is_none() && key == key_in_use && has_other_key();
             changes.push(Change::Set { key, endpoint, addresses, keepalive, handshake });
         }
     }
     // Removals come last, so that the address of a node always belongs to some key.
-    changes.extend(current.keys().filter(|key| !wanted.contains(key)).map(|key| Change::Remove(*key)));
+    changes.extend(current.keys().filter(|key| !wanted_keys.contains(key)).map(|key| Change::Remove(*key)));
     changes
 }
 

@@ -12,7 +12,8 @@ use crate::network::NetworkError;
 use crate::network::rules::REACHED_SET;
 
 /// Runs `script` in an empty network namespace, and returns the entries in which the output of the command
-/// `list` there differs from `actual`. So `nft` prints both sides, in whatever form its version has.
+/// `list` there differs from `actual`. Both sides are then output of the same `nft`, so the format of its
+/// version does not matter.
 pub(super) async fn list_differences(
     script: &str,
     list: &str,
@@ -31,7 +32,9 @@ pub(super) async fn list_differences(
     Ok(missing.chain(actual.difference(&expected).map(|entry| format!("unexpected in {entry}"))).collect())
 }
 
-/// Returns the rules and elements of a listing, each after its chain or set. Only the order of rules matters.
+/// Splits a listing of `nft` into entries that can be compared as a set: each rule or set element, prefixed
+/// with its chain or set. Rules also include their position, because their order matters. The set of reached
+/// tasks is skipped, because packets fill it.
 fn list_entries(listing: &str) -> BTreeSet<String> {
     let mut entries = BTreeSet::new();
     let mut owner = "";

@@ -1,5 +1,9 @@
-//! Changes the agent's table through netlink. The messages are the same that `nft` sends for the same
-//! elements and rules. The numbers of attributes are from `linux/netfilter/nf_tables.h`.
+//! Encodes changes of the agent's nftables table as netlink messages, and commits them in one transaction.
+//! This is much cheaper than starting `nft`, and the messages are the same that `nft` sends for the same
+//! elements and rules.
+//!
+//! A rule is a list of *expressions*, which pass values to each other in registers. The numbers of the
+//! attributes are from `linux/netfilter/nf_tables.h`.
 
 use std::io;
 use std::net::IpAddr;
@@ -61,7 +65,8 @@ impl Nftables {
         let mut messages: Vec<Message> =
             changes.iter().flat_map(|change| self.encode_change(change)).collect();
         let Some(last) = messages.last_mut() else { return Ok(()) };
-        // The kernel reports errors in any case.
+        // One acknowledgement is enough, because the kernel reports errors also for messages without this
+        // flag.
         last.flags |= NLM_F_ACK;
         let resource = libc::NFNL_SUBSYS_NFTABLES as u16;
         messages.insert(0, Message { resource, ..Message::new(0, libc::NFNL_MSG_BATCH_BEGIN, 0, &[]) });
@@ -154,8 +159,8 @@ impl Nftables {
                 element.push(encode_nested(ELEMENT_DATA, &[encode_verdict(libc::NFT_GOTO, Some(chain))]));
             }
         }
-        // An interval of single values is two elements, of which the second is the first value after it. An
-        // interval of several fields is one element with a second key.
+        // The kernel has two encodings of an interval. With one field, it is two elements: the first value,
+        // and the first value after the interval. With several fields, it is one element with a second key.
         let mut end = None;
         if let [Field::Range(_)] = key.fields[..] {
             let flags = encode_number(ELEMENT_FLAGS, libc::NFT_SET_ELEM_INTERVAL_END as u32);
@@ -196,10 +201,8 @@ fn encode_fields(fields: &[Field], end: RangeEnd) -> Vec<u8> {
             }
             (Field::Range(range), RangeEnd::Last) => {
                 let host_bits = Cidr::host(range.address).prefix_length - range.prefix_length;
-                bytes.extend(encode_address(
-                    range.address,
-                    u128::MAX.checked_shr(128 - u32::from(host_bits)).unwrap_or(0),
-                ));
+                let host_mask = u128::MAX.checked_shr(128 - u32::from(host_bits)).unwrap_or(0);
+                bytes.extend(encode_address(range.address, host_mask));
             }
             (Field::Protocol(protocol), _) => bytes.push(encode_protocol(protocol)),
             (Field::Port(port), _)
@@ -265,7 +268,9 @@ fn encode_immediate(register: u32, data: Vec<u8>) -> Vec<u8> {
     encode_expression("immediate", &[encode_numbers(&[register]), encode_nested(DATA, &[data])])
 }
 
-/// Returns the expressions of the rule that selects a target.
+/// Returns the expressions of a load-balancing rule. `numgen` counts through the numbers from `first`,
+/// `lookup` maps the number to a task's address, and `nat` makes that address the destination. The rule for a
+/// published port also matches the protocol and sets the port.
 fn encode_selection(chain: &Chain, Selection { first, count }: Selection) -> Vec<Vec<u8>> {
     const COMPARED_DATA: u16 = 3;
     const LOOKUP_MAP: u16 = 1;

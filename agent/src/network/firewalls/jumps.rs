@@ -1,7 +1,17 @@
-//! Decides which chains the agent needs in iptables, and where `INPUT` and `FORWARD` jump to them. Pure.
+//! Plans the changes that make iptables accept the packets of containers. The input is the output of
+//! `iptables -S`, and the result is input for `iptables-restore`. This module does no I/O.
 //!
-//! The jump in `FORWARD` comes after all rules that decide about particular packets, so that packets which an
-//! administrator rejects stay rejected. It comes before the rules that log and reject whatever is left.
+//! The agent has two chains with `ACCEPT` rules, and `INPUT` and `FORWARD` each need one jump to them. The
+//! difficulty is the position of the jump in `FORWARD`:
+//!
+//! ```text
+//! -A FORWARD -s 10.9.0.0/16 -j DROP      decides about particular packets, which must stay rejected
+//! -A FORWARD -j WHARF-bridge             the agent's jump
+//! -A FORWARD -j LOG                      prepares the final rejection
+//! -A FORWARD -j REJECT                   rejects all that is left
+//! ```
+//!
+//! So each existing rule is classified by its `Effect`, following its jumps into other chains.
 
 use std::collections::HashMap;
 use std::net::SocketAddrV4;
@@ -148,23 +158,27 @@ impl<'a> Listing<'a> {
             return None;
         }
 
-        // The jump is right anywhere from `first` to `last`. So two agents of a machine do not compete for
-        // one place.
+        // Any position from `first` to `last` is accepted, so that two agents on one machine do not compete
+        // for the same position.
         let end = rejection.unwrap_or(effects.len());
-        let decided =
+        let after_decisions =
             effects[..end].iter().rposition(|effect| *effect == Effect::Decides).map_or(0, |at| at + 1);
-        let last = (decided..end).find(|at| rejects && effects[*at] != Effect::Nothing).unwrap_or(end);
+        let last =
+            (after_decisions..end).find(|at| rejects && effects[*at] != Effect::Nothing).unwrap_or(end);
         // The chain for `INPUT` accepts so little that it goes first, before rules such as "deny from
         // 10.0.0.0/8".
-        let (first, place) = if own.hook == Hook::Input { (0, 0) } else { (decided, last) };
+        let (first, place) = if own.hook == Hook::Input { (0, 0) } else { (after_decisions, last) };
         let jumps: Vec<usize> = (0..rules.len()).filter(|at| rules[*at] == jump).collect();
         let is_placed = matches!(jumps[..], [at] if (first..=last).contains(&at));
         let is_complete = self.list_rules(name) == own.rules;
-        let found = match (jumps.is_empty(), is_placed, is_complete) {
-            (true, ..) => "the jump to the chain was missing",
-            (_, false, _) => "the jump to the chain was in the wrong place",
-            (_, _, false) => "the chain had other rules",
-            _ => return None,
+        let found = if jumps.is_empty() {
+            "the jump to the chain was missing"
+        } else if !is_placed {
+            "the jump to the chain was in the wrong place"
+        } else if !is_complete {
+            "the chain had other rules"
+        } else {
+            return None;
         };
 
         // The first line creates the chain, or empties it.
@@ -198,6 +212,7 @@ impl<'a> Listing<'a> {
         self.chains.get(chain).map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// Classifies a rule. `depth` is the number of jumps that have led to it.
     fn find_effect(&self, rule: &str, depth: usize) -> Effect {
         let (scope, target) = parse_rule(rule);
         let effect = match target {
@@ -217,13 +232,15 @@ impl<'a> Listing<'a> {
         }
     }
 
+    /// Returns the strongest effect of a chain's rules.
     fn find_chain_effect(&self, chain: &str, depth: usize) -> Effect {
         let mut effect = Effect::Nothing;
         let mut may_return = false;
         for rule in self.list_rules(chain) {
             may_return |= parse_rule(rule).1 == "RETURN";
             match self.find_effect(rule, depth) {
-                // Such a chain is a filter that some packets pass, not the end of the rules.
+                // Some packets have left the chain with `RETURN` before, so it rejects only particular
+                // packets.
                 Effect::RejectsAll if may_return => return Effect::Decides,
                 Effect::RejectsAll => return Effect::RejectsAll,
                 other => effect = effect.max(other),

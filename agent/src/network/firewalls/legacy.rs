@@ -38,6 +38,8 @@ pub(super) fn hash_filter_table(ipv6: bool) -> nix::Result<u64> {
     let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
     let mut info = [0; INFO_BYTES];
     read_option(&socket, level, GET_INFO, &mut info)?;
+    // The first request returns the size of the rules, which the second request must state after the table's
+    // name.
     let [.., a, b, c, d] = info;
     let size = [a, b, c, d];
     let mut table = vec![0; ENTRIES_HEADER_BYTES + u32::from_ne_bytes(size) as usize];

@@ -1,8 +1,10 @@
-//! Finds out whether chains of nftables block containers, by following a packet through their rules. Pure.
-//! The input is the JSON of `nft` (libnftables-json(5)).
+//! Finds out whether nftables chains of other programs block containers, by simulating a typical packet (a
+//! `Probe`) against their rules. The input is the JSON of `nft` (libnftables-json(5)). This module does no
+//! I/O.
 //!
-//! A wrong alarm would take a working node out of service. So a condition that is not understood may be true
-//! or false, and a chain counts as blocking only if it drops the packet in every case.
+//! A false alarm would take a working node out of service. So conditions are evaluated in three-valued logic:
+//! a condition that is not understood is `Maybe`, and both of its branches are followed. A chain counts as
+//! blocking only if it drops the packet on every branch.
 
 use std::collections::BTreeMap;
 
@@ -113,13 +115,17 @@ impl Ruleset {
         self.0.get(&(table.to_owned(), name.to_owned()))
     }
 
+    /// Returns what may happen to the probe in a chain. `depth` is the number of jumps that have led to the
+    /// chain.
     fn follow_chain(&self, table: &str, chain: &Chain, probe: Probe, depth: usize) -> Outcomes {
         let mut outcomes = Outcomes::default();
         for (applies, verdict) in chain.rules.iter().flat_map(|rule| list_verdicts(rule, probe)) {
-            let follow = |name| match self.find_chain(table, name).filter(|_| depth < MAX_DEPTH) {
-                Some(next) => self.follow_chain(table, next, probe, depth + 1),
-                None => Outcomes { is_accepted: true, returns: true },
+            let follow = |name| match self.find_chain(table, name) {
+                Some(next) if depth < MAX_DEPTH => self.follow_chain(table, next, probe, depth + 1),
+                // The chain cannot be examined, so anything may happen.
+                _ => Outcomes { is_accepted: true, returns: true },
             };
+            // `continues` is set if a packet that matches this rule may still reach the next rule.
             let (next, continues) = match verdict {
                 Verdict::Accept => (Outcomes { is_accepted: true, returns: false }, false),
                 Verdict::Drop => (Outcomes::default(), false),
@@ -160,7 +166,7 @@ fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(TruthValue, Verdict<'_>)>
             let operator = condition["op"].as_str().unwrap_or_default();
             applies = applies.min(probe.compare(&condition["left"], operator, &condition["right"]));
         } else if let Some(map) = statement.get("vmap") {
-            // The elements of a named map are not listed.
+            // The listing lacks the elements of a named map, so the map may accept the packet.
             if map["data"].is_string() {
                 verdicts.push((applies.min(TruthValue::Maybe), Verdict::Accept));
             }
@@ -169,6 +175,7 @@ fn list_verdicts(rule: &[Value], probe: Probe) -> Vec<(TruthValue, Verdict<'_>)>
                 verdicts.extend(parse_verdict(&element[1]).map(|verdict| (is_selected, verdict)));
             }
         } else if statement.get("counter").or(statement.get("log")).is_none() {
+            // An unknown statement may be a condition.
             applies = applies.min(TruthValue::Maybe);
         }
     }
@@ -201,6 +208,7 @@ fn list_items(value: &Value) -> &[Value] {
 }
 
 impl Probe {
+    /// Returns whether this is a base chain whose hook and address family the packet passes.
     fn enters(self, table: &str, chain: &Chain) -> bool {
         let hook = if matches!(self, Probe::Dns { .. }) { "input" } else { "forward" };
         let family = table.split(' ').next().unwrap_or_default();
@@ -237,6 +245,7 @@ impl Probe {
         }
     }
 
+    /// Returns whether a property of the packet, such as `meta iifname`, equals one value.
     fn has_value(self, property: &Value, value: &Value) -> TruthValue {
         let kinds = [("meta", "key"), ("ct", "key"), ("payload", "field")];
         let Some(name) =
@@ -250,7 +259,8 @@ impl Probe {
             (_, Some(text)) if text.starts_with('@') => TruthValue::Maybe,
             (("meta", "iifname"), Some(pattern)) => match_link(pattern),
             (("meta", "oifname"), Some(pattern)) if is_forwarded => match_link(pattern),
-            // These name one interface or one machine, and containers come and go.
+            // Such a condition names one fixed interface or address, so it cannot cover containers, which
+            // come and go.
             (("meta", "iif" | "oif") | ("payload", "saddr"), Some(_)) => TruthValue::No,
             (("meta", "nfproto"), Some(family)) => ((family == "ipv6") == (self.family() == "ip6")).into(),
             (("meta", "l4proto") | ("payload", "protocol" | "nexthdr"), Some(protocol)) => {

@@ -10,7 +10,12 @@ use nix::sys::socket::{
 
 /// Start of a packet: hardware addresses of Ethernet have 6 bytes, and addresses of IPv4 have 4.
 const FORMAT: [u8; 6] = [0, 1, 8, 0, 6, 4];
+/// Operation code of a request.
 const REQUEST: [u8; 2] = [0, 1];
+/// Size of a packet, and the positions of the sender's addresses in it.
+const PACKET_BYTES: usize = 28;
+const SENDER_MAC_OFFSET: usize = 8;
+const SENDER_IP: std::ops::Range<usize> = 14..18;
 /// Largest number of packets that are read at once, so that a flood cannot occupy the agent.
 const MAX_PACKETS: usize = 1000;
 
@@ -57,16 +62,13 @@ impl ArpSocket {
     pub(super) fn find_other_user(&self, own: [u8; 6], address: Ipv4Addr) -> Option<[u8; 6]> {
         let mut found = None;
         for _ in 0..MAX_PACKETS {
-            let mut packet = [0; 28];
+            let mut packet = [0; PACKET_BYTES];
             // Besides an empty queue, the only error is that the link was down, which the caller checks
             // itself.
             let Ok(length) = recv(self.socket.as_raw_fd(), &mut packet, MsgFlags::empty()) else { break };
-            let sender: [u8; 6] = std::array::from_fn(|index| packet[8 + index]);
-            if length == packet.len()
-                && packet[..6] == FORMAT
-                && packet[14..18] == address.octets()
-                && sender != own
-            {
+            let sender: [u8; 6] = std::array::from_fn(|index| packet[SENDER_MAC_OFFSET + index]);
+            let is_valid = length == packet.len() && packet[..FORMAT.len()] == FORMAT;
+            if is_valid && packet[SENDER_IP] == address.octets() && sender != own {
                 found = Some(sender);
             }
         }

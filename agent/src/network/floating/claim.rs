@@ -1,4 +1,6 @@
-//! Decides when a node takes the floating address, and when it gives it up.
+//! Decides when a node takes the floating address (a virtual IP that fails over between nodes), and when it
+//! gives it up. The holder announces the address by ARP at a fixed interval. The other candidates listen, and
+//! take the address if the holder falls silent. A *conflict* means that two machines hold the address.
 //!
 //! All times are numbers of ticks. An agent that was not scheduled for a while has sent no probes meanwhile,
 //! so that time must not count as silence.
@@ -72,9 +74,11 @@ impl Claim {
         self.held.is_some()
     }
 
+    /// Advances the state by one tick, and returns what the node has to do.
     pub(super) fn tick(&mut self, TickInput { has_heard_other, is_connected, rank }: TickInput) -> Action {
         self.silence = if has_heard_other { 0 } else { self.silence.saturating_add(1) };
         let Some(held) = self.held else {
+            // This node is listening or probing.
             let delay = rank.saturating_mul(RANK_TICKS) + if is_connected { 0 } else { DISCONNECTED_TICKS };
             if self.silence.saturating_sub(SILENCE_TICKS) > delay {
                 *self = Claim { held: Some(1), ..Claim::take() };
@@ -82,6 +86,7 @@ impl Claim {
             }
             return if self.silence > RENEWAL_TICKS { Action::Probe } else { Action::Wait };
         };
+        // This node holds the address.
         self.conflict = if self.silence < RENEWAL_TICKS { self.conflict + 1 } else { 0 };
         // One packet may be the last one of the previous holder, so a connected node waits whether the
         // conflict lasts.
@@ -91,10 +96,12 @@ impl Claim {
             return Action::Release;
         }
         self.held = Some(held.wrapping_add(1));
-        match (held % RENEWAL_TICKS, self.conflict) {
-            (0, _) => Action::Hold,
-            (_, 0) => Action::Wait,
-            _ => Action::Probe,
+        if held.is_multiple_of(RENEWAL_TICKS) {
+            Action::Hold
+        } else if self.conflict > 0 {
+            Action::Probe
+        } else {
+            Action::Wait
         }
     }
 }

@@ -19,6 +19,8 @@ use crate::network::{NetworkError, netns};
 
 /// Name of the interface inside a container, as container images expect it.
 pub(in crate::network) const CONTAINER_INTERFACE: &str = "eth0";
+/// Index of the loopback interface, which is the same in every network namespace.
+const LOOPBACK_INDEX: u32 = 1;
 /// Kernel parameter that lets packets with loopback addresses use this interface. Containers reach the DNS
 /// server at such an address ([`DOCKER_DNS_ADDRESS`]).
 const ROUTE_LOCALNET: &str = "ipv4/conf/eth0/route_localnet";
@@ -75,8 +77,7 @@ impl Netlink {
         }
         created.map_err(failed(format!("create link {}", link.name)))?;
         let container = Self::open_in(link.namespace)?;
-        // The loopback interface of a namespace always has the index 1.
-        container.enable_link(1, "lo").await?;
+        container.enable_link(LOOPBACK_INDEX, "lo").await?;
         let interface = container.link_index(CONTAINER_INTERFACE).await?;
         if !routes.iter().any(|route| route.source.is_ipv6()) {
             disable_ipv6_on_both_ends(link)?;
@@ -146,9 +147,9 @@ impl Netlink {
         let container = Self::open_in(namespace)?;
         for address in addresses {
             if is_added {
-                container.add_entry(Entry::host_address(1, *address)).await?;
+                container.add_entry(Entry::host_address(LOOPBACK_INDEX, *address)).await?;
             } else {
-                container.remove_address(1, *address).await?;
+                container.remove_address(LOOPBACK_INDEX, *address).await?;
             }
         }
         Ok(())
@@ -180,8 +181,8 @@ impl Netlink {
         address.ok_or_else(|| NetworkError::Other(format!("cannot {action}: it has none")))
     }
 
-    /// Sets the MTU of both ends of a container's link. The node's end, `name`, comes last, and so tells
-    /// whether both have it.
+    /// Sets the MTU of both ends of a container's link. The node's end, `name`, is set last, so if it has the
+    /// new MTU, both ends have it.
     pub(in crate::network) async fn set_container_mtu(
         &self,
         name: &str,

@@ -1,4 +1,5 @@
-//! Addresses that the kernel removes unless they are renewed, and the links on which they belong.
+//! Netlink operations for the floating address: finds the machine's addresses and links, and adds an address
+//! with a lifetime, which the kernel removes unless it is renewed.
 
 use std::net::{IpAddr, Ipv4Addr};
 

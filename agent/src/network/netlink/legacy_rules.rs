@@ -18,7 +18,7 @@ pub(in crate::network) struct LegacyRules(Vec<RuleMessage>);
 impl Netlink {
     /// Adds the current rule for each rule of an earlier version, and returns the earlier rules. Both use the
     /// same routing tables. So no reply is lost if the packet filter changes its marks before
-    /// [`Netlink::remove_former_rules`].
+    /// [`Netlink::remove_legacy_rules`].
     pub(in crate::network) async fn migrate_legacy_rules(&self) -> Result<LegacyRules, NetworkError> {
         let [skip, node, end] = LEGACY_PRIORITIES.map(RuleAttribute::Priority);
         let mut former = Vec::new();
@@ -38,7 +38,7 @@ impl Netlink {
         Ok(LegacyRules(former))
     }
 
-    /// Removes the rules that [`Netlink::renew_former_rules`] has found.
+    /// Removes the rules that [`Netlink::migrate_legacy_rules`] has found.
     pub(in crate::network) async fn remove_legacy_rules(
         &self,
         rules: LegacyRules,

@@ -1,7 +1,15 @@
-//! Policy routing for replies to connections that another node accepted on a published port. That node
-//! forwards them without changing the client's address. A direct reply would come from an address that the
-//! client does not know, so each such node has its own packet mark, and replies with this mark go back
-//! through that node.
+//! Policy routing for replies to connections that another node accepted on a published port.
+//!
+//! That node forwards the connection to a task on this node without changing the client's address. A direct
+//! reply would come from an address that the client does not know, so the reply must go back through that
+//! node. For this, each node has a number, its *position* in the ingress network. The packet filter marks
+//! replies with that number, and a routing rule selects a table whose default route leads to that node:
+//!
+//! ```text
+//! 747  not marked as a reply   goto 749              Skip
+//! 748  mark of node N          lookup table of N     Node(N), one rule per node
+//! 749  nop                                           End
+//! ```
 
 use std::fmt;
 
@@ -20,7 +28,8 @@ const FIRST_TABLE: u32 = 0x5748_0000;
 pub(in crate::network) const REPLY_MARK: u32 = 0x5700_0000;
 /// Bits of a packet mark that the rules compare. Tailscale uses bits 16 to 23.
 const REPLY_MASK: u32 = 0xff00_ffff;
-/// Bits of a packet mark of which a reply has some, and nearly all other packets have none.
+/// Bits of a packet mark that the `Skip` rule tests. They are all 0 in nearly every packet that is not a
+/// reply.
 const SKIP_MASK: u32 = 0xff00_0000;
 /// Priority of the rules for replies. They come before the rules with which VPNs take all packets to their
 /// peers, such as the rules of Tailscale, which begin at 5210.

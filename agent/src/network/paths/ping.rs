@@ -1,5 +1,10 @@
-//! Checks a path with ICMP echo requests (RFC 792) through its tunnel. They take the way of the containers'
-//! packets, and the other node's kernel answers them, also without an agent.
+//! Checks a path to another node with ICMP echo requests (RFC 792) through its tunnel, and measures the
+//! path's MTU. The requests take the same way as the containers' packets, and the other node's kernel answers
+//! them, also without an agent.
+//!
+//! A request of the largest size comes first. If it gets no reply, a search finds the largest size that does:
+//! each step sends several sizes at once, and narrows the range between the largest answered and the smallest
+//! unanswered size.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,22 +42,28 @@ const IDENTIFIER: [u8; 2] = *b"wh";
 /// # Errors
 /// If the node cannot open a socket.
 pub(in crate::network) async fn check_path(target: ProbeTarget) -> io::Result<Option<PathFault>> {
-    let outside = ask_routers(&target);
+    let discovery_socket = start_mtu_discovery(&target);
     let socket = open_socket()?;
     let (size, forwards) =
         tokio::join!(find_largest_size(&socket, &target), is_forwarded(target.unused_address));
-    let (Some(size), true) = (size, forwards?) else { return Ok(Some(PathFault::Broken)) };
-    // Routers split the larger packets of a tunnel. They arrive, but at a cost, and some firewalls drop the
-    // parts.
-    let route_mtu = outside.and_then(|socket| u32::try_from(getsockopt(&socket, IpMtu).ok()?).ok());
+    let forwards = forwards?;
+    let size = match size {
+        Some(size) if forwards => size,
+        _ => return Ok(Some(PathFault::Broken)),
+    };
+    // Routers fragment tunnel packets that are too large, so the pings do not reveal a smaller MTU between
+    // the nodes. Fragments are costly, and some firewalls drop them, so the discovered MTU also limits the
+    // size.
+    let route_mtu = discovery_socket.and_then(|socket| u32::try_from(getsockopt(&socket, IpMtu).ok()?).ok());
     let excess = route_mtu.map_or(0, |mtu| target.link_mtu.saturating_sub(mtu));
     let size = size.min(target.max_size.saturating_sub(excess)).max(MIN_SIZE);
     Ok((size < target.max_size).then_some(PathFault::Narrow(size)))
 }
 
-/// Sends a datagram of the largest size beside the tunnel, which routers must not split. One that cannot pass
-/// it on reports its MTU to the returned socket (RFC 1191). The other node ignores the datagram.
-fn ask_routers(target: &ProbeTarget) -> Option<std::net::UdpSocket> {
+/// Starts path MTU discovery (RFC 1191) outside of the tunnel: sends a datagram of the largest size, which
+/// routers must not fragment. A router that cannot forward it reports its MTU, which the returned socket then
+/// shows. The other node ignores the datagram.
+fn start_mtu_discovery(target: &ProbeTarget) -> Option<std::net::UdpSocket> {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.set_nonblocking(true).ok()?;
     socket.connect(target.endpoint?).ok()?;

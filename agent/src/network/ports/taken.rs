@@ -1,12 +1,13 @@
-//! Decides which of the ports that every node publishes are left to programs of this node.
+//! Tracks the *taken* ports: ports that every node should publish, but on which another process of this node
+//! listens. The node leaves such a port to that process, also for a grace period after the process has
+//! stopped listening.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::NodePort;
 
-/// Longest time for which a program keeps a port without listening. An SSH server must get its port back
-/// after a restart.
+/// Longest grace period. An SSH server, for example, must get its port back after a restart.
 pub(crate) const MAX_ABSENCE: Duration = Duration::from_secs(60);
 
 /// Ports that programs of the node keep.
@@ -27,9 +28,9 @@ impl TakenPorts {
         TakenPorts(ports.iter().map(|port| (*port, Listener { since: None, last_seen: now })).collect())
     }
 
-    /// Records whether a program listens at a port, and returns whether the port is left to it. A program may
-    /// be absent for as long as it was present, so that a container that is just being replaced delays its
-    /// successor only briefly.
+    /// Records whether a process listens on a port, and returns whether the port is taken. The grace period
+    /// is as long as the process was seen listening, up to `MAX_ABSENCE`. So a container that is just being
+    /// replaced delays its successor only briefly.
     pub(super) fn observe(&mut self, port: NodePort, is_listening: bool, now: Instant) -> bool {
         if is_listening {
             self.0.entry(port).or_insert(Listener { since: Some(now), last_seen: now }).last_seen = now;

@@ -1,4 +1,9 @@
-//! Connects tasks to the node's networks, and disconnects them.
+//! Attaches tasks to the node's networks, and detaches them.
+//!
+//! Attaching allocates addresses and ports, creates the namespace and its link, runs CNI plugins, updates the
+//! packet filter and the DNS server, and finally stores the attachment. Detaching first withdraws the rules
+//! and names, then removes the namespace, and releases the addresses and ports last, so that no other task
+//! gets them while they are still in use.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -72,11 +77,13 @@ impl Router {
     /// Detaches a task, even if it was only partly attached. After a failure, its addresses and ports stay
     /// allocated, because they may still be in use, and the next call tries again.
     pub(super) async fn detach_task(&self, task: TaskId) -> Result<(), NetworkError> {
+        // The lock keeps a running repair from creating the task's link again.
         let containers = self.kernel_watch.containers.read().await;
         let Some(attached) = self.state.lock().begin_removal(task, self.node) else { return Ok(()) };
         drop(containers);
         self.kernel_watch.mac_addresses.lock().remove(&task);
-        // This comes first, so that packets to a task on another node are never rejected for lack of a route.
+        // If the task also exists on another node, because of a move, the routes to that node are restored
+        // before the link goes. Otherwise, packets to the task would be rejected for lack of a route.
         self.restore_peer_routes(&attached).await;
         if self.state.lock().view().tasks.contains_key(&task) {
             // The task runs on another node. Its closed sockets here keep the namespace alive for a while,
@@ -131,7 +138,8 @@ impl Router {
             .await
             .map_err(|_| NetworkError::Stopped)??;
         if is_blocked {
-            // A namespace without the sockets would reset their connections.
+            // The task is moving here, and its sockets are not restored yet. The kernel would reset their
+            // connections.
             super::moving::set_blocked(&attached.netns, true).await?;
         }
         let name = format!("{LINK_PREFIX}{task}");

@@ -1,6 +1,8 @@
-//! Handles damage to the node's network that the agent cannot repair. The node reports the cause, and stops
-//! answering the checks of paths. So the other nodes avoid its tasks, whatever their version is, and also
-//! without controllers.
+//! Handles *damage*: a fault of the node's network that repeated repairs could not mend.
+//!
+//! A damaged node reports the cause to the controllers, and *fences* itself: it drops the pings with which
+//! other nodes probe their paths to it. These nodes then regard the path as broken and avoid the node's
+//! tasks. This works with every version of the agent, and also without controllers.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +49,8 @@ impl Router {
         Some(format!("its network cannot be repaired: {cause}"))
     }
 
-    /// Records the result of a repair, and keeps connections from the node's tasks while there is damage.
+    /// Records the result of a repair. Sets the fence if the node is damaged, and removes it once no repair
+    /// fails.
     pub(super) async fn record_repair(&self, part: Part, error: Option<&NetworkError>) {
         let mut is_fenced = self.damage.is_fenced.lock().await;
         let has_failures = {
@@ -72,7 +75,9 @@ impl Router {
             Ok(()) => *is_fenced = Some(is_damaged),
             Err(error) => tracing::warn!(%error, "cannot change whether other nodes avoid this node's tasks"),
         }
-        if self.state.lock().avoid_tasks_of(self.node.filter(|_| is_damaged)) {
+        // This node's own connections avoid its tasks too.
+        let damaged_node = if is_damaged { self.node } else { None };
+        if self.state.lock().avoid_tasks_of(damaged_node) {
             // A failure is the damage itself, or is found by the next check of the packet filter.
             let _ = self.apply_firewall_rules().await;
             self.publish_dns_data().await;

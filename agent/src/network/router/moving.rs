@@ -1,5 +1,9 @@
-//! Blocks the network of a container while it moves, and carries its entries in the kernel's connection
-//! tracking over to its new node.
+//! Implements the network operations for the live migration of a container.
+//!
+//! * While the container is paused, an nftables table in its namespace blocks its traffic, so that its TCP
+//!   connections neither advance nor are reset.
+//! * For a connection to a virtual IP, only the old node's conntrack table knows which task it was translated
+//!   to. These entries are listed there and inserted on the new node, with the program `conntrack`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,8 +25,10 @@ use crate::network::{Attachment, NetworkError, netns};
 /// Removes the table in a container's namespace. The first command creates a missing one, which `nft` cannot
 /// delete.
 const UNBLOCK: &str = "table inet wharf_move\ndelete table inet wharf_move\n";
-/// A sender doubles its delay after each lost packet, and would wait up to twice as long as the pause. An
-/// ICMP error undoes this for an open connection (RFC 6069). For a new connection, it would be final.
+/// Table that blocks a container. Packets of open connections are rejected with an ICMP error instead of
+/// being dropped: a TCP sender doubles its delay after each lost packet, and would wait up to twice as long
+/// as the pause, but an ICMP error undoes this backoff (RFC 6069). SYN packets are dropped, because the error
+/// would abort a new connection.
 const BLOCK: &str = "table inet wharf_move {
   chain input {
     type filter hook input priority raw; policy drop;
@@ -42,7 +48,8 @@ const ICMP_INTERVALS: [&str; 2] = ["/proc/sys/net/ipv4/icmp_ratelimit", "/proc/s
 const DEFAULT_ICMP_INTERVAL: &str = "1000";
 /// Seconds for which the kernel remembers an idle connection by default.
 const CONNECTION_TIMEOUT: &str = "432000";
-/// Number of attempts to add a connection. Each packet of its server creates an entry that is in the way.
+/// Number of attempts to insert a connection. Each packet from its server creates a conflicting entry, which
+/// must be deleted first.
 const INSERT_ATTEMPTS: usize = 50;
 /// Number of connections that are added at the same time.
 const PARALLEL_INSERTS: usize = 8;
@@ -56,7 +63,8 @@ impl MovingNetwork for Router {
 
     async fn list_connections(&self, task: TaskId) -> Result<Vec<ServiceConnection>, NetworkError> {
         let mut connections = list_translated(&self.list_addresses(task)).await?;
-        // Others are connections to published ports, or to a network that the container has left.
+        // Only connections to virtual IPs are kept. The others lead to published ports, or to a network that
+        // the container has left.
         let state = self.state.lock();
         let is_virtual_ip = |address: IpAddr| {
             let members = state.view().services.values().flat_map(|service| service.networks.values());
@@ -74,7 +82,7 @@ impl MovingNetwork for Router {
             .map(|connection| (connection.client.ip(), connection.service.ip(), connection.task))
             .collect();
         for (client, service, task) in paths {
-            // This fails if there are no entries.
+            // The exit code is ignored, because the command also fails if there are no entries.
             run_conntrack(&format!("-D -p tcp -s {client} -d {service} --reply-src {task}")).await?;
         }
         Ok(())
@@ -160,14 +168,14 @@ async fn add_connection(
         select(client, service)
     );
     let mut inserted = run_conntrack(&insert).await?;
-    // The server creates its entry again with each packet. The other two are left from earlier times, and are
-    // rare.
+    // Delete a conflicting entry, and try again. Each packet of the server creates its entry again, so that
+    // direction is repeated. The other two directions are stale entries, which are rare.
     let obstacles = [(server, client), (client, server), (client, service)].into_iter();
     for (from, to) in obstacles.chain(std::iter::repeat_n((server, client), INSERT_ATTEMPTS)) {
         if inserted.status.success() {
             break;
         }
-        // This fails if there is no such entry.
+        // The exit code is ignored, because the command also fails if there is no such entry.
         run_conntrack(&format!("-D {}", select(from, to))).await?;
         inserted = run_conntrack(&insert).await?;
     }

@@ -1,4 +1,13 @@
-//! Applies updates from the controllers to the kernel, and retries what has failed.
+//! Makes the kernel's tunnels and routes match the view, which is the controllers' description of the
+//! networks.
+//!
+//! `network_config.rs` computes the desired configuration and the `Step`s that lead to it. This file runs the
+//! steps, and records each successful one in `configured_networks`. A failed step stays unrecorded, so the
+//! next reconciliation repeats it. Reconciliation runs after each update from the controllers, and
+//! periodically.
+//!
+//! The comparison is with what the agent has recorded, not with the kernel. `repair.rs` detects the changes
+//! of other programs.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -41,6 +50,7 @@ impl Router {
     pub(super) async fn apply_network_update(&self, update: NetworkNews) -> Result<(), NetworkError> {
         let may_change_mtus = update.full || !update.networks.is_empty() || !update.peer_changes.is_empty();
         let former = self.state.lock().apply_update(update);
+        // The packet filter records only connections to other nodes, so local tasks always count as reached.
         let local = former.tasks.iter().filter(|task| self.node.is_none_or(|node| node == task.node));
         self.packet_filter.mark_unrecorded(local.flat_map(TaskEndpoint::list_addresses));
         self.publish_taken_ports();
@@ -55,7 +65,7 @@ impl Router {
 
     /// Makes the kernel, the DNS server and the file for the next agent match the view.
     pub(super) async fn apply_view(&self) -> Result<(), NetworkError> {
-        let reconciled = self.follow_view().await;
+        let reconciled = self.reconcile_changes().await;
         let filtered = self.apply_firewall_rules().await;
         self.publish_dns_data().await;
         reconciled.and(filtered).and(self.save_view())
@@ -186,6 +196,7 @@ impl Router {
         self.reconcile_with(&mut *self.configured_networks.lock().await).await
     }
 
+    /// Reconciles all networks. `current` is the locked `configured_networks`.
     async fn reconcile_with(&self, current: &mut NetworkConfigs) -> Result<(), NetworkError> {
         *self.configured_view.lock() = None;
         let view = self.state.lock().view().clone();
@@ -195,7 +206,7 @@ impl Router {
     }
 
     /// Like [`Router::reconcile_networks`], but examines only the nodes that have changed, if that suffices.
-    async fn follow_view(&self) -> Result<(), NetworkError> {
+    async fn reconcile_changes(&self) -> Result<(), NetworkError> {
         let mut current = self.configured_networks.lock().await;
         let previous = self.configured_view.lock().take();
         let view = self.state.lock().view().clone();
@@ -219,6 +230,7 @@ impl Router {
         let desired = choose_networks(view, supports_ipv6());
         let mut failure = self.configure_ipv6().await.err();
         match self.configure_encryption().await {
+            // The WireGuard device is unchanged, or not needed.
             Ok(false) => {}
             // The devices of encrypted networks were deleted with the previous WireGuard device. Networks
             // that are still desired are forgotten here, so that they are created again. Networks that are no
@@ -248,8 +260,8 @@ impl Router {
             matches!((a, b), (Step::AddRoute(vni, device, _), Step::AddRoute(other_vni, other_device, _))
                 if (vni, device) == (other_vni, other_device))
         };
-        // Requests that are sent together share the wake-ups of threads, which cost more than the kernel's
-        // work.
+        // Routes through the same device are added concurrently. Their requests then share the wake-ups of
+        // threads, which cost more than the kernel's work.
         for steps in steps.chunk_by(share_device).flat_map(|steps| steps.chunks(PARALLEL_ROUTES)) {
             let device = OnceCell::new();
             let results = join_all(steps.iter().map(|step| self.run_step(step, desired, &device))).await;
@@ -309,8 +321,8 @@ impl Router {
         device: &OnceCell<Option<u32>>,
     ) -> Result<(), NetworkError> {
         match step {
-            // The route of an address that moves is replaced. Without one, its packets would be rejected for
-            // a moment.
+            // A later step replaces this route. If it were removed first, packets would be rejected for a
+            // moment.
             _ if step.is_replaced_in(desired) => Ok(()),
             Step::AddNetwork(vni, network) => self.add_network(*vni, network).await,
             Step::RemoveNetwork(vni, network) => self.remove_network(*vni, network).await,
@@ -370,10 +382,12 @@ impl Router {
 
     /// Returns how a network's packets reach other nodes, or `None` if they cannot or must not reach any.
     pub(super) fn choose_transport(&self, network: &NetworkConfig) -> Option<VxlanTransport> {
-        match (network.is_local, network.encrypted) {
-            (true, _) => None,
-            (false, true) => self.encryption.as_ref().map(|_| VxlanTransport::Wireguard),
-            (false, false) => self.underlay.lock().address.map(VxlanTransport::Direct),
+        if network.is_local {
+            None
+        } else if network.encrypted {
+            self.encryption.is_some().then_some(VxlanTransport::Wireguard)
+        } else {
+            self.underlay.lock().address.map(VxlanTransport::Direct)
         }
     }
 
@@ -424,9 +438,10 @@ impl Router {
     }
 
     async fn remove_reply_rules(&self, network: &NetworkConfig, peer: &PeerNode) -> Result<(), NetworkError> {
-        for node in
-            dual_stack_addresses(peer.subnet.network_address(), network.ipv6).filter(|_| network.is_ingress)
-        {
+        if !network.is_ingress {
+            return Ok(());
+        }
+        for node in dual_stack_addresses(peer.subnet.network_address(), network.ipv6) {
             let kind = RuleKind::Node(calculate_position(network.subnet, peer.subnet));
             self.netlink.remove_rule(ReplyRule { kind, ipv6: node.is_ipv6() }).await?;
         }

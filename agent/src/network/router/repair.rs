@@ -1,5 +1,8 @@
-//! Compares the node's networks with the kernel, and repairs what other programs have changed. An idle node
-//! only reads some sysctls: the comparison runs after the kernel has reported a change.
+//! Detects drift of the node's networks, such as a route that another program has deleted, and repairs it.
+//!
+//! A loop reads the kernel's configuration, compares it with what the agent has set up (`expected.rs`), and
+//! repairs the differences. It then sleeps until the kernel sends a notification. An idle node only polls
+//! some sysctls, which change without a notification.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -127,8 +130,8 @@ impl Router {
         if findings.differences.is_empty() {
             return Ok(findings);
         }
-        // The agent itself may have changed something meanwhile. Only a comparison that keeps it from that is
-        // certain.
+        // The first comparison held no locks, so its differences may be the agent's own changes in progress.
+        // The comparisons from here on exclude such changes.
         let _containers = self.kernel_watch.containers.write().await;
         let mut networks = self.configured_networks.lock().await;
         let mut round = 0;
@@ -138,8 +141,9 @@ impl Router {
             let findings = self.compare(&kernel, &networks);
             let Some(first) = findings.differences.first() else { return Ok(findings) };
             if round == ROUNDS {
-                let returns = || format!("{}, also after each repair", first.describe(&kernel));
-                return Err(failure.unwrap_or_else(|| NetworkError::Other(returns())));
+                let persistent =
+                    || NetworkError::Other(format!("{}, also after each repair", first.describe(&kernel)));
+                return Err(failure.unwrap_or_else(persistent));
             }
             if round == 0 && !self.damage.has_failed(Part::Routing) {
                 log_differences(&findings.differences, &kernel);
@@ -147,10 +151,11 @@ impl Router {
             round += 1;
             failure = None;
             for difference in &findings.differences {
-                if let Err(error) = self.repair_difference(difference, &mut networks).await {
-                    let describe =
-                        || NetworkError::Other(format!("{}: {error}", difference.describe(&kernel)));
-                    failure = failure.or_else(|| Some(describe()));
+                let repaired = self.repair_difference(difference, &mut networks).await;
+                if let Err(error) = repaired
+                    && failure.is_none()
+                {
+                    failure = Some(NetworkError::Other(format!("{}: {error}", difference.describe(&kernel))));
                 }
             }
         }
@@ -220,7 +225,8 @@ impl Router {
         let routes = attached.routes_with_source(self.state.lock().view());
         let connected = self.netlink.connect_container(&link, &routes).await;
         if connected.is_err() {
-            // No comparison would find what the container's end lacks.
+            // Comparisons examine only the node's end, and would not notice that the container's end is
+            // incomplete. Without the link, the next repair starts over.
             self.netlink.delete_link(&name).await?;
         }
         connected

@@ -172,13 +172,12 @@ impl Script {
         )?;
         // A network on this node alone has no tunnel device. `remote ::` only selects IPv6:
         // `write_peer_route` adds the addresses of the other nodes.
-        let endpoint = self.node_address.filter(|_| !network.is_local).map(|address| {
-            if network.encrypted {
-                format!("remote :: dev {WIREGUARD_DEVICE}")
-            } else {
-                format!("local {address}")
-            }
-        });
+        let endpoint = match self.node_address {
+            None => None,
+            Some(_) if network.is_local => None,
+            Some(_) if network.encrypted => Some(format!("remote :: dev {WIREGUARD_DEVICE}")),
+            Some(address) => Some(format!("local {address}")),
+        };
         if network.encrypted {
             writeln!(output, "# The WireGuard device {WIREGUARD_DEVICE} is created by the agent.")?;
         }
@@ -198,13 +197,14 @@ impl Script {
                 write_node_addresses(output, address, network, &device)?;
                 let conf = format!("net.ipv4.conf.{device}");
                 writeln!(output, "sysctl -qw {conf}.rp_filter=2 {conf}.route_localnet=1")?;
-                let is_first =
-                    self.networks.get(&vni).is_some_and(|first| first.encrypted == network.encrypted);
-                for address in
-                    dual_stack_addresses(address, network.ipv6).filter(|_| network.is_ingress && is_first)
-                {
-                    for rule in ReplyRule::list_skip_rules(address.is_ipv6()) {
-                        writeln!(output, "{}", rule.format_command())?;
+                // A network may have a second tunnel, which must not add the same rules again.
+                let is_main_tunnel =
+                    self.networks.get(&vni).is_some_and(|main| main.encrypted == network.encrypted);
+                if network.is_ingress && is_main_tunnel {
+                    for address in dual_stack_addresses(address, network.ipv6) {
+                        for rule in ReplyRule::list_skip_rules(address.is_ipv6()) {
+                            writeln!(output, "{}", rule.format_command())?;
+                        }
                     }
                 }
             }

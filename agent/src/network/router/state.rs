@@ -1,5 +1,14 @@
-//! State of a node's networks: the attached tasks with their addresses and ports, and the latest update from
-//! the controllers.
+//! In-memory state of the router: the attached tasks with their addresses and ports, and the view (the
+//! controllers' description of the cluster's networks, services and tasks). The router holds it behind a
+//! mutex, and changes the kernel between the calls, so each operation has two phases:
+//!
+//! | operation | before the kernel is changed | afterwards |
+//! |---|---|---|
+//! | attach a task | `allocate` | `insert` |
+//! | change its networks | `begin_change` | `complete_change` or `revert_change` |
+//! | detach it | `begin_removal` | `release` |
+//!
+//! A task that ends on this node is *withdrawn* from the view at once, without waiting for the controllers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -38,6 +47,7 @@ pub(super) struct State {
     /// Tasks of this node that have ended, although the controllers still report them as reachable. They may
     /// start again.
     withdrawn: BTreeMap<TaskId, TaskEndpoint>,
+    /// Tasks that get no new connections, because the path to their node is broken.
     detours: UnreachableTasks,
 }
 
@@ -55,6 +65,15 @@ pub(super) struct NetworkChange {
     pub(super) new_attachment: Attachment,
     /// Addresses that the container loses.
     pub(super) removed_addresses: Vec<IpAddr>,
+}
+
+/// Requested network, with its properties from the view.
+struct ResolvedNetwork<'a> {
+    vni: u32,
+    is_internal: bool,
+    name: &'a str,
+    /// Address that the user has requested.
+    address: Option<Ipv4Addr>,
 }
 
 impl State {
@@ -111,12 +130,7 @@ impl State {
             DnsData { view: self.detours.avoid_broken_paths(&self.view), ..DnsData::default() };
         let ingress = self.view.find_network(INGRESS_NETWORK).map(|(vni, _)| vni);
         for (task, attached) in &self.attached {
-            // Earlier versions stored no stack. The stack of such a task is known only while the task is
-            // reachable.
-            let service_stack =
-                || Some(self.view.services.get(&self.view.tasks.get(task)?.service)?.stack.as_str());
-            let stack =
-                Some(attached.stack.as_str()).filter(|stack| !stack.is_empty()).or_else(service_stack);
+            let stack = self.find_stack(*task, attached);
             let networks: BTreeSet<u32> = attached
                 .addresses
                 .keys()
@@ -141,9 +155,21 @@ impl State {
         dns_data
     }
 
-    /// Applies an update from the controllers.
+    /// Returns the stack of an attached task. Attachments from earlier versions have no stack. The stack of
+    /// such a task is taken from its service, and so is known only while the task is reachable.
+    fn find_stack<'a>(&'a self, task: TaskId, attached: &'a Attachment) -> Option<&'a str> {
+        if !attached.stack.is_empty() {
+            return Some(&attached.stack);
+        }
+        let service = self.view.services.get(&self.view.tasks.get(&task)?.service)?;
+        Some(&service.stack)
+    }
+
+    /// Applies an update from the controllers. Returns the tasks that it has changed or removed, whose
+    /// conntrack entries may be outdated.
     pub(super) fn apply_update(&mut self, update: NetworkNews) -> FormerTasks {
-        // Packets may still be on their way to tasks that this node has withdrawn.
+        // Remember the tasks before the update. Withdrawn tasks are included, because connections may still
+        // lead to them.
         let mut healthy = self.view.tasks.clone();
         let starting = self.view.starting_tasks.clone();
         for (id, task) in &self.withdrawn {
@@ -170,6 +196,7 @@ impl State {
         if has_services {
             self.set_ingress_ports(&list_ingress_ports(&self.view));
         }
+        // Compare the tasks before and after the update.
         let mut former = FormerTasks::default();
         let mut reachable = BTreeSet::new();
         for (before, after, is_healthy) in
@@ -177,8 +204,11 @@ impl State {
         {
             for (id, task) in list_changes(before, after) {
                 former.tasks.extend(before.get(&id).cloned());
-                let task = task.filter(|task| is_healthy || task.canary.is_some());
-                reachable.extend(task.iter().flat_map(TaskEndpoint::list_addresses));
+                if let Some(task) = task
+                    && (is_healthy || task.canary.is_some())
+                {
+                    reachable.extend(task.list_addresses());
+                }
             }
         }
         let addresses = former.tasks.iter().flat_map(TaskEndpoint::list_addresses);
@@ -228,8 +258,10 @@ impl State {
 
     /// Returns a function that lists the ports at which programs of the machine listen.
     fn prepare_listing(&self) -> impl FnOnce() -> BTreeSet<NodePort> + use<> {
-        let gateway = (!self.is_rootless).then(|| self.node_pool.subnet().gateway());
-        move || gateway.map(list_listening_ports).unwrap_or_default()
+        let is_rootless = self.is_rootless;
+        let gateway = self.node_pool.subnet().gateway();
+        // A rootless agent cannot see the machine's sockets.
+        move || if is_rootless { BTreeSet::new() } else { list_listening_ports(gateway) }
     }
 
     /// Allocates the ports and addresses of a task: all of them or none. [`State::insert`] completes the
@@ -275,11 +307,7 @@ impl State {
         }
         let mut allocated: BTreeMap<u32, Ipv4Addr> = BTreeMap::new();
         for network in self.sort_by_preference(options.networks) {
-            let known = self.view.find_network(network.0).and_then(|(vni, _)| previous.get(&vni).copied());
-            let again = known.filter(|_| network.1.is_none());
-            let allocated_again =
-                again.and_then(|address| self.allocate_in_network((network.0, Some(address))).ok());
-            match allocated_again.map_or_else(|| self.allocate_in_network(network), Ok) {
+            match self.allocate_preferring_previous(network, previous) {
                 Ok((vni, address)) => {
                     first.get_or_insert(address);
                     allocated.insert(vni, address);
@@ -301,6 +329,23 @@ impl State {
         attached.addresses = allocated;
         attached.ipv6 = self.ipv6_networks(&attached);
         Ok(attached)
+    }
+
+    /// Like `allocate_in_network`. If no particular address is requested, the task's `previous` address in
+    /// the network is tried first.
+    fn allocate_preferring_previous(
+        &mut self,
+        (name, requested): RequestedNetwork<'_>,
+        previous: &BTreeMap<u32, Ipv4Addr>,
+    ) -> Result<(u32, Ipv4Addr), NetworkError> {
+        let previous_address = self.view.find_network(name).and_then(|(vni, _)| previous.get(&vni).copied());
+        if requested.is_none()
+            && previous_address.is_some()
+            && let Ok(allocated) = self.allocate_in_network((name, previous_address))
+        {
+            return Ok(allocated);
+        }
+        self.allocate_in_network((name, requested))
     }
 
     /// Returns the VNIs of the networks where a container has an IPv6 address as well. The first one provides
@@ -369,9 +414,9 @@ impl State {
         for (name, address) in self.sort_by_preference(networks) {
             let network = self.view.find_network(name);
             let (vni, network) = network.ok_or_else(|| NetworkError::UnknownNetwork(name.to_owned()))?;
-            requested.push((vni, network.internal, (name, address)));
+            requested.push(ResolvedNetwork { vni, is_internal: network.internal, name, address });
         }
-        let is_requested = |vni: &u32| requested.iter().any(|(other, ..)| other == vni);
+        let is_requested = |vni: &u32| requested.iter().any(|network| network.vni == *vni);
         if previous.addresses.len() == requested.len() && previous.addresses.keys().all(is_requested) {
             return Ok(None);
         }
@@ -379,9 +424,9 @@ impl State {
         let mut target = previous.clone();
         target.addresses.retain(|vni, _| is_requested(vni));
         let mut allocated = BTreeMap::new();
-        for (vni, _, network) in requested.iter().filter(|(vni, ..)| !previous.addresses.contains_key(vni)) {
-            match self.allocate_in_network(*network) {
-                Ok((_, address)) => drop(allocated.insert(*vni, address)),
+        for network in requested.iter().filter(|network| !previous.addresses.contains_key(&network.vni)) {
+            match self.allocate_in_network((network.name, network.address)) {
+                Ok((_, address)) => drop(allocated.insert(network.vni, address)),
                 // Only the new addresses are released. The container keeps its previous ones.
                 Err(error) => {
                     self.release_addresses(None, &allocated);
@@ -394,13 +439,15 @@ impl State {
         // The source address of connections to the outside only changes if the container leaves its network,
         // or if this network is internal and another network is not. Without another network, the container
         // gets an address in the node's own subnet, which it then keeps.
-        let preferred = requested.first().filter(|(.., (name, _))| *name != INGRESS_NETWORK);
-        let current = requested.iter().find(|(vni, ..)| target.addresses.get(vni) == Some(&previous.address));
-        let is_replaceable = |internal| internal && preferred.is_some_and(|(_, internal, _)| !internal);
+        let preferred = requested.first().filter(|network| network.name != INGRESS_NETWORK);
+        let current =
+            requested.iter().find(|network| target.addresses.get(&network.vni) == Some(&previous.address));
+        let prefers_external = preferred.is_some_and(|network| !network.is_internal);
+        let needs_new_source = current.is_none_or(|network| network.is_internal && prefers_external);
         let is_node_address = self.node_pool.subnet().contains(previous.address);
-        if !is_node_address && current.is_none_or(|(_, internal, _)| is_replaceable(*internal)) {
+        if !is_node_address && needs_new_source {
             let address = match preferred {
-                Some((vni, ..)) => target.addresses.get(vni).copied(),
+                Some(network) => target.addresses.get(&network.vni).copied(),
                 None => self.node_pool.allocate_next(),
             };
             let Some(address) = address else {

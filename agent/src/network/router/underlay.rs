@@ -1,5 +1,5 @@
-//! Follows the network between the nodes: adapts tunnels and containers when the node's address or an MTU
-//! changes.
+//! Adapts tunnels and containers to changes of the underlay, which is the physical network between the nodes:
+//! a new address of the node, or a new MTU.
 
 use std::net::Ipv4Addr;
 
@@ -31,7 +31,10 @@ impl Router {
 
     /// Reads the MTU of the link that has the node's address, unless the options have set one.
     async fn read_underlay_mtu(&self) -> Result<(), NetworkError> {
-        let address = self.underlay.lock().address.filter(|_| !self.has_fixed_mtu);
+        if self.has_fixed_mtu {
+            return Ok(());
+        }
+        let address = self.underlay.lock().address;
         if let Some(address) = address
             && let Some(mtu) = self.netlink.link_mtu(address).await?
         {

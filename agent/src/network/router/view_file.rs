@@ -1,4 +1,5 @@
-//! Stores the view for the next agent process: a whole view, and a journal of the changes since.
+//! Stores the view (the controllers' description of the networks) for the next agent process: a snapshot of
+//! the whole view, and a journal of the changes since.
 //!
 //! The first line of the journal is the checksum of the whole view. So a journal is ignored after that view
 //! was replaced, also by a version that knows no journal. Each further line is one change. Both files are in

@@ -69,8 +69,8 @@ pub(in crate::network) struct Chain {
     pub(super) service: ServiceId,
     pub(in crate::network) entrance: Entrance,
     pub(in crate::network) ipv6: bool,
-    /// Set if it has only the tasks of this node. Such a chain is the greater one, so it is used while it
-    /// exists.
+    /// Set if the chain has only the tasks of this node. It sorts after the chain with all tasks, and the
+    /// greatest value of a map element wins, so the local chain is used while it exists.
     pub(super) is_local: bool,
 }
 

@@ -1,6 +1,8 @@
-//! Elements that limit published ports to source addresses. The kernel rejects ranges that overlap, and a
-//! task that is being replaced may still have a port of another service. So the elements of all limited ports
-//! are computed together.
+//! Computes the nftables set elements that restrict published ports to allowed source addresses.
+//!
+//! The elements of all limited ports are computed together, unlike other elements. The kernel rejects ranges
+//! that overlap, and two owners can claim one port: a task that is being replaced may still have a port that
+//! now belongs to another service.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -50,13 +52,14 @@ pub(super) fn list_needs(inputs: &Inputs) -> Vec<Need> {
     let limits = Vec::from_iter(collect_limits(inputs));
     // Consecutive ports with the same sources share their elements.
     let runs = limits.chunk_by(|((address, protocol, port), limit), (next, next_limit)| {
-        port.checked_add(1).is_some_and(|port| *next == (*address, *protocol, port)) && limit == next_limit
+        let is_next_port = port.checked_add(1).is_some_and(|port| *next == (*address, *protocol, port));
+        is_next_port && limit == next_limit
     });
     let mut keys = Vec::new();
     for run in runs {
         let ((address, protocol, first), limit) = &run[0];
         let ((.., last), _) = &run[run.len() - 1];
-        let (limited, allowed) = if address.is_some() {
+        let (ports_set, sources_set) = if address.is_some() {
             ("limited_on", "allowed_on")
         } else {
             ("limited_ports", "allowed_sources")
@@ -66,12 +69,13 @@ pub(super) fn list_needs(inputs: &Inputs) -> Vec<Need> {
             address.into_iter().chain([Field::Protocol(*protocol)]).chain(rest.iter().copied()).collect()
         };
         keys.extend(
-            (*first..=*last).map(|port| Key::new(limited, false, &create_fields(&[Field::Port(port)]))),
+            (*first..=*last).map(|port| Key::new(ports_set, false, &create_fields(&[Field::Port(port)]))),
         );
+        // A port on a single address of the node is an IPv4 port, so IPv6 sources do not apply to it.
         for source in limit.iter().filter(|source| address.is_none() || source.first().is_ipv4()) {
             let range = Cidr { address: source.first(), prefix_length: source.prefix_length() };
             let fields = create_fields(&[Field::Ports(*first, *last), Field::Range(range)]);
-            keys.push(Key::new(allowed, range.address.is_ipv6(), &fields));
+            keys.push(Key::new(sources_set, range.address.is_ipv6(), &fields));
         }
     }
     keys.into_iter().map(|key| Need::Element(key, Value::Member)).collect()

@@ -1,5 +1,9 @@
-//! Decides what each network, node, service, task and container needs in the table. No need depends on other
-//! tasks or nodes, so a change of one of them is planned without looking at the rest.
+//! Decides what each network, node, service, task and container needs in the agent's nftables table. Such an
+//! object is an `Owner`, and each map element or load-balancing target that it requires is a `Need`.
+//! `rules.rs` counts the needs, and changes the table when one appears or disappears.
+//!
+//! No need depends on other tasks or nodes, so a change of one of them is planned without looking at the
+//! rest. `render_table` in `table.rs` explains the sets and maps that are named here.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -50,8 +54,8 @@ pub(super) enum Need {
     Element(Key, Value),
     /// Address that a chain selects.
     Target(Chain, IpAddr),
-    /// Canary that a chain selects while it has other targets, after the percentage that all its canaries get
-    /// together.
+    /// Canary that a chain selects while it has other targets: the percentage that all its canaries get
+    /// together, and the canary's address.
     Canary(Chain, u32, IpAddr),
     /// Address that gets UDP packets to a published port.
     UdpTarget(u16, IpAddr),
@@ -119,12 +123,16 @@ impl Inputs {
                 }
             }
             Owner::Service(id) => {
-                view.services.get(&id).into_iter().for_each(|service| needs.add_service(service));
+                if let Some(service) = view.services.get(&id) {
+                    needs.add_service(service);
+                }
             }
             Owner::Task(id) => {
                 let attached = self.attached.get(&id);
-                attached.into_iter().for_each(|attached| needs.add_published_ports(attached));
-                attached.into_iter().for_each(|attached| needs.add_metadata_block(attached));
+                if let Some(attached) = attached {
+                    needs.add_published_ports(attached);
+                    needs.add_metadata_block(attached);
+                }
                 let canary = view.starting_tasks.get(&id).filter(|task| view.is_usable_canary(task));
                 if let Some(task) = view.tasks.get(&id).or(canary)
                     && let Some(service) = view.services.get(&task.service)
@@ -210,8 +218,8 @@ impl Needs<'_> {
     }
 
     fn add_peer(&mut self, network: &NodeNetwork, peer: &PeerNode) {
-        // Packets between nodes use IPv4 only. Anybody could send plain ones with the address of another
-        // site.
+        // Unencrypted tunnel packets are accepted only from peers with a plain path, because anybody could
+        // send them with the address of a node in another site. Packets between nodes use IPv4 only.
         if peer.address.is_ipv4() && peer.way == PeerPath::Plain {
             self.add_element("peers", false, &[Field::Address(peer.address)], Value::Member);
         }
@@ -246,7 +254,8 @@ impl Needs<'_> {
         }
     }
 
-    /// Lists the TCP ports of a service as idle. Each of its tasks overrides that.
+    /// Marks the TCP ports of a service as idle, which means without tasks. Each task of the service
+    /// overrides that with `Value::Absent`.
     fn add_service(&mut self, service: &Service) {
         if self.inputs.view.find_network(INGRESS_NETWORK).is_some() {
             for (published, protocol, _) in self.inputs.list_ports(service) {
@@ -293,7 +302,7 @@ impl Needs<'_> {
                 let chain =
                     Chain { service: task.service, entrance: Entrance::Port(protocol, port), ipv6, is_local };
                 let key = [Field::Protocol(protocol), Field::Port(published)];
-                let target = answering.filter(|_| protocol == Protocol::Udp).unwrap_or(address);
+                let target = if protocol == Protocol::Udp { answering.unwrap_or(address) } else { address };
                 self.add_target("ingress", &key, chain, task, target);
                 if protocol == Protocol::Udp {
                     self.list.extend([address, target].map(|target| Need::UdpTarget(published, target)));

@@ -1,5 +1,13 @@
 //! Fixed part of the agent's nftables table. Its chains refer to maps and sets whose elements change while
-//! the agent runs.
+//! the agent runs. The script has these parts, in this order:
+//!
+//! | chains | purpose |
+//! |---|---|
+//! | `tunnel_*`, `guard` | accept tunnel packets only from other nodes, and do not track them |
+//! | `filter_connections` to `container_to_node` | isolate networks, and enforce allowed sources |
+//! | `forward` to `mark_output` | reject connections without a target, and handle packet marks |
+//! | `published_ports` to `output` | destination NAT for virtual IPs, published ports and DNS |
+//! | `postrouting` to `udp_from_node` | source NAT |
 
 use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
 use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};
@@ -13,12 +21,18 @@ const METADATA_NETWORK: &str = "169.254.0.0/16";
 const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
 
 /// Builds the fixed part of the table. Each packet passes these chains several times on its way from node to
-/// node, so conditions that are cheap and apply to most packets come first. `fib daddr type local` selects
-/// packets to addresses of the node. `fib saddr . iif oif 0` selects packets whose source address is not
-/// reached through the interface that they came from. The priority -100 is the one that `dstnat` stands for,
-/// a name that `nft` only accepts in the hook `prerouting`. Each network as a whole is routed to the bridge
-/// `name`, so only packets to addresses without a container leave through it. If the rules of `GUARD_CHAIN`
-/// are missing, another program has flushed the table.
+/// node, so conditions that are cheap and apply to most packets come first.
+///
+/// Idioms in the script:
+///
+/// * `fib daddr type local` selects packets to addresses of the node.
+/// * `fib saddr . iif oif 0` selects packets whose source address is not reached through the interface that
+///   they came from.
+/// * The priority -100 is the one that `dstnat` stands for. `nft` accepts that name only in the hook
+///   `prerouting`.
+/// * `oifname` of the bridge selects packets to addresses without a container. Each network as a whole is
+///   routed to the bridge, and each container has a more specific route.
+/// * If the rules of `GUARD_CHAIN` are missing, another program has flushed the table.
 ///
 /// The sets and maps contain (those for IPv6 end with `6`):
 ///

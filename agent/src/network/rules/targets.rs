@@ -1,13 +1,21 @@
-//! Positions of the targets of one chain.
+//! Keeps the round-robin list (the *round*) of one load-balancing chain, so that adding or removing a target
+//! changes as little as possible in the kernel.
 //!
-//! All chains share one map of targets. Each has a block of its keys, and its rule counts through the used
-//! ones. These have no gaps, so the last target takes the position of a removed one. A change of one target
-//! therefore changes at most two elements and the rule. Only a chain with canaries has a longer round, which
-//! is computed again for each change.
+//! All chains share one nftables map from numbers to target addresses. Each chain owns a block of these
+//! numbers, and its rule is `numgen inc mod COUNT offset FIRST map @targets`. The used numbers have no gaps,
+//! so the last target takes the position of a removed one. A change of one target therefore changes at most
+//! two elements and the rule. Only a chain with canaries has a longer round, which is computed again for each
+//! change.
 //!
-//! For each new rule, the kernel examines the whole map and all chains. So a chain with many targets keeps
-//! its rules while their number changes little. Its first rule counts through a few more keys than are used.
-//! A connection that gets an unused one passes on to a second rule, which counts through a few less.
+//! Replacing a rule is expensive, because the kernel then validates the whole map and all chains. So a large
+//! chain has two rules that are right for a range of counts. With 128 targets:
+//!
+//! ```text
+//! rule 1: mod 130    a connection that draws an unused number falls through to rule 2
+//! rule 2: mod 126    always finds a target
+//! ```
+//!
+//! These rules stay while the chain has 126 to 130 targets.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,8 +27,8 @@ use crate::network::canaries::mix_canaries;
 
 /// Number of keys in a block. Further targets get no connections until others are removed.
 const BLOCK_SIZE: usize = 1 << 16;
-/// Number of targets for each one that may come or go without new rules. The last targets, which the second
-/// rule leaves out, then get up to 3 % fewer connections.
+/// The range of counts for which the rules stay extends by one in each direction for every this many targets.
+/// The last targets, which the second rule leaves out, get up to 3 % fewer connections.
 const TARGETS_PER_MARGIN: usize = 64;
 
 /// Targets of a chain.
@@ -33,7 +41,8 @@ pub(super) struct ChainTargets {
     positions: BTreeMap<IpAddr, usize>,
     /// Round that is used instead of `list` while there are canaries.
     mixed: Option<Vec<IpAddr>>,
-    /// Numbers of used keys for which the rules are right.
+    /// Lengths of the round for which the current rules are right. The end is the modulus of the first rule,
+    /// and the start is the modulus of the second.
     counts: RangeInclusive<usize>,
 }
 
@@ -62,7 +71,10 @@ impl ChainTargets {
 
     /// Returns the keys through which each rule counts.
     pub(super) fn list_selections(&self) -> Vec<Selection> {
-        let Some(block) = self.block.filter(|_| !self.is_empty()) else { return Vec::new() };
+        let Some(block) = self.block else { return Vec::new() };
+        if self.is_empty() {
+            return Vec::new();
+        }
         let first = (usize::from(block) * BLOCK_SIZE) as u32;
         let counts = [self.counts.end(), self.counts.start()];
         let mut selections = Vec::from(counts.map(|count| Selection { first, count: *count as u32 }));
@@ -90,25 +102,32 @@ impl ChainTargets {
     }
 
     fn create_element(&self, position: usize, target: IpAddr) -> Option<(Key, Value)> {
-        let number = usize::from(self.block.filter(|_| position < BLOCK_SIZE)?) * BLOCK_SIZE + position;
+        if position >= BLOCK_SIZE {
+            return None;
+        }
+        let number = usize::from(self.block?) * BLOCK_SIZE + position;
         let key = Key::new(TARGETS_MAP, target.is_ipv6(), &[Field::Number(number as u32)]);
         Some((key, Value::Data(vec![Field::Address(target)])))
     }
 
-    /// Adds and removes targets, and returns the changes of elements. `canaries` are all canaries, each after
-    /// its share.
+    /// Adds and removes targets, and returns the changes of the map's elements. `canaries` has the percentage
+    /// and the address of every canary of the chain.
     pub(super) fn update(
         &mut self,
         added: &[IpAddr],
         removed: &[IpAddr],
         canaries: &[(u32, IpAddr)],
     ) -> Vec<Change> {
-        let old_round = (self.mixed.is_some() || !canaries.is_empty()).then(|| self.get_round().to_vec());
+        // With canaries, any position may change, so the whole round is compared.
+        let involves_canaries = self.mixed.is_some() || !canaries.is_empty();
+        let old_round = involves_canaries.then(|| self.get_round().to_vec());
         let mut before = self.update_list(added, removed);
-        let percent =
-            canaries.iter().map(|(percent, _)| *percent as usize).min().filter(|_| !self.is_empty());
+        let lowest_percent = canaries.iter().map(|(percent, _)| *percent as usize).min();
         let canaries: Vec<IpAddr> = canaries.iter().map(|(_, canary)| *canary).collect();
-        self.mixed = percent.map(|percent| mix_canaries(&self.list, &canaries, percent));
+        self.mixed = match lowest_percent {
+            Some(percent) if !self.is_empty() => Some(mix_canaries(&self.list, &canaries, percent)),
+            _ => None,
+        };
         self.fit_counts();
         let round = self.get_round();
         let mut changes = Vec::new();

@@ -22,5 +22,8 @@ pub(in crate::network) type UdpTargets = BTreeMap<u16, OrdSet<IpAddr>>;
 /// translates it.
 pub(super) fn find_answering_address(attached: &Attachment, vni: u32, ingress: IpAddr) -> Option<IpAddr> {
     let default_sources = [Some(attached.address.into()), attached.ipv6_address().map(IpAddr::from)];
-    both_addresses(*attached.addresses.get(&vni)?).zip(default_sources).find(|(from, _)| *from == ingress)?.1
+    // Both lists have the IPv4 address first, so the pairs have the same address family.
+    let mut pairs = both_addresses(*attached.addresses.get(&vni)?).zip(default_sources);
+    let (_, answering) = pairs.find(|(address, _)| *address == ingress)?;
+    answering
 }
