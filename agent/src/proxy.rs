@@ -1,11 +1,19 @@
-//! Runs the node's proxy (`wharf-proxy`) while there are routes, and keeps it up to date. The process
-//! outlives the agent.
+//! Supervises the node's HTTP reverse proxy, the separate program `wharf-proxy`. It runs while the cluster
+//! has routes, and outlives the agent.
 //!
-//! * `config`: what the controllers have sent; `servers`: the tasks that get requests
-//! * `processes`: starts processes, and sends them requests; `sockets`: the listening sockets, which the
-//!   agent opens for them
-//! * `log`: reads the access log; `console`: carries the requests for the console to the controllers
-//! * `wake`: learns at once that a request waits for a sleeping service
+//! The proxy's settings have two sources: the leader sends the routes and certificates, and the router's view
+//! of the networks has the tasks that can serve them. `Proxy::update` applies both after each change and once
+//! a second, and publishes a status that the session sends to the leader.
+//!
+//! | module | content |
+//! |---|---|
+//! | `config` | what the leader has sent |
+//! | `servers` | the tasks that get requests |
+//! | `processes` | starts proxy processes, and sends them their settings |
+//! | `sockets` | the listening sockets, which the agent opens for the processes |
+//! | `log` | reads the access log |
+//! | `console` | tunnels requests for the web console to the controllers |
+//! | `wake` | signals that a request waits for a service that is scaled to zero |
 
 mod config;
 mod console;
@@ -108,59 +116,76 @@ impl Proxy {
     /// Makes the proxy match the configuration and the networks. Afterwards, it sends no new requests to
     /// tasks that have left these.
     pub(crate) async fn update(self: &Arc<Self>) {
-        // A task of its own, so that the end of a session does not interrupt the exchange of two processes.
+        // A task of its own, so that the end of a session does not interrupt the handover between two
+        // processes.
         let proxy = self.clone();
-        let _ = tokio::spawn(async move {
-            let (config, processes) = &mut *proxy.state.lock().await;
-            let Some(config) = config else {
-                // A running proxy keeps its routes. The status makes the leader send them.
-                let status = (!processes.is_idle()).then(ProxyStatus::default);
-                proxy.status.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
-                return;
-            };
-            if config.ports.is_empty()
-                && processes.is_idle()
-                && proxy.status.borrow().as_ref().is_none_or(|last| last.sequence == config.sequence)
-            {
-                return;
+        let _ = tokio::spawn(async move { proxy.reconcile().await }).await;
+    }
+
+    async fn reconcile(&self) {
+        let (config, processes) = &mut *self.state.lock().await;
+        let Some(config) = config else {
+            // A running proxy keeps its routes. An empty status makes the leader send them again.
+            let status = (!processes.is_idle()).then(ProxyStatus::default);
+            self.status.send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
+            return;
+        };
+        let is_unused = config.ports.is_empty() && processes.is_idle();
+        if is_unused && self.status.borrow().as_ref().is_none_or(|last| last.sequence == config.sequence) {
+            return;
+        }
+        let networks = self.networks.borrow().clone();
+        let (ports, mut problem) = processes.reconcile(config, &networks).await;
+        if processes.find_active().is_some() {
+            let socket_problem = self.open_agent_sockets(config);
+            if problem.is_empty() {
+                problem = socket_problem.unwrap_or_default();
             }
-            let networks = proxy.networks.borrow().clone();
-            let (ports, mut problem) = processes.reconcile(config, &networks).await;
-            if config.table.routes.first().is_some_and(|route| route.stack == CONSOLE_STACK)
-                && processes.find_active().is_some()
-                && let Err(error) = proxy.console.listen(&proxy.paths.log)
-                && problem.is_empty()
-            {
-                problem = format!("cannot open the socket for the console: {error}");
+        }
+        self.publish_status(ProxyStatus { sequence: config.sequence, ports, problem });
+    }
+
+    /// Opens the sockets through which the proxy reaches the agent, as far as the routes need them. Returns
+    /// the first problem.
+    fn open_agent_sockets(&self, config: &ProxyConfig) -> Option<String> {
+        let mut problem = None;
+        let has_console = config.table.routes.first().is_some_and(|route| route.stack == CONSOLE_STACK);
+        if has_console && let Err(error) = self.console.listen(&self.paths.log) {
+            problem = Some(format!("cannot open the socket for the console: {error}"));
+        }
+        if !config.table.sleepers.is_empty()
+            && let Err(error) = self.wake.listen(&self.paths.log)
+        {
+            problem.get_or_insert(format!("cannot open the socket that wakes services: {error}"));
+        }
+        problem
+    }
+
+    /// Replaces the status, and logs its problem if that is new.
+    fn publish_status(&self, status: ProxyStatus) {
+        self.status.send_if_modified(|last| {
+            let problem = status.problem.as_str();
+            if !problem.is_empty() && last.as_ref().is_none_or(|last| last.problem != problem) {
+                tracing::warn!(problem, "the proxy does not serve all routes; retrying");
             }
-            if !config.table.sleepers.is_empty()
-                && processes.find_active().is_some()
-                && let Err(error) = proxy.wake.listen(&proxy.paths.log)
-                && problem.is_empty()
-            {
-                problem = format!("cannot open the socket that wakes services: {error}");
-            }
-            let status = Some(ProxyStatus { sequence: config.sequence, ports, problem });
-            proxy.status.send_if_modified(|last| {
-                let find_problem = |status: &Option<ProxyStatus>| {
-                    status.as_ref().map(|status| status.problem.clone()).unwrap_or_default()
-                };
-                let problem = find_problem(&status);
-                if !problem.is_empty() && problem != find_problem(last) {
-                    tracing::warn!(problem, "the proxy does not serve all routes; retrying");
-                }
-                std::mem::replace(last, status.clone()) != status
-            });
-        })
-        .await;
+            let has_changed = last.as_ref() != Some(&status);
+            *last = Some(status);
+            has_changed
+        });
     }
 
     /// Returns the status for a new session, whose messages are numbered from the start.
     pub(crate) async fn begin_session(&self) -> watch::Receiver<Option<ProxyStatus>> {
         let (config, _) = &mut *self.state.lock().await;
-        config.iter_mut().for_each(|config| config.sequence = 0);
+        if let Some(config) = config {
+            config.sequence = 0;
+        }
         let mut status = self.status.subscribe();
-        self.status.send_modify(|status| status.iter_mut().for_each(|status| status.sequence = 0));
+        self.status.send_modify(|status| {
+            if let Some(status) = status {
+                status.sequence = 0;
+            }
+        });
         status.mark_changed();
         status
     }

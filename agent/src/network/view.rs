@@ -1,6 +1,7 @@
-//! Networks, services and tasks of the cluster, as far as they concern this node. The controllers report
-//! them, and the agent configures the kernel and the DNS server accordingly. The view is also stored for the
-//! next agent process. This module does no I/O.
+//! The *view*: the networks, services and tasks of the cluster, as far as they concern this node. The
+//! controllers send it as a full update followed by incremental ones, and the agent configures the kernel,
+//! the DNS server and the proxy from it. The view is also stored for the next agent process, so its
+//! serialized names must stay. This module does no I/O.
 
 mod change;
 
@@ -44,8 +45,8 @@ pub struct ClusterView {
     /// sets this itself.
     #[serde(default)]
     pub taken_ports: BTreeSet<NodePort>,
-    /// Relays of this node, or the nodes whose relay it is. `None` stands for a node that has reported no key
-    /// yet.
+    /// Relays of this node, or the nodes whose relay it is. A relay forwards encrypted packets between nodes
+    /// that cannot reach each other. `None` stands for a node that has reported no key yet.
     #[serde(default)]
     pub relay_partners: BTreeMap<NodeId, Option<wireguard::Peer>>,
     /// Faults of the paths to other nodes. The agent finds these itself.
@@ -90,7 +91,9 @@ impl NodeNetwork {
     fn change_peers(&mut self, changes: &v1::PeerChanges) {
         // A peer that has lost its address is left out, as in the description of a whole network.
         for node in changes.gone_nodes.iter().chain(changes.peers.iter().map(|peer| &peer.node)) {
-            node.parse::<NodeId>().ok().and_then(|node| self.peers.remove(&node));
+            if let Ok(node) = node.parse::<NodeId>() {
+                self.peers.remove(&node);
+            }
         }
         self.peers.extend(changes.peers.iter().filter_map(read_peer));
         self.spans_sites = changes.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain)
@@ -131,7 +134,7 @@ pub struct PeerNode {
     /// Way in which this node reaches it.
     #[serde(default)]
     pub way: PeerPath,
-    /// Address of the router in front of the node, if `address` may be out of reach.
+    /// Address of the NAT gateway in front of the node, if `address` may be out of reach.
     #[serde(default)]
     pub translated_address: Option<Ipv4Addr>,
     /// MTU of the route to the node, if its path is narrow. Only the configuration for the kernel has it.
@@ -260,7 +263,9 @@ impl ClusterView {
             self.cni_networks.remove(&vni);
         }
         for id in update.gone_services {
-            id.parse::<ServiceId>().ok().and_then(|id| self.services.remove(&id));
+            if let Ok(id) = id.parse::<ServiceId>() {
+                self.services.remove(&id);
+            }
         }
         for id in update.gone_tasks.iter().filter_map(|id| id.parse::<TaskId>().ok()) {
             self.tasks.remove(&id);
@@ -299,24 +304,13 @@ impl ClusterView {
                 }
             }
         }
-        for (task, is_starting) in
-            with_flag(update.tasks, false).chain(with_flag(update.starting_tasks, true))
-        {
-            let name = task.id.clone();
-            let Some((id, task)) = read_endpoint(task) else {
-                tracing::warn!(
-                    task = name,
-                    "cannot read the controller's description of a task: ignoring it"
-                );
-                continue;
-            };
-            let (group, other) = if is_starting {
-                (&mut self.starting_tasks, &mut self.tasks)
-            } else {
-                (&mut self.tasks, &mut self.starting_tasks)
-            };
-            group.insert(id, task);
-            other.remove(&id);
+        for (id, task) in update.tasks.into_iter().filter_map(read_endpoint_or_warn) {
+            self.tasks.insert(id, task);
+            self.starting_tasks.remove(&id);
+        }
+        for (id, task) in update.starting_tasks.into_iter().filter_map(read_endpoint_or_warn) {
+            self.starting_tasks.insert(id, task);
+            self.tasks.remove(&id);
         }
     }
 
@@ -466,11 +460,13 @@ impl DnsData {
     }
 }
 
-fn with_flag(
-    tasks: Vec<v1::TaskEndpoint>,
-    is_starting: bool,
-) -> impl Iterator<Item = (v1::TaskEndpoint, bool)> {
-    tasks.into_iter().map(move |task| (task, is_starting))
+fn read_endpoint_or_warn(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
+    let name = message.id.clone();
+    let endpoint = read_endpoint(message);
+    if endpoint.is_none() {
+        tracing::warn!(task = name, "cannot read the controller's description of a task: ignoring it");
+    }
+    endpoint
 }
 
 /// Converts the description of a network. Returns `None` if it is not valid.
@@ -506,7 +502,8 @@ fn read_peer(peer: &v1::NetworkPeer) -> Option<(NodeId, PeerNode)> {
     Some((peer.node.parse().ok()?, node))
 }
 
-/// Returns the way to a node. One that only newer versions know is not plain.
+/// Returns how this node reaches a peer. A value that only newer versions know counts as `Direct`, so that
+/// the packets are encrypted.
 fn read_way(peer: &v1::NetworkPeer) -> PeerPath {
     PeerPath::from_keyword(&peer.way).unwrap_or(PeerPath::Direct)
 }

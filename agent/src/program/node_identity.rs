@@ -57,11 +57,12 @@ pub(crate) async fn load_or_join(
         }
         reason = format!("the certificate in {} has expired", directory.path().display());
     }
-    let Some(token) = token.filter(|_| !controller_addresses.is_empty()) else {
-        bail!(
+    let token = match token {
+        Some(token) if !controller_addresses.is_empty() => token,
+        _ => bail!(
             "{reason}: give --join with HOST:PORT of a controller, and a token from \
              `wharf token show --role agent`"
-        );
+        ),
     };
     let details = JoinDetails {
         role: Role::Agent,

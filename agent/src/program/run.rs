@@ -112,7 +112,8 @@ async fn run_agent(
     floating_address: Arc<FloatingAddress>,
 ) -> Result<()> {
     let local = LocalState::open(settings)?;
-    // The address that the previous agent has left would expire while many containers are examined.
+    // The floating address is renewed from the start. Otherwise, the lease that the previous agent has left
+    // would expire while many containers are examined.
     let renewed = floating_address.clone();
     tokio::spawn(async move { renewed.run().await });
     // The sockets of Docker's API are open from the start: clients that connect before the agent is ready
@@ -122,9 +123,12 @@ async fn run_agent(
         Some((address, token_file)) => Some(MetricsPort::open(*address, token_file).await?),
         None => None,
     };
+
+    // Join the cluster or load the identity, and collect the addresses of the controllers.
     let stored_controllers = local.store.controllers()?;
     let reachable: Vec<String> = settings.join_addresses.iter().chain(&stored_controllers).cloned().collect();
-    let (description, tunnel_address, followed) = describe_machine(settings, namespaces, &local, &reachable);
+    let (description, tunnel_address, tracked_address) =
+        describe_machine(settings, namespaces, &local, &reachable);
     let identity = load_or_join(
         &local.data_dir,
         &settings.join_addresses,
@@ -148,6 +152,8 @@ async fn run_agent(
     local.store.set_controllers(&controllers)?;
     let credentials = CredentialsCell::new(identity.credentials.clone());
     let dialer = Dialer::new(controllers, credentials.clone());
+
+    // Start the networks and the worker, which take over the containers of the previous agent.
     // A rootless agent does not see the machine's routes, and changes none.
     let routes = if namespaces.is_none() { Some(RouteWatcher::open(&settings.bridge).await?) } else { None };
     let Node { worker, router, builder } =
@@ -155,6 +161,8 @@ async fn run_agent(
     // This cannot fail, because the value is set only here.
     let _ = started_worker.set(worker.clone());
     worker.start_standbys();
+
+    // Start the background tasks and the servers.
     let (description_sender, description) = watch::channel(description);
     let data_dir = local.data_dir.clone();
     let store = local.store.clone();
@@ -169,7 +177,7 @@ async fn run_agent(
     );
     limitations::spawn_updates(&local.host, &worker, routes, &floating_address, &description_sender);
     let (seen_address, seen) = watch::channel(None);
-    if let Some(address) = followed {
+    if let Some(address) = tracked_address {
         tokio::spawn(address.follow(dialer.clone(), router.clone(), seen, description_sender));
     }
     let proxy = router
@@ -195,6 +203,8 @@ async fn run_agent(
     engine::serve(sockets, &worker, builder.clone(), &dialer, local_objects);
     spawn_renewal(credentials, identity.directory, dialer.clone());
     let history = History::start(worker.clone(), proxy.clone(), &local.data_dir);
+
+    // Run the session with the leader until the agent stops.
     let session = Session {
         reports: worker.reports(),
         streams: Streams::new(worker.clone(), Some(builder), proxy.clone()).with_history(history),
@@ -207,7 +217,8 @@ async fn run_agent(
         description,
         seen_address,
     };
-    // The main thread waits for no sockets. Another thread would have to wake it for each message.
+    // The session runs on a worker thread. The main thread does not poll sockets, so another thread would
+    // have to wake it for each message.
     let session = AbortOnDropHandle::new(tokio::spawn(async move { session.run().await }));
     match session.await.context("the session with the controllers has failed")? {}
 }

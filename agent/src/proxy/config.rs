@@ -14,8 +14,8 @@ use wharf_routes::labels::parse_users_file;
 use wharf_routes::step::Step;
 use wharf_routes::table::Table;
 
-/// Routes, certificates and ports. A part that changes is replaced, so its address tells whether a process
-/// has it.
+/// Routes, certificates and ports. The `Arc` of a part is replaced only if the part may have changed, so
+/// `Arc::ptr_eq` tells whether a proxy process already has it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProxyConfig {
     /// Number of the last message in the current session.
@@ -36,11 +36,13 @@ impl ProxyConfig {
     }
 
     pub(super) fn save(&self, file: &Path) -> io::Result<()> {
-        // The next agent must not return to older routes.
+        // If writing fails, the file is deleted, so that the next agent does not return to older routes.
         write_atomically(file, &serde_json::to_vec(self)?, 0o600, Durability::None)
             .inspect_err(|_| _ = fs::remove_file(file))
     }
 
+    /// Applies a message of the leader. The message leaves out an unchanged table, and certificates that this
+    /// node already has.
     pub(super) fn apply(&mut self, update: ProxyNews) {
         self.sequence = update.sequence;
         let ports = [(Entrance::Http, update.http_port), (Entrance::Https, update.https_port)].into_iter();
@@ -53,14 +55,19 @@ impl ProxyConfig {
             self.table = Arc::default();
         } else if !update.table.is_empty() {
             let json = if update.full_table.is_empty() { &update.table } else { &update.full_table };
-            // The old routes may lack a protection that the new ones have, so they do not stay.
-            (self.problem, self.table) = match serde_json::from_slice(json) {
-                Ok(mut table) => (add_users(&mut table, &update.files), Arc::new(table)),
-                Err(error) => (
-                    format!("the agent cannot read the routes, so it needs an upgrade: {error}"),
-                    Arc::default(),
-                ),
-            };
+            match serde_json::from_slice(json) {
+                Ok(mut table) => {
+                    self.problem = add_users(&mut table, &update.files);
+                    self.table = Arc::new(table);
+                }
+                // The old routes are dropped all the same, because they may lack a protection that the new
+                // ones have.
+                Err(error) => {
+                    self.problem =
+                        format!("the agent cannot read the routes, so it needs an upgrade: {error}");
+                    self.table = Arc::default();
+                }
+            }
         }
         if self.table.is_draining != update.is_draining {
             self.table = Arc::new(Table { is_draining: update.is_draining, ..Table::clone(&self.table) });
@@ -89,7 +96,8 @@ impl ProxyConfig {
     }
 }
 
-/// Adds the users in files to the middlewares that name these. Returns the last problem, or an empty text.
+/// Adds the users from files to the basic auth middlewares that refer to these files. Returns the last
+/// problem, or an empty text.
 fn add_users(table: &mut Table, files: &[ProxyFile]) -> String {
     let mut problem = String::new();
     for step in table.routes.iter_mut().flat_map(|route| &mut route.steps) {
@@ -101,8 +109,10 @@ fn add_users(table: &mut Table, files: &[ProxyFile]) -> String {
             continue;
         };
         for user in parse_users_file(&String::from_utf8_lossy(&file.data)) {
-            auth.users
-                .extend(user.map_err(|cause| problem = format!("{} {}: {cause}", file.kind, file.name)));
+            match user {
+                Ok(user) => auth.users.push(user),
+                Err(cause) => problem = format!("{} {}: {cause}", file.kind, file.name),
+            }
         }
     }
     problem

@@ -37,7 +37,8 @@ type Tunnel = (mpsc::Sender<EngineData>, Streaming<EngineData>);
 /// Way from the proxy to the console.
 pub(super) struct ConsoleRelay {
     dialer: Dialer,
-    /// All connections share one to a controller, so that strangers cause no handshakes there.
+    /// Connection to a controller. All tunnels share it, so that anonymous clients cause no TLS handshakes at
+    /// the controllers.
     channel: Mutex<Option<Channel>>,
     is_listening: AtomicBool,
 }
@@ -59,8 +60,8 @@ impl ConsoleRelay {
     }
 
     async fn accept(self: Arc<Self>, listener: UnixListener) {
-        let turns = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        while let Ok(turn) = turns.clone().acquire_owned().await {
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        while let Ok(permit) = permits.clone().acquire_owned().await {
             let Ok((stream, _)) = listener.accept().await else {
                 sleep(RETRY_DELAY).await;
                 continue;
@@ -68,7 +69,7 @@ impl ConsoleRelay {
             let relay = self.clone();
             tokio::spawn(async move {
                 relay.forward(stream).await;
-                drop(turn);
+                drop(permit);
             });
         }
     }

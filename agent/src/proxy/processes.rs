@@ -1,5 +1,13 @@
-//! Supervises the proxy's processes. Only the newest process accepts connections. Replaced processes serve
-//! their connections until these end, so they also get all changes.
+//! Supervises the processes of the proxy, and replaces them without dropping connections.
+//!
+//! Each process has a control socket in one directory. The *active* process runs the installed version of
+//! `wharf-proxy`, and its socket is named after a hash of that file. So an agent takes over the running
+//! process if the program is unchanged. After an upgrade, it does this:
+//!
+//! 1. It starts a new process, and sends it the routes and certificates.
+//! 2. It gives the new process the listening sockets.
+//! 3. It *retires* the old process, which accepts no more connections but serves its open ones until they
+//!    end. Until then, a retired process also gets all changes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -54,8 +62,9 @@ struct Process {
     servers: Option<Servers>,
     /// `None` until the agent has asked for its sockets.
     ports: Option<Vec<(Entrance, u16)>>,
-    /// Problems that it has reported for the table and for the certificates.
-    problems: [String; 2],
+    /// Problems that the process has reported; empty if there are none.
+    table_problem: String,
+    certificates_problem: String,
 }
 
 impl Processes {
@@ -88,41 +97,49 @@ impl Processes {
     pub(super) async fn reconcile(&mut self, config: &ProxyConfig, networks: &DnsData) -> (Vec<u32>, String) {
         self.forget_ended();
         let mut problems = vec![config.problem.clone()];
-        if !config.ports.is_empty() && !self.known.contains_key(&self.active_name) {
-            problems.extend(self.start_process().await.err().as_ref().map(format_error));
+        let needs_process = !config.ports.is_empty() && !self.known.contains_key(&self.active_name);
+        if needs_process && let Err(error) = self.start_process().await {
+            problems.push(format_error(&error));
         }
         let servers = list_servers(&config.table, &networks.view);
         for (name, process) in &mut self.known {
-            // An older program may take canaries for ordinary tasks, and nobody reads its figures.
+            // An older program may take canaries for ordinary tasks, and nobody reads its counters, so it
+            // gets no canaries.
             let reduced = (*name != self.active_name).then(|| omit_canaries(servers.clone()));
             let servers = reduced.as_ref().unwrap_or(&servers);
             let updated =
                 process.update(&self.paths.sockets.join(name), config, servers, &mut self.listening).await;
             if *name == self.active_name {
                 problems.extend(updated.err().map(|error| format!("the proxy does not answer: {error}")));
-                problems.extend(process.problems.clone());
+                problems.extend([process.table_problem.clone(), process.certificates_problem.clone()]);
             }
         }
         self.listening.retain(|port, _| config.ports.iter().any(|(_, wanted)| wanted == port));
         // If the new program does not start, an older process keeps accepting connections.
-        let is_replaced = self
-            .open_ports(config, &mut problems)
-            .await
-            .inspect_err(|error| problems.push(format_error(error)))
-            .unwrap_or(false);
+        let is_replaced = match self.open_ports(config, &mut problems).await {
+            Ok(is_ready) => is_ready,
+            Err(error) => {
+                problems.push(format_error(&error));
+                false
+            }
+        };
         let is_obsolete = |name: &&String| {
             !name.starts_with(RETIRED_PREFIX)
                 && (config.ports.is_empty() || (is_replaced && **name != self.active_name))
         };
         for name in self.known.keys().filter(is_obsolete).cloned().collect::<Vec<_>>() {
-            problems.extend(
-                self.retire(&name).await.err().map(|error| format!("cannot stop the former proxy: {error}")),
-            );
+            if let Err(error) = self.retire(&name).await {
+                problems.push(format!("cannot stop the former proxy: {error}"));
+            }
         }
         problems.retain(|problem| !problem.is_empty());
-        // Without a process, connections only wait at the sockets.
-        let served = self.listening.keys().filter(|_| !self.known.is_empty());
-        (served.map(|port| u32::from(*port)).collect(), problems.join("; "))
+        // Without a process, the ports are not served: connections only wait at the sockets.
+        let served_ports = if self.known.is_empty() {
+            Vec::new()
+        } else {
+            self.listening.keys().map(|port| u32::from(*port)).collect()
+        };
+        (served_ports, problems.join("; "))
     }
 
     fn forget_ended(&mut self) {
@@ -162,7 +179,8 @@ impl Processes {
         Ok(())
     }
 
-    /// Gives the active process its sockets. Returns whether there is one that has all routes.
+    /// Opens the missing ports, and gives the active process the listening sockets. Returns `false` if there
+    /// is no active process that has received all settings, of which the certificates come last.
     async fn open_ports(&mut self, config: &ProxyConfig, problems: &mut Vec<String>) -> Result<bool> {
         let Some(active) =
             self.known.get_mut(&self.active_name).filter(|active| active.certificates.is_some())
@@ -171,11 +189,12 @@ impl Processes {
         };
         for (_, port) in &config.ports {
             if !self.listening.contains_key(port) {
-                self.listening.extend(
-                    sockets::open_port(*port)
-                        .map_err(|error| problems.push(format_error(&error)))
-                        .map(|socket| (*port, socket)),
-                );
+                match sockets::open_port(*port) {
+                    Ok(socket) => {
+                        self.listening.insert(*port, socket);
+                    }
+                    Err(error) => problems.push(format_error(&error)),
+                }
             }
         }
         let ports: Vec<(Entrance, u16)> =
@@ -223,7 +242,7 @@ impl Process {
             listening.extend(
                 received.into_iter().filter_map(|socket| Some((sockets::find_port(&socket)?, socket))),
             );
-            // No entrance has port 0, so the process gets its sockets again in any case.
+            // This value differs from every real list of ports, so `open_ports` sends the sockets again.
             self.ports = Some(vec![(Entrance::Http, 0)]);
         }
         // Tasks come first, so that a new route has them from its first request on.
@@ -232,12 +251,13 @@ impl Process {
             self.servers = Some(servers.clone());
         }
         if !self.table.as_ref().is_some_and(|table| Arc::ptr_eq(table, &config.table)) {
-            self.problems[0] = send(Request::SetTable((*config.table).clone())).await?.0.problem;
+            self.table_problem = send(Request::SetTable((*config.table).clone())).await?.0.problem;
             self.table = Some(config.table.clone());
         }
         if !self.certificates.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &config.certificates)) {
             let (certificates, challenges) = (*config.certificates).clone();
-            self.problems[1] = send(Request::SetCertificates(certificates, challenges)).await?.0.problem;
+            self.certificates_problem =
+                send(Request::SetCertificates(certificates, challenges)).await?.0.problem;
             self.certificates = Some(config.certificates.clone());
         }
         Ok(())

@@ -28,9 +28,13 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
         let Some(Reach::Network(preferred)) = table.services.get(&task.service.0) else { continue };
         // Until this node is in the chosen network, requests must not take another network, which may not be
         // encrypted.
-        let candidates = task.addresses.iter().filter(|_| view.networks.contains_key(preferred));
+        if !view.networks.contains_key(preferred) {
+            continue;
+        }
+        // The task's address in the chosen network is used, or else its first address in a network of this
+        // node.
         let candidates =
-            candidates.filter_map(|(vni, address)| Some((vni, *address, view.networks.get(vni)?)));
+            task.addresses.iter().filter_map(|(vni, address)| Some((vni, *address, view.networks.get(vni)?)));
         if let Some((_, address, network)) = candidates.min_by_key(|(vni, ..)| *vni != preferred) {
             let source = Some(network.node_subnet.network_address());
             servers.entry(task.service.0).or_default().push(Server {

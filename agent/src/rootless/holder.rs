@@ -1,6 +1,16 @@
-//! Process that keeps a rootless agent's namespaces and forwards its published ports, even while no agent
-//! runs. The first agent with a run directory starts it, and `wharf-agent --rootless reset` stops it. An
-//! uplink, which is a program such as `pasta`, connects the network namespace to the machine's network.
+//! The *holder*: a process that keeps a rootless agent's namespaces and forwards its published ports, even
+//! while no agent runs. The first agent with a run directory starts it, and `wharf-agent --rootless reset`
+//! stops it.
+//!
+//! `start` runs in the agent, and `hold` in the new process. They take turns over its standard input and
+//! output:
+//!
+//! 1. The holder creates a user namespace, and prints `unmapped`.
+//! 2. The agent maps the ids with `newuidmap` and `newgidmap`, and sends a line.
+//! 3. The holder creates the other namespaces, opens its socket for requests, and prints `ready`.
+//!
+//! An *uplink*, which is a program such as `pasta`, later connects the network namespace to the machine's
+//! network.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -60,7 +70,12 @@ pub(super) fn start(directory: &Path, setup: &Setup) -> Result<HolderClient> {
     let program = std::env::current_exe().context("cannot determine the path of this program")?;
     let mut command = Command::new(program);
     command.arg("hold").arg(directory);
-    command.args(setup.uplink.map(|_| "--network")).args(setup.cgroups.then_some("--cgroup"));
+    if setup.uplink.is_some() {
+        command.arg("--network");
+    }
+    if setup.cgroups {
+        command.arg("--cgroup");
+    }
     // The holder must not see secrets such as a join token.
     command.current_dir("/").env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

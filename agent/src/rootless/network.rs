@@ -42,15 +42,17 @@ impl Namespaces {
     }
 }
 
+/// Wrapper around the router (`bridge`) that also makes the holder forward each published port from the
+/// machine's network.
 struct ForwardingNetwork {
     bridge: Arc<dyn Network>,
     holder: HolderClient,
-    /// Ports that every node publishes, and the limit of each that could be opened here.
+    /// Ports that every node publishes, each with the source limit that it was opened with; `None` if opening
+    /// it has failed.
     ingress_ports: Mutex<BTreeMap<PortForward, Option<SourceLimit>>>,
     /// Ingress ports that other processes on the machine occupy.
     taken_ports: watch::Sender<BTreeSet<NodePort>>,
-    /// Tasks whose ports have yet to be forwarded to their current address: the one that their connections to
-    /// the outside come from.
+    /// Tasks whose main address has changed, and whose ports still have to be forwarded to the new address.
     outdated_tasks: Mutex<BTreeSet<TaskId>>,
 }
 
@@ -124,13 +126,15 @@ impl ForwardingNetwork {
         }
         let mut taken = BTreeSet::new();
         for (forward, limit) in wanted {
-            let before = ingress_ports.get(&forward);
-            if before.and_then(Option::as_ref) == Some(&limit) {
+            let has_failed_before = matches!(ingress_ports.get(&forward), Some(None));
+            let is_current =
+                matches!(ingress_ports.get(&forward), Some(Some(open_limit)) if *open_limit == limit);
+            if is_current {
                 continue;
             }
             let opened = self.holder.add_forward(forward, limit.clone()).await;
             if let Err(error) = &opened
-                && before != Some(&None)
+                && !has_failed_before
             {
                 let error = port_error(&forward, error);
                 tracing::warn!(%error, "cannot open a port that all nodes publish");

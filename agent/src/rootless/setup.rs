@@ -81,8 +81,9 @@ pub fn choose_setup(host: &HostCapabilities) -> Result<Setup, MissingRequirement
             ),
         });
     }
-    let Some(ids) = ids.filter(|_| missing_requirements.is_empty()) else {
-        return Err(MissingRequirements(missing_requirements));
+    let ids = match ids {
+        Some(ids) if missing_requirements.is_empty() => ids,
+        _ => return Err(MissingRequirements(missing_requirements)),
     };
     let mut limitations = Vec::new();
     let uplink = choose_uplink(host, &mut limitations);

@@ -266,10 +266,9 @@ fn is_header_text(text: &str) -> bool {
 /// and for one without a port if there is no default.
 fn add_default_port(address: &str, default: Option<u16>) -> Option<String> {
     // The last colon of an IPv6 address without a port is inside of the brackets.
-    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    let (host, port) = match address.rsplit_once(':').filter(|_| has_port) {
-        Some((host, port)) => (host, port.parse().ok()?),
-        None => (address, default?),
+    let (host, port) = match address.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
+        _ => (address, default?),
     };
     (!host.is_empty() && !host.contains('/')).then(|| format!("{host}:{port}"))
 }

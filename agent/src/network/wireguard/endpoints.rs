@@ -1,9 +1,15 @@
-//! Decides where the encryption process sends the datagrams for a node: to its known address, to the source
-//! address of its datagrams, or to a relay. This module performs no I/O.
+//! Decides where the encryption process sends the WireGuard datagrams for another node, which may be behind
+//! NAT. In order of preference:
+//!
+//! 1. to the node's fixed address, or to the source address of its recent datagrams;
+//! 2. to a *relay*: a third node that both can reach;
+//! 3. to the addresses at which the node may be, the *candidates*.
+//!
+//! Keepalives go to the candidates even while a relay is in use, to open a direct path by UDP hole punching.
 //!
 //! A datagram for a relay has the [`Tag`] of its receiver in the three bytes that WireGuard reserves after
 //! the message type. The relay passes it on as it is, and cannot decrypt it. So a relay needs no other port,
-//! and takes nothing from the MTU.
+//! and takes nothing from the MTU. This module performs no I/O.
 
 use std::net::{Ipv6Addr, SocketAddrV4};
 use std::ops::Range;
@@ -32,7 +38,7 @@ const IDLE_TIME: Duration = Duration::from_secs(30);
 /// it.
 pub(super) type Tag = [u8; 3];
 
-/// Returns the tag of the node with this address on the device.
+/// Returns the tag of the node with this address on the device. It is never `NO_TAG`.
 pub(super) fn derive_tag(tunnel_address: Ipv6Addr) -> Tag {
     let [.., a, b, c] = (tunnel_address.to_bits() % 0xff_ffff + 1).to_be_bytes();
     [a, b, c]
@@ -94,8 +100,8 @@ impl Endpoints {
         if self.peer.way.has_fixed_endpoint() { Some(self.peer.endpoint) } else { self.find_live(now) }
     }
 
-    /// Returns the known address of the node, or else all at which it may be. Many routers keep the port of a
-    /// datagram, so two nodes that send to each other's router open a direct way.
+    /// Returns the known address of the node, or else all addresses at which it may be. Many NAT gateways
+    /// keep the source port of a datagram, so two nodes that send to each other's gateway open a direct path.
     pub(super) fn list_candidates(&self, now: Instant) -> Vec<SocketAddrV4> {
         if let Some(address) = self.find_direct(now) {
             return vec![address];
@@ -107,45 +113,45 @@ impl Endpoints {
 
     /// Returns whether a keepalive is due, and counts it as sent. Two nodes that a relay connects send none
     /// while they are idle, so the cost does not grow with the square of their number.
-    pub(super) fn take_keepalive(&mut self, situation: PathConditions) -> bool {
+    pub(super) fn take_keepalive(&mut self, conditions: PathConditions) -> bool {
         let is_within = |time: Option<Instant>, limit| {
-            time.is_some_and(|time| situation.now.duration_since(time) < limit)
+            time.is_some_and(|time| conditions.now.duration_since(time) < limit)
         };
         let is_needed = match self.peer.way {
-            PeerPath::Relayed if situation.has_relays => is_within(self.used, IDLE_TIME),
+            PeerPath::Relayed if conditions.has_relays => is_within(self.used, IDLE_TIME),
             way => way.passes_nat(),
         };
         let is_due = is_needed && !is_within(self.kept_open, self.keepalive_interval());
         if is_due {
-            self.kept_open = Some(situation.now);
+            self.kept_open = Some(conditions.now);
         }
         is_due
     }
 
     /// Returns whether the node is not heard although it should be. It may have lost the session, and cannot
     /// reach this node to begin another.
-    pub(super) fn is_silent(&self, situation: PathConditions) -> bool {
-        self.find_live(situation.now).is_none() && self.find_relay(situation).is_none()
+    pub(super) fn is_silent(&self, conditions: PathConditions) -> bool {
+        self.find_live(conditions.now).is_none() && self.find_relay(conditions).is_none()
     }
 
-    fn find_relay(&self, situation: PathConditions) -> Option<SocketAddrV4> {
-        situation.relay.filter(|_| self.peer.way == PeerPath::Relayed)
+    fn find_relay(&self, conditions: PathConditions) -> Option<SocketAddrV4> {
+        if self.peer.way == PeerPath::Relayed { conditions.relay } else { None }
     }
 
     /// Adds a datagram for the node to `out`, as [`Batch::push`] does. If its address is not known, a
     /// handshake goes to all candidates.
     pub(super) fn push(
         &self,
-        situation: PathConditions,
+        conditions: PathConditions,
         out: &mut Batch,
         max_length: usize,
         fill: impl FnOnce(&mut [u8]) -> usize,
     ) {
-        if let Some(address) = self.find_direct(situation.now) {
+        if let Some(address) = self.find_direct(conditions.now) {
             return out.push(address, max_length, fill);
         }
-        let mut candidates = self.list_candidates(situation.now);
-        let (address, tag) = match self.find_relay(situation) {
+        let mut candidates = self.list_candidates(conditions.now);
+        let (address, tag) = match self.find_relay(conditions) {
             Some(relay) => (relay, derive_tag(self.peer.tunnel_address)),
             None => (candidates.remove(0), NO_TAG),
         };

@@ -22,7 +22,10 @@ impl RelayClients {
 
     /// Adds a client's datagram to `out` for the client with this tag. Datagrams of strangers go nowhere.
     pub(super) fn pass_on(&self, datagram: &[u8], from: SocketAddrV4, tag: Tag, out: &mut Batch) {
-        let receivers = self.receivers.get(&tag).filter(|_| self.senders.contains(&from));
-        receivers.into_iter().flatten().for_each(|to| out.push_copy(*to, datagram));
+        if self.senders.contains(&from)
+            && let Some(receivers) = self.receivers.get(&tag)
+        {
+            receivers.iter().for_each(|to| out.push_copy(*to, datagram));
+        }
     }
 }

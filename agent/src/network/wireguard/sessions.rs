@@ -1,4 +1,8 @@
-//! WireGuard keys of this node and of others, and the sessions between them. This module performs no I/O.
+//! Core of the encryption process: encrypts and decrypts packets with the WireGuard library `boringtun`.
+//! `process.rs` calls `encrypt` for each packet from the device, `decrypt` for each datagram from another
+//! node, and `run_timers` periodically. This module performs no I/O.
+//!
+//! There is one session for each pair of a key of this node and a key of another node.
 //!
 //! Traffic continues while a node replaces its key. The node accepts packets for its newest key and for the
 //! previous one, and reports only the newest key to the controllers. When another node receives the new key
@@ -50,7 +54,8 @@ pub(super) struct Sessions {
     nodes_by_index: HashMap<u32, Ipv6Addr>,
     next_index: u32,
     /// Time and relay, as [`Sessions::run_timers`] has last set them.
-    situation: PathConditions,
+    conditions: PathConditions,
+    /// Nodes that use this node as their relay.
     clients: RelayClients,
 }
 
@@ -108,9 +113,9 @@ impl Session {
     }
 
     /// Encrypts a packet, and adds it to `out` for a node.
-    fn encrypt(&mut self, packet: &[u8], to: &Endpoints, situation: PathConditions, out: &mut Batch) {
+    fn encrypt(&mut self, packet: &[u8], to: &Endpoints, conditions: PathConditions, out: &mut Batch) {
         // Without a valid session, `encapsulate` writes a handshake and keeps the packet.
-        to.push(situation, out, (packet.len() + DATA_OVERHEAD).max(MAX_CONTROL_MESSAGE), |buffer| {
+        to.push(conditions, out, (packet.len() + DATA_OVERHEAD).max(MAX_CONTROL_MESSAGE), |buffer| {
             message_length(&self.tunnel.encapsulate(packet, buffer))
         });
     }
@@ -125,13 +130,13 @@ fn find_latest(sessions: &mut [Session]) -> Option<&mut Session> {
 
 impl RemoteNode {
     /// Sends the waiting packets if there is a session now.
-    fn send_waiting(&mut self, situation: PathConditions, out: &mut Batch) {
+    fn send_waiting(&mut self, conditions: PathConditions, out: &mut Batch) {
         if !self.waiting.is_empty()
             && let Some(session) = find_latest(&mut self.sessions)
         {
             self.waiting
                 .drain(..)
-                .for_each(|packet| session.encrypt(&packet, &self.endpoints, situation, out));
+                .for_each(|packet| session.encrypt(&packet, &self.endpoints, conditions, out));
         }
     }
 }
@@ -150,7 +155,7 @@ impl Sessions {
             nodes: BTreeMap::new(),
             nodes_by_index: HashMap::new(),
             next_index: 0,
-            situation: PathConditions { now: Instant::now(), relay: None, has_relays: false },
+            conditions: PathConditions { now: Instant::now(), relay: None, has_relays: false },
             clients: RelayClients::default(),
         })
     }
@@ -207,10 +212,13 @@ impl Sessions {
     /// Encrypts a packet for the node with its destination address.
     pub(super) fn encrypt(&mut self, packet: &[u8], out: &mut Batch) {
         let Some((from, to)) = packet_addresses(packet) else { return };
-        let Some(node) = self.nodes.get_mut(&to).filter(|_| from == self.address) else { return };
-        node.endpoints.mark_used(self.situation.now);
+        if from != self.address {
+            return;
+        }
+        let Some(node) = self.nodes.get_mut(&to) else { return };
+        node.endpoints.mark_used(self.conditions.now);
         if let Some(session) = find_latest(&mut node.sessions) {
-            return session.encrypt(packet, &node.endpoints, self.situation, out);
+            return session.encrypt(packet, &node.endpoints, self.conditions, out);
         }
         if node.waiting.len() < MAX_WAITING_PACKETS {
             node.waiting.push_back(packet.to_vec());
@@ -227,6 +235,8 @@ impl Sessions {
         buffer: &'a mut [u8],
         out: &mut Batch,
     ) -> Option<&'a [u8]> {
+        // A tagged datagram is for a relay to pass on. It is decrypted here only if it has this node's own
+        // tag.
         let tag: Tag = datagram.get(TAG_BYTES)?.try_into().ok()?;
         if tag != NO_TAG {
             self.clients.pass_on(datagram, from, tag, out);
@@ -258,14 +268,14 @@ impl Sessions {
             _ => datagram[0] != COOKIE_REPLY,
         };
         if is_authentic && tag == NO_TAG {
-            node.endpoints.mark_heard(from, self.situation.now);
+            node.endpoints.mark_heard(from, self.conditions.now);
             if node.endpoints.peer.way == PeerPath::Client {
                 self.clients.insert(derive_tag(address), from);
             }
         }
         let packet = match result {
             TunnResult::WriteToNetwork(message) => {
-                node.endpoints.push(self.situation, out, message.len(), |buffer| {
+                node.endpoints.push(self.conditions, out, message.len(), |buffer| {
                     buffer.copy_from_slice(message);
                     message.len()
                 });
@@ -273,7 +283,7 @@ impl Sessions {
             }
             // The source address must belong to the node that sent the packet.
             TunnResult::WriteToTunnelV6(packet, _) => {
-                node.endpoints.mark_used(self.situation.now);
+                node.endpoints.mark_used(self.conditions.now);
                 let packet: &[u8] = packet;
                 let is_valid = |(from, to)| to == self.address && sources.contains(&from);
                 Some(packet).filter(|packet| packet_addresses(packet).is_some_and(is_valid))
@@ -281,7 +291,7 @@ impl Sessions {
             TunnResult::Done => None,
             TunnResult::Err(_) | TunnResult::WriteToTunnelV4(..) => return None,
         };
-        node.send_waiting(self.situation, out);
+        node.send_waiting(self.conditions, out);
         packet
     }
 
@@ -295,7 +305,7 @@ impl Sessions {
         // All clients prefer the same relay, so that two of them meet there.
         let relay = list_live(PeerPath::Relay).next().map(|(_, endpoint)| endpoint);
         let has_relays = self.nodes.values().any(|node| node.endpoints.peer.way == PeerPath::Relay);
-        self.situation = PathConditions { now, relay, has_relays };
+        self.conditions = PathConditions { now, relay, has_relays };
         self.clients = RelayClients::default();
         for (address, endpoint) in list_live(PeerPath::Client) {
             self.clients.insert(derive_tag(address), endpoint);
@@ -305,7 +315,7 @@ impl Sessions {
         self.local_keys.iter().for_each(|key| key.limiter.reset_count());
         for node in self.nodes.values_mut() {
             for session in &mut node.sessions {
-                node.endpoints.push(self.situation, out, MAX_CONTROL_MESSAGE, |buffer| {
+                node.endpoints.push(self.conditions, out, MAX_CONTROL_MESSAGE, |buffer| {
                     message_length(&session.tunnel.update_timers(buffer))
                 });
             }
@@ -316,16 +326,16 @@ impl Sessions {
     fn send_keepalives(&mut self, out: &mut Batch) {
         let mut silent = Vec::new();
         for (address, node) in &mut self.nodes {
-            if !node.endpoints.take_keepalive(self.situation) {
+            if !node.endpoints.take_keepalive(self.conditions) {
                 continue;
             }
             let session = find_latest(&mut node.sessions);
-            if session.is_none() || node.endpoints.is_silent(self.situation) {
+            if session.is_none() || node.endpoints.is_silent(self.conditions) {
                 silent.push(*address);
             }
             let Some(session) = session else { continue };
             // Each address gets a datagram of its own, because WireGuard drops copies.
-            for candidate in node.endpoints.list_candidates(self.situation.now) {
+            for candidate in node.endpoints.list_candidates(self.conditions.now) {
                 out.push(candidate, MAX_CONTROL_MESSAGE, |buffer| {
                     message_length(&session.tunnel.encapsulate(&[], buffer))
                 });
@@ -385,7 +395,7 @@ impl Sessions {
                 // `false`: sends nothing if a handshake is in progress.
                 message_length(&session.tunnel.format_handshake_initiation(buffer, false))
             };
-            node.endpoints.push(self.situation, out, MAX_CONTROL_MESSAGE, handshake);
+            node.endpoints.push(self.conditions, out, MAX_CONTROL_MESSAGE, handshake);
         }
     }
 

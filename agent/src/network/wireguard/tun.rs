@@ -119,17 +119,17 @@ impl MergedPackets {
         let payload_length = self.bytes.len().saturating_sub(VIRTIO_HEADER + HEADERS);
         let is_equal =
             |range: std::ops::Range<usize>| packet[range.clone()] == self.bytes[VIRTIO_HEADER..][range];
-        let fits = (1..MAX_PACKETS).contains(&self.packets)
+        // A packet that is shorter than the first one must be the last one.
+        let is_open = (1..MAX_PACKETS).contains(&self.packets)
             && self.length > 0
-            && payload_length == self.packets * self.length
-            && self.bytes.len() + packet.len() < MAX_BYTES
-            && packet.len() > HEADERS
-            && packet.len() <= HEADERS + self.length
-            // The protocol that follows the IPv6 header.
-            && packet[6] == libc::IPPROTO_UDP as u8
-            // All header fields must be equal, except the lengths and the checksum.
-            && is_equal(0..4)
-            && is_equal(6..IPV6_HEADER + 4);
+            && payload_length == self.packets * self.length;
+        let has_room = self.bytes.len() + packet.len() < MAX_BYTES;
+        let has_matching_size = packet.len() > HEADERS && packet.len() <= HEADERS + self.length;
+        // Byte 6 is the protocol that follows the IPv6 header. All header fields must be equal, except the
+        // lengths and the checksum.
+        let has_matching_headers =
+            || packet[6] == libc::IPPROTO_UDP as u8 && is_equal(0..4) && is_equal(6..IPV6_HEADER + 4);
+        let fits = is_open && has_room && has_matching_size && has_matching_headers();
         if fits {
             self.bytes.extend(&packet[HEADERS..]);
             self.packets += 1;
@@ -143,6 +143,7 @@ impl MergedPackets {
         // The total is limited to `MAX_BYTES`, so the lengths fit into 16 bits.
         let length = (packet.len() - IPV6_HEADER) as u16;
         let size = self.length as u16;
+        // The payload length of IPv6, and the length of UDP.
         packet[4..6].copy_from_slice(&length.to_be_bytes());
         packet[IPV6_HEADER + 4..IPV6_HEADER + 6].copy_from_slice(&length.to_be_bytes());
         // Checksum of the pseudo header. The kernel adds the payload and complements the result.
