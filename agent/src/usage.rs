@@ -32,11 +32,12 @@ pub(crate) async fn read_usage(worker: &Worker) -> NodeUsage {
     }
     let volumes = worker.volumes_dir().to_owned();
     let machine = tokio::task::spawn_blocking(move || read_machine(&volumes)).await.unwrap_or_default();
-    // The clock is read last, because the leader compares it with its own.
+
     let standby_ages = worker.standbys().list_ages();
     NodeUsage {
         containers,
         standby_ages,
+        // The clock is read last, because the leader compares it with its own.
         time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
         ..machine
     }
@@ -87,8 +88,8 @@ fn convert_cpu(cpu: &procfs::CpuTime) -> CpuTimes {
     }
 }
 
-/// Returns the highest directory on the device of a path. The kernel's list of mounts grows with each
-/// container.
+/// Returns the highest ancestor of a path that is on the same device. This avoids reading the kernel's list
+/// of mounts, which grows with each container.
 fn find_mount_point(path: &Path) -> &Path {
     let read_device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let mut existing = path.ancestors().filter_map(|path| Some((path, read_device(path)?))).peekable();

@@ -1,5 +1,7 @@
-//! Runs the tasks that are assigned to the node. Each task with something to do has a runner, which takes the
-//! steps that [`crate::tasks::next_step`] decides on. That module has the diagram of the steps.
+//! The [`Worker`] runs the tasks that are assigned to the node. The session passes each change of the
+//! assignment to [`Worker::assign`], which stores it and forwards it to the tasks' runners. A *runner* is a
+//! Tokio task that takes the steps for one task, as [`crate::tasks::next_step`] decides them. That module has
+//! the diagram of the steps.
 //!
 //! The modules add methods to [`Worker`] and to the runner, and form no import cycle. From the top:
 //!
@@ -199,7 +201,7 @@ pub struct Worker {
     copy_pauses: PauseCounts,
     /// Tasks that are being saved or restored.
     moving_tasks: Mutex<BTreeSet<TaskId>>,
-    /// Tasks that may have commands with owners.
+    /// Tasks in which `exec` commands of users may be running.
     entered_tasks: Mutex<BTreeSet<TaskId>>,
     /// Directories that running tasks use through bind mounts.
     directories: watch::Sender<BTreeMap<TaskId, TaskDirectories>>,
@@ -327,7 +329,9 @@ impl Worker {
             let mut tasks = self.tasks.lock();
             for (id, mut task) in assigned {
                 // The state of a rejected task prevents its start.
-                if let Some(reason) = write_error.as_ref().filter(|_| !tasks.contains_key(&id)) {
+                if let Some(reason) = &write_error
+                    && !tasks.contains_key(&id)
+                {
                     self.reject(id, reason);
                 }
                 let entry = tasks

@@ -1,4 +1,5 @@
-//! Inserts the encrypted values of a container's environment, for which its spec has only marks.
+//! Inserts secret values into a container's environment. The spec contains only a mark in place of each
+//! encrypted value. The values reach the node like a secret, and replace the marks here.
 
 use std::path::Path;
 

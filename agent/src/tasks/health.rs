@@ -48,7 +48,8 @@ pub struct HealthMonitor {
     pub started: SystemTime,
     /// Last known health, which a previous agent process may have determined.
     pub health: ContainerHealth,
-    /// True if requests may wait for the container.
+    /// True if requests may be waiting for the container to become healthy. It is then checked more often at
+    /// first.
     pub is_awaited: bool,
     /// Notified when the container is paused or resumed.
     pub pauses: watch::Receiver<()>,

@@ -1,9 +1,15 @@
-//! Files of Compose projects on this node. Like secrets, they are kept in memory, and only while an assigned
-//! task uses them.
+//! Cache of project files: files from the directory of a Compose project that were uploaded with its stack,
+//! and that tasks mount. Like secrets, they are kept in memory, and only while an assigned task uses them.
 //!
-//! The node asks a controller for the chunks that it lacks. The names in the directory begin with the version
-//! or the digest to which they belong: `VERSION` is a listing, `DIGEST` a chunk, and `VERSION.UID.GID.NUMBER`
-//! a file that tasks share.
+//! A *version* identifies one state of such files. Its *listing* has the entries (files, directories and
+//! links), and each file consists of *chunks*, which are addressed by their digests. The node downloads the
+//! listing and the chunks that it lacks from a controller. The cache is one flat directory:
+//!
+//! | name | content |
+//! |---|---|
+//! | `VERSION` | a listing |
+//! | `DIGEST` | a chunk |
+//! | `VERSION.UID.GID.NUMBER` | an assembled file, which tasks share by hard links |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -38,7 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// system.
 const SECRETS_RESERVE: u64 = 64 << 20;
 
-/// User of a container, from whom the owners of its files follow.
+/// User of a container, which determines who owns its project files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
     /// User and group with which the container starts.
@@ -48,8 +54,9 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// Returns the node's ids for the owner of an entry. A program that starts as root may change to the user
-    /// who owns the entry in the project.
+    /// Returns the user and group id on the node that an entry gets. Normally, the container's user owns the
+    /// entry. If the container starts as root, the entry keeps its owner from the project, because the
+    /// program may switch to that user.
     fn find_ids(self, entry: &ProjectEntry) -> (u32, u32) {
         let is_valid =
             |owner: &ProjectOwner| self.user.0 == 0 && owner.user.max(owner.group) <= MAX_PROJECT_OWNER;
@@ -154,8 +161,8 @@ impl ProjectFiles {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Fails unless there is room for more files. The secrets of all stacks are in the same file system, and
-    /// the limits of the controllers count each container alone.
+    /// Fails if `bytes` more would cut into the reserve for secrets, which are in the same file system. The
+    /// controllers limit the size only for each container, not for the node.
     fn check_room(&self, bytes: u64) -> io::Result<()> {
         let space = rustix::fs::statvfs(&self.directory)?;
         let [free, total] =
@@ -252,8 +259,8 @@ impl ProjectFiles {
         let (user, group) = owner.find_ids(entry);
         lchown(path, Some(user), Some(group))?;
         // With the same time on all nodes, servers give a file the same ETag.
-        if let Some(time) =
-            UNIX_EPOCH.checked_add(Duration::from_secs(entry.modified)).filter(|_| entry.modified > 0)
+        if entry.modified > 0
+            && let Some(time) = UNIX_EPOCH.checked_add(Duration::from_secs(entry.modified))
         {
             file.set_modified(time)?;
         }
@@ -279,9 +286,9 @@ impl ProjectFiles {
         for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
             // Files that are being written begin with a dot.
-            let owner = name.to_str().and_then(|name| name.split('.').next()).unwrap_or_default();
-            if !owner.is_empty()
-                && !needed.contains(owner)
+            let version_or_digest = name.to_str().and_then(|name| name.split('.').next()).unwrap_or_default();
+            if !version_or_digest.is_empty()
+                && !needed.contains(version_or_digest)
                 && let Err(error) = fs::remove_file(entry.path())
             {
                 tracing::warn!(path = %entry.path().display(), %error, "cannot remove a file of a project");

@@ -1,5 +1,14 @@
-//! States of the node's tasks, and which of them are still to be sent to the controller. The worker sets
-//! them, and the session sends them.
+//! Outbox for the statuses of the node's tasks. The worker sets them, and the session sends them to the
+//! controller. Only the latest status of a task is kept:
+//!
+//! ```text
+//! set --> unsent --take--> unacknowledged --mark_stored--> acknowledged
+//!           ^                    |                              |
+//!           +---- set, or mark_all_unsent for a new session ----+
+//! ```
+//!
+//! While no controller is reachable, the node may restart an ended task by itself. The end is then *held
+//! back*, because controllers must never see a task return from a final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -30,7 +39,7 @@ struct ReportState {
     /// Tasks whose current status a controller may have received. Includes the statuses of an earlier agent.
     sent: BTreeSet<TaskId>,
     /// Tasks whose current status the controllers have stored.
-    known: BTreeSet<TaskId>,
+    acknowledged: BTreeSet<TaskId>,
     /// Tasks that this node is about to start again without controllers. Their ends are not reported until
     /// that has failed.
     held_back: BTreeSet<TaskId>,
@@ -64,20 +73,23 @@ impl Reports {
         state.statuses.insert(task, status);
         state.unsent.insert(task);
         state.sent.remove(&task);
-        state.known.remove(&task);
+        state.acknowledged.remove(&task);
         state.held_back.remove(&task);
         drop(state);
         self.has_unsent.notify_one();
     }
 
-    /// Keeps back the status of a task that this node starts again without controllers, until the next status
-    /// or [`Reports::release`]. Returns false if there is a session with a controller, if the controllers
-    /// have stored the status, or if one of them may have received it and `may_be_known` is false.
-    pub fn hold_back(&self, task: TaskId, may_be_known: bool) -> bool {
+    /// Holds back the status of a task that this node starts again without controllers, until the next status
+    /// or [`Reports::release`]. Returns false, and holds nothing back, in these cases:
+    ///
+    /// * There is a session with a controller.
+    /// * The controllers have acknowledged the status.
+    /// * A controller may have received the status, and `allows_received` is false.
+    pub fn hold_back(&self, task: TaskId, allows_received: bool) -> bool {
         let mut state = self.state.lock();
         let is_allowed = !state.is_connected
-            && !state.known.contains(&task)
-            && (may_be_known || !state.sent.contains(&task));
+            && !state.acknowledged.contains(&task)
+            && (allows_received || !state.sent.contains(&task));
         if is_allowed {
             state.held_back.insert(task);
         }
@@ -97,7 +109,7 @@ impl Reports {
         state.unsent.remove(&task);
         state.unacknowledged.remove(&task);
         state.sent.remove(&task);
-        state.known.remove(&task);
+        state.acknowledged.remove(&task);
         state.held_back.remove(&task);
         drop(state);
         self.stored.notify_waiters();
@@ -118,8 +130,8 @@ impl Reports {
         let mut state = self.state.lock();
         // A status that was set meanwhile has yet to be sent.
         let stored = std::mem::take(&mut state.unacknowledged);
-        let known: Vec<TaskId> = stored.difference(&state.unsent).copied().collect();
-        state.known.extend(known);
+        let acknowledged: Vec<TaskId> = stored.difference(&state.unsent).copied().collect();
+        state.acknowledged.extend(acknowledged);
         drop(state);
         self.stored.notify_waiters();
     }

@@ -121,14 +121,16 @@ impl Secrets {
     pub async fn wait_for_files(&self, files: &[FileUse]) -> Result<(), FsError> {
         let mut failures = self.failures.subscribe();
         let path = |file: &FileUse| self.content_path(file.kind, &file.source, &file.version);
-        let check = |failures: &BTreeMap<PathBuf, FsError>| {
-            let failed = files.iter().find_map(|file| failures.get(&path(file)).cloned());
-            let is_complete = || files.iter().all(|file| path(file).exists());
-            failed.map(Err).or_else(|| is_complete().then_some(Ok(())))
+        let find_failure = |failures: &BTreeMap<PathBuf, FsError>| {
+            files.iter().find_map(|file| failures.get(&path(file)).cloned())
         };
+        let is_complete = || files.iter().all(|file| path(file).exists());
         // This cannot fail, because the sender lives as long as `self`.
-        let ended = failures.wait_for(|failures| check(failures).is_some()).await;
-        ended.ok().and_then(|failures| check(&failures)).unwrap_or(Ok(()))
+        let ended = failures.wait_for(|failures| find_failure(failures).is_some() || is_complete()).await;
+        match ended.ok().and_then(|failures| find_failure(&failures)) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Writes the files of a task, and returns the mounts for them. `first_host_id` is the node's id for user

@@ -198,12 +198,11 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
 /// Gives a standalone container Docker's default host name, unless it uses the name of the node or of another
 /// container.
 fn set_default_hostname(spec: &mut ContainerSpec, task: TaskId) {
-    let has_own_name = spec.network_mode != NetworkMode::Host && !spec.isolation.host_uts;
-    if spec.lifecycle.is_some()
-        && has_own_name
-        && spec.shared_namespaces.network.is_none()
-        && spec.hostname.is_none()
-    {
+    let has_own_name = spec.network_mode != NetworkMode::Host
+        && !spec.isolation.host_uts
+        && spec.shared_namespaces.network.is_none();
+    let is_standalone = spec.lifecycle.is_some();
+    if is_standalone && has_own_name && spec.hostname.is_none() {
         spec.hostname = wharf_engine::container_id(task).get(..SHORT_ID_LENGTH).map(str::to_owned);
     }
 }

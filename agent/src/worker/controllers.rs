@@ -1,5 +1,11 @@
-//! State of the session with the leading controller, as the worker needs it. The node's tasks continue
-//! without a session.
+//! Tracks whether the node has a session with the leading controller, and decides what the worker may do on
+//! its own. Running tasks continue without a session. Starting a task is restricted, because the cluster may
+//! have replaced it on another node:
+//!
+//! * After a restart of the machine, tasks of services start only once a controller has *confirmed* the
+//!   assignment by sending it.
+//! * If the controllers have been missing for a long time, the node restarts ended tasks by itself, unless a
+//!   controller has refused the node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +23,13 @@ use crate::tasks::next_step::Step;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SessionStatus {
     is_connected: bool,
-    /// Set if the controllers ask each task to stop when the machine shuts down.
+    /// Set if the controllers drain this node when its machine shuts down: they ask each task to stop, so the
+    /// agent waits for that before it stops the tasks itself.
     releases_tasks: bool,
     /// Time of the last start or end of a session.
     since: Instant,
-    /// Set if a controller has refused the node since then: it was removed from the cluster, or is a copy of
-    /// another node.
+    /// Set if a controller has refused the node since the last session: it was removed from the cluster, or
+    /// is a copy of another node.
     is_refused: bool,
 }
 
@@ -132,13 +139,17 @@ impl Worker {
 }
 
 impl Runner {
-    /// After a restart of the machine, waits for the assignment before a task of a service is started.
-    /// Returns whether that was necessary: the task may have to stop now. Standalone containers belong to
-    /// this node, unless they are being moved.
+    /// Delays a step that starts something, while the task may also run on another node. Returns whether it
+    /// has waited, in which case the caller must decide on the step again.
+    ///
+    /// * A task that is being moved waits for the next change of its assignment.
+    /// * After a restart of the machine, a task of a service waits until a controller has sent the
+    ///   assignment. A standalone container does not wait, because no other node replaces it.
     pub(super) async fn wait_for_confirmation(&mut self, step: Step) -> bool {
         let starts_something = matches!(step, Step::Accept | Step::Prepare | Step::Start);
         // The container may run on its new node already.
-        if starts_something && self.assignment.borrow().0.as_ref().is_some_and(|task| task.moving.is_some()) {
+        let is_moving = self.assignment.borrow().0.as_ref().is_some_and(|task| task.moving.is_some());
+        if starts_something && is_moving {
             // This cannot fail, because the sender lives as long as the task's entry.
             let _ = self.assignment.changed().await;
             return true;

@@ -37,9 +37,11 @@ impl Worker {
         };
         let node_resolv_conf = read(&node_config.resolv_conf);
         // Containers in networks use the agent's DNS server, and all others the name servers of the node.
-        let resolv_conf = match node_config.dns_server.filter(|_| attached.is_some()) {
-            Some(server) => spec::create_network_resolv_conf(&node_resolv_conf, server, &spec.dns),
-            None => spec::adapt_resolv_conf(&node_resolv_conf, own_network, &spec.dns),
+        let resolv_conf = match node_config.dns_server {
+            Some(server) if attached.is_some() => {
+                spec::create_network_resolv_conf(&node_resolv_conf, server, &spec.dns)
+            }
+            _ => spec::adapt_resolv_conf(&node_resolv_conf, own_network, &spec.dns),
         };
         std::fs::create_dir_all(directory).map_err(|error| FsError::new("create", directory, error))?;
         for (name, text) in [

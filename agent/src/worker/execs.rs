@@ -10,7 +10,7 @@ use wharf_runtime::interactive::Process;
 use super::Worker;
 
 impl Worker {
-    /// Notes that a command was started in a task.
+    /// Notes that a command was started in a task, so that `list_owned_commands` examines the task.
     pub(crate) fn mark_entered(&self, task: TaskId) {
         self.entered_tasks.lock().insert(task);
     }
@@ -20,7 +20,8 @@ impl Worker {
         let entered = self.entered_tasks.lock().clone();
         let mut commands = Vec::new();
         for task in entered {
-            // A command that starts during the listing marks its task again.
+            // The mark is removed before the listing, and set again below if commands are found. So the mark
+            // of a command that starts during the listing is not lost.
             self.entered_tasks.lock().remove(&task);
             match self.runtime().list_command_owners(&task.to_string()).await {
                 Ok(owners) if owners.is_empty() => continue,

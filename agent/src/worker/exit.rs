@@ -24,7 +24,9 @@ pub(super) fn describe_exit(exit: &Exit, stop: Option<&StopRequest>) -> String {
     if exit.lost {
         return "the process that supervised the container was killed, and the container with it".to_owned();
     }
-    if let Some(time) = stop.and_then(|stop| stop.killed_after).filter(|_| code == KILLED_CODE) {
+    if code == KILLED_CODE
+        && let Some(time) = stop.and_then(|stop| stop.killed_after)
+    {
         return format!("killed after {}: it did not stop", format_seconds(time));
     }
     // `oom_killed` is also set if the kernel has killed another process of the container, perhaps long ago.

@@ -14,8 +14,11 @@ use crate::tasks::next_step::{Observed, ObservedContainer};
 use crate::tasks::task::{Status, TaskAssignment, now_millis};
 
 impl Runner {
-    /// Waits until the program of an ended task may start again without controllers. Returns false if only
-    /// the controllers can replace the task. Otherwise, the runner has to decide on the next step again.
+    /// Waits until the program of an ended task may start again without controllers, and then resets the
+    /// runner for that start.
+    ///
+    /// Returns true if the runner has to decide on its next step again: the restart begins, or the session or
+    /// the assignment has changed. Returns false if only the controllers can replace the task.
     pub(super) async fn restart_without_controllers(&mut self) -> bool {
         let Some(task) = self.assignment.borrow().0.clone() else { return false };
         let Some((status, start)) = self.find_local_start(&task) else { return false };
@@ -37,11 +40,11 @@ impl Runner {
                 tokio::time::sleep(Duration::from_millis(start.saturating_sub(now_millis()))).await;
             } => {}
         }
-        // If the controllers know of the end, they may have replaced the task. A task with local data only
-        // has its successor here, where both cannot run at the same time. Data on other machines could get
-        // two writers.
-        let may_be_known = task.volume_options.is_empty() && task.plugin_volumes.is_empty();
-        if !worker.may_restart_tasks() || !worker.reports().hold_back(self.id, may_be_known) {
+        // A controller that has received the end may have created a successor. With local volumes only, that
+        // is safe: a successor that uses them is on this node, which never runs both at the same time.
+        // Volumes on other machines could get two writers.
+        let has_only_local_data = task.volume_options.is_empty() && task.plugin_volumes.is_empty();
+        if !worker.may_restart_tasks() || !worker.reports().hold_back(self.id, has_only_local_data) {
             return worker.is_connected();
         }
         tracing::info!(task = %self.id, name = task.name, "no controller answers: starting an ended task again");
@@ -58,10 +61,10 @@ impl Runner {
     /// Returns the status of an ended task, and when it may start again without controllers. Returns `None`
     /// if it may not.
     fn find_local_start(&self, task: &TaskAssignment) -> Option<(Status, u64)> {
-        let policy = task
-            .restart
-            .as_ref()
-            .filter(|_| task.desired == DesiredState::Running && task.moving.is_none())?;
+        let policy = task.restart.as_ref()?;
+        if task.desired != DesiredState::Running || task.moving.is_some() {
+            return None;
+        }
         let status = self.worker.status(self.id)?;
         let run_time =
             self.exit.as_ref().and_then(|exit| exit.finished_at.duration_since(exit.started_at).ok());

@@ -22,6 +22,7 @@ use crate::tasks::task::TaskAssignment;
 
 /// Returns the state of every task that is assigned, or of which something exists on the node.
 pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, TaskEntry>> {
+    // What the database says.
     let mut assigned = load_assigned_tasks(components)?;
     let mut observed: BTreeMap<TaskId, Observed> = assigned.keys().map(|id| (*id, Observed::EMPTY)).collect();
     for (id, status) in components.store.statuses()? {
@@ -32,6 +33,8 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
         let was_restarted = || PreparedContainer::load(&components.node_config.task_dir(id)).is_none();
         task_state.program = status.container.map(|record| choose_program_goal(&record, was_restarted));
     }
+
+    // What exists on the node: containers, networks, root filesystems and directories.
     let mut containers = find_containers(components, &mut observed).await?;
     let attached = components.network.attachments();
     for id in attached.keys() {
@@ -64,6 +67,7 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
         let is_recorded = || PreparedContainer::load(&components.node_config.task_dir(*id)).is_some();
         task_state.is_prepared = has_network && rootfs_mounted.get(id) == Some(&true) && is_recorded();
     }
+
     let entry = |(id, observed): (TaskId, Observed)| {
         let task = assigned.remove(&id).map(Arc::new);
         // If the task is no longer assigned, only the record in its directory shows whether it writes to
@@ -71,10 +75,13 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
         let recorded_writer = || {
             PreparedContainer::load(&components.node_config.task_dir(id)).and_then(|prepared| prepared.writer)
         };
-        let writer = || task.as_deref().map_or_else(recorded_writer, SlotWriter::of);
         let container = containers.remove(&id);
         // Without a container, no process of the task can write.
-        let writer = container.as_ref().and_then(|_| writer());
+        let writer = if container.is_some() {
+            task.as_deref().map_or_else(recorded_writer, SlotWriter::of)
+        } else {
+            None
+        };
         let mut entry = TaskEntry::new(Assignment(task), observed, container.flatten());
         entry.writer = writer;
         (id, entry)

@@ -1,5 +1,9 @@
-//! Keeps the logs of tasks that are no longer assigned, for a limited time and size. Such a log stays in its
-//! directory, with a record that names its task.
+//! Keeps the logs of tasks that are no longer assigned, so that users can still read them, up to a limit of
+//! age, number and size.
+//!
+//! Such a log stays in its directory. `record_removals` adds a record that names the task, just before the
+//! assignment with these names is lost. When the task is finally removed, `keep_or_delete_log` measures the
+//! complete log, which from then on counts towards the limits.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -70,14 +74,17 @@ fn measure_files(directory: &Path) -> u64 {
 
 /// Returns the size of a log, or `None` if it has no lines on this node.
 fn measure_log(directory: &Path) -> Option<u64> {
-    let first = Cursor::open(directory, Start::default()).ok()?.read().ok()?;
-    (!first.is_empty()).then(|| measure_files(directory))
+    let first_lines = Cursor::open(directory, Start::default()).ok()?.read().ok()?;
+    (!first_lines.is_empty()).then(|| measure_files(directory))
 }
 
 /// Returns the record for the log of a task, or `None` if the log is not to be kept.
 fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
     // The log of a moved task is on the other node. Without its origin, nobody knows who may read it.
-    let origin = task.origin.as_ref().filter(|_| task.moving.is_none())?;
+    if task.moving.is_some() {
+        return None;
+    }
+    let origin = task.origin.as_ref()?;
     Some(RemovedLog {
         task_id: task.id.to_string(),
         task: task.name.clone(),
@@ -89,9 +96,9 @@ fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
     })
 }
 
-/// Returns the logs that exceed a limit. The stack with the largest share loses a log first, and in it the
-/// service with the largest share its oldest one. So a service that fails again and again displaces no
-/// others.
+/// Returns the logs to evict: the expired ones, and then further logs until the limits are kept. Each
+/// eviction takes the stack with the largest share, in it the service with the largest share, and of that
+/// service the oldest log. So a service that fails again and again does not evict the logs of other services.
 fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: u64, max_bytes: u64) -> Vec<TaskId> {
     let complete = logs.iter().filter_map(|(id, log)| Some((*id, &log.record, log.bytes?)));
     let (expired, mut kept): (Vec<_>, Vec<_>) =
@@ -109,12 +116,12 @@ fn select_surplus(logs: &BTreeMap<TaskId, KeptLog>, now: u64, max_bytes: u64) ->
             *stacks.entry(record.stack.as_str()).or_default() += share;
             *services.entry(record.service.as_str()).or_default() += share;
         }
-        let first = (0..kept.len()).max_by_key(|index| {
+        let evicted_index = (0..kept.len()).max_by_key(|index| {
             let record = kept[*index].1;
             (stacks[record.stack.as_str()], services[record.service.as_str()], Reverse(record.removed))
         });
-        let Some(first) = first else { return surplus };
-        surplus.push(kept.swap_remove(first).0);
+        let Some(evicted_index) = evicted_index else { return surplus };
+        surplus.push(kept.swap_remove(evicted_index).0);
     }
 }
 

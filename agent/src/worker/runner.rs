@@ -230,6 +230,7 @@ impl Runner {
         status.never_started = status.state.is_final() && self.never_started && self.record.is_none();
         status.exposed_port = self.prepared.as_ref().and_then(|prepared| prepared.exposed_port);
         self.observed.state = Some(status.state);
+        // During a restart without controllers, the task keeps its final status until the program runs again.
         if self.is_restarting && status.state < TaskState::Starting {
             return;
         }
@@ -327,7 +328,9 @@ impl Runner {
     pub(super) fn set_failure(&mut self, reason: String, cause: FailureCause) {
         // The program of a standalone container can be started again, so its reason only belongs to this
         // exit.
-        if let Some(prepared) = self.prepared.as_mut().filter(|_| self.record.is_none()) {
+        if self.record.is_none()
+            && let Some(prepared) = &mut self.prepared
+        {
             prepared.failure = Some(reason.clone());
             prepared.failure_cause = cause;
             if let Err(error) = prepared.save(&self.worker.components.node_config.task_dir(self.id)) {
@@ -428,6 +431,7 @@ impl Runner {
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
         let description =
             self.exit.as_ref().map(|exit| describe_exit(exit, stop.as_ref())).unwrap_or_default();
+        // The shim kills a container whose lease on a volume has expired.
         if let Some(reason) = self.worker.explain_expiry(self.id) {
             self.failure = Some(reason);
             self.failure_cause = FailureCause::Node;

@@ -70,12 +70,20 @@ impl HealthTracker {
         self.health == Health::Starting && age < self.start_period
     }
 
+    /// Returns whether a failed check counts towards `retries`. Failures in the start period and of early
+    /// checks do not.
+    fn counts_failure(&self, age: Duration) -> bool {
+        !self.in_start_period(age) && self.next_regular_check.is_none_or(|next| age >= next)
+    }
+
     /// Returns the delay before the next check of a container of this age.
     pub fn delay(&self, age: Duration) -> Duration {
         let regular = if self.in_start_period(age) { self.start_interval } else { self.interval };
-        match self.next_regular_check {
-            Some(_) => regular.min((age / EARLY_DELAY_DIVISOR).clamp(MIN_EARLY_DELAY, MAX_EARLY_DELAY)),
-            None => regular,
+        let has_early_checks = self.next_regular_check.is_some();
+        if has_early_checks {
+            regular.min((age / EARLY_DELAY_DIVISOR).clamp(MIN_EARLY_DELAY, MAX_EARLY_DELAY))
+        } else {
+            regular
         }
     }
 
@@ -85,8 +93,10 @@ impl HealthTracker {
             self.failures = 0;
             self.health = Health::Healthy;
             self.next_regular_check = None;
-        } else if !self.in_start_period(age) && self.next_regular_check.is_none_or(|next| age >= next) {
-            self.next_regular_check = self.next_regular_check.map(|_| age + self.interval);
+        } else if self.counts_failure(age) {
+            if let Some(next) = &mut self.next_regular_check {
+                *next = age + self.interval;
+            }
             self.failures += 1;
             if self.failures >= self.retries {
                 self.health = Health::Unhealthy;

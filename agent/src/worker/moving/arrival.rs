@@ -1,10 +1,21 @@
-//! Restores a container on its new node, and lets it run when its move is complete. The task's runner does
-//! this, so that it cleans up after a failed move as after any task that is no longer assigned.
+//! The new node's side of a live migration: restores a container from its checkpoint, and lets it run when
+//! the move is committed.
+//!
+//! 1. `prepare_arrival`, while the container still runs on the old node: checks the requirements, and gets
+//!    the image, the secrets and the task's slot.
+//! 2. `restore`: creates the container with stopped processes and a blocked network, and writes
+//!    `ARRIVAL_FILE`.
+//! 3. `release_arrived`, when the assignment no longer marks the task as arriving: unblocks the network, and
+//!    continues the processes.
+//!
+//! The leader requests the first two steps. If it abandons the move, the task is unassigned, and the copy is
+//! killed. The task's runner takes the steps, so that it cleans up after a failed move as after any task that
+//! is no longer assigned.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use wharf_cluster::model::{ContainerSpec, TaskState};
 use wharf_image::load_changed_files;
 use wharf_runtime::checkpoint::Restore;
@@ -22,6 +33,7 @@ use crate::worker::runner::Runner;
 /// still.
 const ARRIVAL_FILE: &str = "arrived.json";
 
+/// Error of a step that was interrupted because the task is no longer assigned to run here.
 const ENDED: &str = "the move has ended";
 
 impl Runner {
@@ -94,7 +106,8 @@ impl Runner {
             downloaded = Box::pin(worker.components.secrets.project_files().download(self.id, spec)) => downloaded?,
             () = Self::wait_until_stopping(&mut assignment) => bail!(ENDED),
         }
-        self.claim_slot(task).await.then_some(()).context(ENDED)
+        ensure!(self.claim_slot(task).await, ENDED);
+        Ok(())
     }
 
     /// Restores the container. Its processes stand still, and its network is blocked.
@@ -111,7 +124,7 @@ impl Runner {
         let loaded = run_blocking(move || load_changed_files(&files, &rootfs)).await;
         loaded.context("cannot apply its changed files")?;
         // The volumes of a cancelled move are deleted, and would be created again.
-        self.should_run().then_some(()).context(ENDED)?;
+        ensure!(self.should_run(), ENDED);
         let mut prepared =
             worker.prepare_container(&task, spec, &image).await.map_err(|failure| failure.error)?;
         prepared.container.awaits_client = false;
@@ -129,10 +142,10 @@ impl Runner {
 
         let network = worker.moving_network()?;
         let checkpoints = worker.checkpoints()?;
-        self.should_run().then_some(()).context(ENDED)?;
+        ensure!(self.should_run(), ENDED);
         network.lend_addresses(id, &saved.addresses, true).await?;
-        // Connections are added only when the move is complete. A node that cannot do that has to refuse it
-        // now.
+        // The conntrack entries are added only when the move is committed. Listing them now shows whether
+        // this node can do that, while the move can still be abandoned.
         let check_tracking = async {
             if saved.connections.is_empty() { Ok(()) } else { network.list_connections(id).await.map(drop) }
         };

@@ -74,14 +74,15 @@ impl Worker {
         if !exits {
             self.end_hold(task).await;
         }
-        // The checkpoint is all that remains of a program that exits.
+        // The checkpoint is made durable before the program is killed, because it is all that remains of the
+        // program.
         run_blocking(move || {
             sync_file_system(&incomplete)?;
             fs::rename(&incomplete, &complete)?;
             sync_file_system(&complete)
         })
         .await?;
-        if let Some(mut exit) = self.subscribe_exits(task).filter(|_| exits) {
+        if exits && let Some(mut exit) = self.subscribe_exits(task) {
             self.send_signal(task, libc::SIGKILL).await?;
             // This fails if the container is removed.
             let _ = exit.changed().await;

@@ -1,5 +1,11 @@
-//! Pauses a container while it is saved (a "hold"), and resumes the container if it stays on this node. A
-//! file records the hold, so that the next agent ends the hold if this agent is killed.
+//! The old node's side of a live migration: pauses a container, and saves it with CRIU. `docker checkpoint`
+//! uses the same pause.
+//!
+//! The pause is called a *hold*. A hold without a move number ends as soon as the container is saved. The
+//! last hold of a move has the move's number, and lasts until the assignment shows the outcome: the container
+//! continues if the move was abandoned, and is killed if it now runs on the new node.
+//!
+//! A file records the hold, so that the next agent ends the hold if this agent is killed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,7 +68,8 @@ impl Worker {
     }
 
     /// Pauses a container at a moment when all its processes descend from the first one. CRIU cannot save
-    /// others. The caller has to call [`Worker::end_hold`], also after an error.
+    /// other processes, such as commands of `exec`. `number` is the move whose outcome ends the hold, if any.
+    /// The caller has to call [`Worker::end_hold`], also after an error.
     pub(super) async fn hold(&self, task: TaskId, number: Option<u64>) -> Result<()> {
         let runtime = &self.components.runtime;
         let id = task.to_string();
@@ -165,17 +172,7 @@ impl Worker {
     /// long it takes: the container may run on the other node.
     pub(super) async fn end_hold(&self, task: TaskId) {
         let Ok(hold) = read_json::<HoldRecord>(&self.hold_file(task)) else { return };
-        let stays = || match self.assignment(task) {
-            Some(assigned) => assigned
-                .moving
-                .as_ref()
-                .is_none_or(|moving| Some(moving.number) != hold.number)
-                .then_some(true),
-            // The runner kills the container, unless this agent has lost its database and knows no assignment
-            // yet.
-            None => (self.generation() != Generation::default()).then_some(false),
-        };
-        if !self.wait_until(stays).await {
+        if !self.wait_until(|| self.stays_after_hold(task, &hold)).await {
             return;
         }
         while self.is_held(task)
@@ -186,6 +183,19 @@ impl Worker {
         }
         // The file is gone if the task has ended meanwhile.
         let _ = fs::remove_file(self.hold_file(task));
+    }
+
+    /// Returns whether a held container stays on this node, or `None` while that is undecided.
+    fn stays_after_hold(&self, task: TaskId, hold: &HoldRecord) -> Option<bool> {
+        let Some(assigned) = self.assignment(task) else {
+            // The task was unassigned, and its runner kills the container. But an agent that has lost its
+            // database knows no assignment yet, and must wait for one.
+            let has_assignment = self.generation() != Generation::default();
+            return has_assignment.then_some(false);
+        };
+        let is_move_pending =
+            assigned.moving.as_ref().is_some_and(|moving| Some(moving.number) == hold.number);
+        if is_move_pending { None } else { Some(true) }
     }
 
     /// Undoes each part of a hold, also if another part fails.

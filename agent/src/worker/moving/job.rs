@@ -1,7 +1,18 @@
-//! Takes the steps that the leader requests for the move of a task. `volumes.proto` describes them.
+//! Takes the steps that the leader requests for the live migration of a task. The leader opens one stream to
+//! the old node and one to the new node, and each node runs a `Job`. `volumes.proto` describes the steps:
 //!
-//! Unlike a step of a volume job, a step is not cancelled when the stream ends: the container must be in a
-//! known state then.
+//! | step | node | effect |
+//! |---|---|---|
+//! | `SaveRequirements` | old | describes the node and the image |
+//! | `Prepare` | new | checks that description, and pulls the image |
+//! | `SaveFirst` | old | saves a first checkpoint; the container then continues |
+//! | `Freeze`, `SaveLast` | old | pauses the container, and saves what has changed since |
+//! | `Restore` | new | restores the container, without letting it run |
+//! | `CheckFrozen` | old | confirms that the container has not run meanwhile |
+//!
+//! In between, the leader selects *parts* (directories, such as a checkpoint or the log), and copies each
+//! with the same steps as a volume. Unlike a step of a volume job, a step is not cancelled when the stream
+//! ends: the container must be in a known state then.
 
 use std::io;
 use std::path::PathBuf;
@@ -74,14 +85,15 @@ impl Worker {
     }
 
     async fn check_can_move(&self, task: TaskId, is_arriving: bool) -> Result<()> {
-        let runtime = match is_arriving {
+        let runtime = if is_arriving {
             // The assignment names the runtime later.
-            true => Some(wharf_runtime::runtimes::EMBEDDED.to_owned()),
-            false => self.prepared(task).context("the container does not run")?.runtime,
+            Some(wharf_runtime::runtimes::EMBEDDED.to_owned())
+        } else {
+            self.prepared(task).context("the container does not run")?.runtime
         };
         self.checkpoints()?.check_support(runtime.as_deref(), None).await?;
         self.moving_network()?;
-        if let Some(name) = self.list_checkpoints(task).first().filter(|_| !is_arriving) {
+        if !is_arriving && let Some(name) = self.list_checkpoints(task).first() {
             bail!(
                 "checkpoints do not move, and the container has one ({name}); remove it: docker checkpoint rm"
             );
@@ -111,7 +123,8 @@ impl Job {
             let Ok(Some(message)) = stream.message().await else { return Ok(()) };
             let Some(Data::VolumeStep(step)) = message.data else { continue };
             let needs_reply = !matches!(step.step, Some(Step::Updates(_)));
-            reply = Some(Box::pin(self.take_step(step.step)).await?).filter(|_| needs_reply);
+            let result = Box::pin(self.take_step(step.step)).await?;
+            reply = needs_reply.then_some(result);
         }
     }
 
@@ -137,7 +150,8 @@ impl Job {
         Ok(reply)
     }
 
-    /// Returns the size of a part that is selected on the old node.
+    /// Takes a step that only moves of tasks have. Returns the size of the part for `Select` on the old node,
+    /// and 0 otherwise.
     async fn take_move_step(&mut self, step: MoveStep) -> Result<u64> {
         let worker = self.worker.clone();
         let task = self.task;
@@ -160,7 +174,8 @@ impl Job {
             }
             MoveStep::SaveFirst(_) => {
                 let directory = self.find_part(TaskPart::FirstCheckpoint);
-                // The file needs this memory in the kernel's cache. Without it, the pause only takes longer.
+                // The checkpoint file will need this much page cache. If warming the memory fails, the pause
+                // only takes longer.
                 let size = worker.components.runtime.stats(&task.to_string()).await?.memory;
                 let _ = run_blocking(move || WarmMemory::allocate(size).map(drop)).await;
                 worker.hold(task, None).await?;

@@ -1,8 +1,13 @@
-//! Receives the memory of the last checkpoint through pipes, and stores only the pages that the first
-//! checkpoint lacks. Writing all of them to a file would take most of the container's pause.
+//! Shortens the pause of a live migration, by not writing unchanged memory to the disk.
 //!
-//! CRIU writes the addresses of the pages only at the end. So a page is recognised by its content: it is
-//! usually the one after the previous page's in the first checkpoint.
+//! A move has two checkpoints: a first one, after which the container continues, and a last one, during which
+//! it is paused. CRIU writes all memory each time, into files `pages-*.img`. For the last checkpoint, the
+//! large files are replaced by named pipes. A thread reads each pipe, and stores only the pages that the
+//! first checkpoint lacks. `pages.rs` then turns the result into an incremental checkpoint.
+//!
+//! CRIU writes the addresses of the pages only at the end, so a page is recognised by its content. It is
+//! first compared with the page that follows the previous match in the first checkpoint, and otherwise looked
+//! up by its hash.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
@@ -85,8 +90,16 @@ pub(super) struct FirstPages {
 
 /// Pipes from which threads receive pages.
 pub(super) struct Streams {
-    /// Each has the name of its file, and a writing end that keeps the pipe open until CRIU has ended.
-    streams: Vec<(String, File, JoinHandle<io::Result<Pages>>)>,
+    streams: Vec<Stream>,
+}
+
+/// Pipe in place of one file of pages.
+struct Stream {
+    /// Name of the file.
+    name: String,
+    /// Keeps the pipe open until CRIU has ended.
+    writer: File,
+    thread: JoinHandle<io::Result<Pages>>,
 }
 
 impl FirstPages {
@@ -131,15 +144,14 @@ impl FirstPages {
                 // After an error, CRIU would wait for room in the pipe forever.
                 io::copy(&mut pipe, &mut io::sink()).and(received)
             };
-            streams.push((
-                name.clone(),
-                writer,
-                std::thread::Builder::new().name("pages".into()).spawn(receive)?,
-            ));
+            let thread = std::thread::Builder::new().name("pages".into()).spawn(receive)?;
+            streams.push(Stream { name: name.clone(), writer, thread });
         }
         Ok(Streams { streams })
     }
 
+    /// Reads the pages of the file `name` from `pipe`. Pages that the first checkpoint lacks are appended to
+    /// `new_pages`. Returns where each run of pages is found.
     fn receive(&self, name: &str, pipe: &mut File, new_pages: &File) -> io::Result<Pages> {
         let (first, offsets) =
             self.files.get(name).zip(self.offsets.get(name)).ok_or(io::ErrorKind::NotFound)?;
@@ -150,10 +162,14 @@ impl FirstPages {
         // `new_pages`.
         let mut runs: Vec<(bool, std::ops::Range<usize>)> = Vec::new();
         let mut chunk = Vec::with_capacity(CHUNK_PAGES * page_size);
+        // Offset in the first checkpoint at which the next page is most likely found.
         let mut expected = 0;
+        // Number of bytes in `new_pages`.
         let mut stored = 0;
         while pipe.take((CHUNK_PAGES * page_size) as u64).read_to_end(&mut chunk)? > 0 {
             let is_at = |offset: usize, pages: &[u8]| old.get(offset..offset + pages.len()) == Some(pages);
+            // A chunk that is unchanged as a whole is handled in one piece. Other chunks are handled page by
+            // page.
             let is_same = is_at(expected, &chunk);
             for pages in chunk.chunks(if is_same { chunk.len() } else { page_size }) {
                 let found = if is_same || is_at(expected, pages) {
@@ -178,14 +194,18 @@ impl FirstPages {
         }
         new.flush()?;
         let new = Arc::new(PageFile::map(new_pages)?);
-        Ok(runs.into_iter().map(|(is_old, run)| (if is_old { first } else { &new }.clone(), run)).collect())
+        let locate = |(is_old, run)| {
+            let file = if is_old { first } else { &new };
+            (file.clone(), run)
+        };
+        Ok(runs.into_iter().map(locate).collect())
     }
 }
 
 impl Streams {
     /// Returns the received pages by the names of their files. CRIU must have ended. Blocks.
     pub(super) fn finish(self) -> io::Result<BTreeMap<String, Pages>> {
-        let finish = |(name, writer, thread): (String, File, JoinHandle<io::Result<Pages>>)| {
+        let finish = |Stream { name, writer, thread }| {
             drop(writer);
             Ok((name, thread.join().map_err(|_| io::Error::other("cannot receive the container's memory"))??))
         };

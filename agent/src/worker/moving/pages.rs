@@ -2,9 +2,13 @@
 //! is copied while the container is paused.
 //!
 //! CRIU can do that itself only if the kernel tracks changed pages, which many kernels do not. So the pages
-//! are compared, and the result is written in CRIU's format for such checkpoints. Each address space has a
-//! file `pagemap-*.img`: two magic numbers, and then messages, each after its length. The first one names the
-//! file `pages-*.img`. The others list the ranges in that file.
+//! are compared, and the result is written in CRIU's format for such checkpoints. Each address space has two
+//! files:
+//!
+//! * `pages-*.img` has the contents of the pages, without addresses.
+//! * `pagemap-*.img` has two magic numbers, and then protobuf messages, each after its length. The `Head`
+//!   names the file of pages, and each `Entry` is a range of addresses. The pages of a range with the flag
+//!   `IN_PARENT` are taken from the earlier checkpoint, to which the link `parent` leads.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -130,8 +134,8 @@ impl PageMap {
         format!("pages-{}.img", self.head.pages_id)
     }
 
-    /// Returns the offset of the page at `address` if it was saved, and for how many bytes from there on the
-    /// answer is the same.
+    /// Returns the offset in the file of pages for `address`, or `None` if that page was not saved. Also
+    /// returns the number of bytes from `address` to the end of its range, or of its gap between ranges.
     fn locate(&self, address: u64, page_size: u64) -> (Option<u64>, u64) {
         let end = |entry: &Entry| entry.address + entry.count_pages() * page_size;
         match self.ranges.get(self.ranges.partition_point(|(entry, _)| end(entry) <= address)) {
@@ -166,14 +170,18 @@ impl PageMap {
                 if run.is_empty() {
                     run = runs.next().ok_or_else(unknown_format_error)?;
                 }
+                // The next piece ends at the first boundary: of the earlier range, of this range, or of the
+                // run.
                 let (offset, length) =
                     earlier.map_or((None, u64::MAX), |(map, _)| map.locate(address, page_size));
-                let new;
-                (new, run) = run.split_at(length.min(end - address).min(run.len() as u64) as usize);
+                let piece_length = length.min(end - address).min(run.len() as u64) as usize;
+                let (new, rest) = run.split_at(piece_length);
+                run = rest;
                 let old = earlier
                     .zip(offset)
                     .and_then(|((_, old), offset)| old.get(offset as usize..)?.get(..new.len()));
-                // Most received pages come from the first checkpoint, and need no comparison.
+                // Most received pages point into the mapped file of the first checkpoint, and need no
+                // comparison. Other pieces with an earlier version are compared page by page.
                 let is_identical = old.is_some_and(|old| std::ptr::eq(old, new));
                 let step = if old.is_none() || is_identical { new.len() } else { page_size as usize };
                 for (start, new) in (0..).step_by(step).zip(new.chunks(step)) {
@@ -192,6 +200,7 @@ impl PageMap {
     }
 }
 
+/// Appends pages to `entries`. They extend the last entry if `can_extend` is set and the flags are the same.
 fn add_pages(entries: &mut Vec<Entry>, can_extend: bool, address: u64, count: u64, flags: Option<u32>) {
     let previous = entries.pop_if(|last| can_extend && last.flags == flags);
     let (address, count) =

@@ -1,4 +1,8 @@
-//! Files of a task that its move copies, besides its named volumes. All methods block.
+//! Copies the *parts* of a moving task: its checkpoints, its anonymous volumes, its log, and the requirements
+//! for its new node. Each part is a directory.
+//!
+//! The leader selects one part at a time. On the old node, a `Scanner` sends the part's changes in rounds. On
+//! the new node, a `Replica` applies them. The methods of `Parts` block.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};

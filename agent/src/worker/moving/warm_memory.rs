@@ -1,13 +1,15 @@
-//! Prepares memory for a checkpoint or a restore while the container still runs. The host of a virtual
-//! machine supplies each page at its first use, which takes longer than CRIU's own work. The kernel hands out
-//! first the pages that were freed last.
+//! Pre-faults memory for a checkpoint or a restore while the container still runs, to shorten its pause.
+//!
+//! The host of a virtual machine supplies each page only at its first use, which takes longer than CRIU's own
+//! work. So the agent touches as many pages as CRIU will need, and frees them just before. The kernel hands
+//! out first the pages that were freed last, so CRIU gets pages that the host has supplied already.
 
 use std::io;
 
 use super::page_stream::page_size;
 
-/// Number of bytes that are prepared at a time. The kernel can take all others back, so they cause no lack of
-/// memory.
+/// Number of bytes that are touched at a time. Each chunk is then marked with `MADV_FREE`, so that the kernel
+/// can reclaim it instead of running out of memory.
 const CHUNK_SIZE: usize = 16 << 20;
 
 /// Pages that were used once. They are freed when this is dropped.
@@ -32,7 +34,7 @@ impl WarmMemory {
         let memory = WarmMemory { address: start as usize, length };
         // Huge pages are freed much faster. A kernel without them uses small ones.
         let _ = memory.advise(0, length, libc::MADV_HUGEPAGE);
-        // The agent starts programs meanwhile.
+        // Child processes that the agent starts meanwhile must not inherit the mapping.
         memory.advise(0, length, libc::MADV_DONTFORK)?;
         for chunk in (0..length).step_by(CHUNK_SIZE) {
             for page in (chunk..chunk + CHUNK_SIZE).step_by(page_size()) {

@@ -70,7 +70,8 @@ impl Runner {
             }
         }
         // Tasks that use the namespaces of this task read its record.
-        if let Some(prepared) = self.prepared.as_ref().filter(|_| !shares.is_empty())
+        if !shares.is_empty()
+            && let Some(prepared) = &self.prepared
             && let Err(error) = prepared.save(&self.worker.components.node_config.task_dir(self.id))
         {
             return Some(Err(error).context("cannot store what was prepared"));
@@ -147,7 +148,7 @@ impl Worker {
     pub(in crate::worker) fn first_process(&self, task: TaskId) -> Option<i32> {
         let status = self.status(task)?;
         let runs = matches!(status.state, TaskState::Starting | TaskState::Running);
-        status.pid.filter(|_| runs).and_then(|pid| i32::try_from(pid).ok())
+        if runs { i32::try_from(status.pid?).ok() } else { None }
     }
 }
 

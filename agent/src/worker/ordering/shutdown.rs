@@ -1,11 +1,15 @@
-//! Stops the containers when the machine shuts down. Services stop before the services that they depend on.
+//! Stops the containers when the machine shuts down, within a time limit. [`Worker::shut_down`] has four
+//! phases:
 //!
-//! The node reports the shutdown, and the controllers replace its tasks. As on a drained node, they ask each
-//! task to stop when its turn has come, and some only when their successors run. The agent itself stops what
-//! is left after half of the time, or at once without controllers.
+//! 1. The node reports the shutdown, and the controllers replace its tasks. As on a drained node, they ask
+//!    each task to stop, and some only when their successors run. This takes at most half of the time, and is
+//!    skipped without controllers.
+//! 2. The agent stops the remaining tasks itself. Services stop before the services that they depend on.
+//! 3. Shortly before the deadline, it kills what still runs.
+//! 4. It waits until the controllers have stored how the tasks have ended.
 //!
-//! [`Worker::shut_down`] tells the runners of the tasks by `stop_later` when to stop: the value is `None`
-//! before the shutdown, and then contains the tasks that have to wait for others.
+//! The tasks' runners do the stopping. They watch the channel `stop_later`: its value is `None` before the
+//! shutdown, and then contains the tasks that must not stop yet.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -129,7 +133,10 @@ impl Worker {
         let tasks_running = tasks.iter().filter_map(|(id, entry)| {
             let status = self.components.reports.get(*id)?;
             let runs = status.state >= TaskState::Starting && !status.has_ended();
-            let task = entry.assignment.borrow().0.clone().filter(|_| runs)?;
+            if !runs {
+                return None;
+            }
+            let task = entry.assignment.borrow().0.clone()?;
             Some(RunningTask {
                 id: *id,
                 service: task.service.clone(),

@@ -258,7 +258,7 @@ impl Runner {
     /// Cancels a restart by the restart policy.
     fn cancel_restart(&mut self) {
         let was_restarting = self.observed.program == Some(ProgramGoal::Starting);
-        if let Some(record) = self.record.as_mut().filter(|_| was_restarting) {
+        if was_restarting && let Some(record) = &mut self.record {
             record.state.phase = ContainerPhase::Exited;
             record.is_stopped_by_user = true;
             self.observed.program = Some(ProgramGoal::Stopped);

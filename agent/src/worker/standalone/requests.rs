@@ -103,8 +103,9 @@ impl Worker {
     pub(in crate::worker) async fn send_signal(&self, task: TaskId, signal: i32) -> Result<(), RuntimeError> {
         let stop_signal = self.prepared(task).map(|prepared| prepared.stop_signal);
         let is_ending = ENDING_SIGNALS.contains(&signal) || stop_signal == Some(signal);
-        // The exit may be handled before the runtime returns.
-        if let Some(entry) = self.tasks.lock().get_mut(&task).filter(|_| is_ending) {
+        // The flag is set before the signal is sent, because the runner may handle the exit before the
+        // runtime returns.
+        if is_ending && let Some(entry) = self.tasks.lock().get_mut(&task) {
             entry.is_ended_by_user = true;
         }
         let sent = self.components.runtime.signal(&task.to_string(), signal).await;
@@ -135,7 +136,8 @@ impl Worker {
         if status.state.is_final() {
             return Some(Err(RequestError::NotCreated(status.message)));
         }
-        status.container.map(|_| Ok(()))
+        let is_created = status.container.is_some();
+        is_created.then_some(Ok(()))
     }
 
     /// Sends a request to the runner of a container, which is started if needed, and waits for the result.

@@ -69,11 +69,14 @@ impl Runner {
     async fn wait_for_container(&mut self, owner: Option<TaskId>, service: &str) -> Option<TaskId> {
         let worker = self.worker.clone();
         let owner = owner?;
+        // `None` while the task has yet to run. A task that is no longer assigned counts as shut down.
         let find_state = || {
             let state = worker.status(owner).map(|status| status.state);
-            state
-                .filter(|state| *state >= TaskState::Running)
-                .or(worker.assignment(owner).is_none().then_some(TaskState::Shutdown))
+            let is_unassigned = worker.assignment(owner).is_none();
+            match state {
+                Some(state) if state >= TaskState::Running => Some(state),
+                _ => is_unassigned.then_some(TaskState::Shutdown),
+            }
         };
         if find_state().is_none() {
             self.set_message(format!("waiting for the task of {service} to run"));

@@ -1,4 +1,10 @@
-//! Lets a container finish answering its clients before it is stopped.
+//! Lets a container finish answering its clients before it is stopped. Draining has three phases, each with a
+//! time limit:
+//!
+//! 1. Wait until the leader *releases* the task: no node opens new connections to it any more.
+//! 2. Wait briefly until the container has no connections to its listening ports.
+//! 3. Wait longer, for the task's `drain` time, for connections from the nodes' proxies. Each is an HTTP
+//!    request in progress.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -44,7 +50,8 @@ impl Runner {
             }
             sleep(POLL_INTERVAL).await;
         }
-        // Proxies have closed their idle connections, so each of the others is a request that would fail.
+        // Proxies have closed their idle connections, so each remaining connection of a proxy is a request
+        // that a stop would abort.
         let proxies = worker.components.network.node_addresses();
         let has_requests = || list_clients(started.pid).iter().any(|client| proxies.contains(client));
         while start.elapsed() < task.drain && has_requests() {

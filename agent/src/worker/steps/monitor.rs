@@ -63,6 +63,8 @@ impl Runner {
         if !self.run_post_start_hooks(&started).await {
             return;
         }
+
+        // Report the start.
         let (ports, addresses) = match &self.prepared {
             Some(prepared) => (prepared.ports.clone(), prepared.addresses.clone()),
             None => Default::default(),
@@ -93,13 +95,15 @@ impl Runner {
         // container is unhealthy, but does not stop it.
         let stops_unhealthy = self.record.is_none();
 
+        // Start the watchers, and handle their events until the container ends or has to stop.
         let worker = self.worker.clone();
         let runtime = self.worker.components.runtime.clone();
         let id = self.id.to_string();
         let mut assignment = self.assignment.clone();
         let mut pauses = self.pauses.clone();
-        // This is a task of its own, so that it goes on while the loop below handles something else. It could
-        // otherwise stop while it holds a lock of the node's network, for which everybody else then waits.
+        // The networks are maintained in a Tokio task of its own, which is polled while the loop below
+        // handles another event. As a branch of that loop, it could be suspended while it holds a lock of the
+        // node's network, and block all other tasks.
         let network_worker = worker.clone();
         let task = self.id;
         let assigned = self.assignment.clone();
@@ -168,7 +172,7 @@ impl Runner {
             }
         }
         .await;
-        // The runner may release the container's network next.
+        // The runner may release the container's network next, so no change of it may be in progress.
         maintaining_networks.abort();
         let _ = maintaining_networks.await;
     }

@@ -72,6 +72,8 @@ impl Runner {
         }
         let worker = self.worker.clone();
         let mut assignment = self.assignment.clone();
+
+        // Get the project files, the secrets and the image.
         if spec.uses_project_files() {
             self.report(Status::new(TaskState::Preparing, "getting the files of the project"));
             let downloading = Box::pin(worker.components.secrets.project_files().download(self.id, spec));
@@ -94,28 +96,12 @@ impl Runner {
             () = Self::wait_until_stopping(&mut assignment) => return,
         }
         let Some(image) = self.pull_image(spec).await else { return };
-        // A plugin may attach a volume to only one node, and the slot's previous task may still use the
-        // volume on another node. So the task is prepared only when it starts. This also applies to a task
-        // with a project directory, whose new files must not reach the previous task.
-        let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
-        let is_prepared_late = !task.plugin_volumes.is_empty()
-            || !task.standby_volumes.is_empty()
-            || spec.directory_mounts().next().is_some();
-        if image.is_ok() && waits_for_start && is_prepared_late {
-            self.observed.is_prepared = true;
-            return self.report(Status::new(TaskState::Ready, ""));
-        }
-        // A task that writes to volumes waits here until the slot's previous task has ended. `claim_slot`
-        // returns false if the task has to stop meanwhile. A task that is only prepared in advance waits when
-        // it starts.
-        if image.is_ok() && self.should_start_now() && !self.claim_slot(task).await {
+        if image.is_ok() && !self.wait_for_volumes(task, spec).await {
             return;
         }
-        if image.is_ok() && !(self.wait_for_csi_volumes(task).await && self.wait_for_standbys(task).await) {
-            return;
-        }
-        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the
-        // semaphore is closed, which never happens.
+
+        // Create the container's resources. The permit limits how many tasks start at the same time.
+        // `acquire_owned` fails only if the semaphore is closed, which never happens.
         self.permit = worker.start_permits.clone().acquire_owned().await.ok();
         if !self.should_run() {
             return;
@@ -137,7 +123,7 @@ impl Runner {
         worker.components.runtime.prepare_create();
         let preparing = worker.prepare_container(task, spec, &image);
         let prepared = run_with_permit(&mut self.permit, preparing).await;
-        // Conflicts are known before the task runs.
+        // Conflicts in the task's project directories are reported before the task runs.
         worker.report_directories(task).await;
         match prepared {
             Ok(prepared) => match prepared.save(&worker.components.node_config.task_dir(self.id)) {
@@ -153,6 +139,29 @@ impl Runner {
             },
             Err(failure) => self.report_failure(failure).await,
         }
+    }
+
+    /// Waits until the task may use its volumes. Returns false if the preparation ends here: the task has to
+    /// stop, or the rest is postponed until its start.
+    async fn wait_for_volumes(&mut self, task: &TaskAssignment, spec: &ContainerSpec) -> bool {
+        // A plugin may attach a volume to only one node, and the slot's previous task may still use the
+        // volume on another node. So the task is prepared only when it starts. This also applies to a task
+        // with a project directory, whose new files must not reach the previous task.
+        let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
+        let is_prepared_late = !task.plugin_volumes.is_empty()
+            || !task.standby_volumes.is_empty()
+            || spec.directory_mounts().next().is_some();
+        if waits_for_start && is_prepared_late {
+            self.observed.is_prepared = true;
+            self.report(Status::new(TaskState::Ready, ""));
+            return false;
+        }
+        // A task that writes to volumes waits here until the slot's previous task has ended. A task that is
+        // only prepared in advance waits when it starts.
+        if self.should_start_now() && !self.claim_slot(task).await {
+            return false;
+        }
+        self.wait_for_csi_volumes(task).await && self.wait_for_standbys(task).await
     }
 
     /// Reports that the task cannot start.
@@ -177,7 +186,8 @@ impl Runner {
         loop {
             tokio::select! {
                 image = &mut pull => return Some(match image {
-                    // The image of a container of Docker's API may belong to a user of this machine.
+                    // The image is offered to other nodes, except for a standalone container, whose image may
+                    // be private to a user of this machine.
                     Ok(image) if !spec.is_standalone() => Ok(images.offer(image).await),
                     other => other,
                 }),
@@ -192,7 +202,9 @@ impl Runner {
 
     /// Reports the progress of a pull.
     fn report_progress(&self, progress: &PullProgress) {
-        if let Some(text) = progress.text().filter(|_| !self.is_restarting) {
+        if let Some(text) = progress.text()
+            && !self.is_restarting
+        {
             // This status is not stored in the database, as a restarted agent pulls the image again.
             self.worker.components.reports.set(self.id, Status::new(TaskState::Preparing, text));
         }
@@ -268,7 +280,8 @@ impl Worker {
     ) -> Result<CheckedSettings, SpecError> {
         let node_config = &self.components.node_config;
         spec::choose_command(spec, &image.config)?;
-        let user_namespace = node_config.user_namespace.clone().filter(|_| !spec.isolation.host_users);
+        let user_namespace =
+            if spec.isolation.host_users { None } else { node_config.user_namespace.clone() };
         if user_namespace.is_some() {
             spec::check_user_namespace(spec)?;
         }
@@ -339,7 +352,9 @@ impl Worker {
         let rootfs = rootfs?;
         let attached = attached?;
         let task_dir = node_config.task_dir(task.id);
-        // A standalone container has got its volumes when it was created, and a moved one on its old node.
+
+        // Create the mounts: volumes, project files, secrets and configs. A standalone container has got its
+        // volumes when it was created, and a moved one on its old node.
         let fill = if task.lifecycle().is_some() || task.moving.is_some() { Fill::New } else { Fill::Empty };
         let first_id =
             user_namespace.as_ref().map_or(0, wharf_image::rootfs::mounts::UserNamespace::first_host_id);
@@ -369,6 +384,8 @@ impl Worker {
             let creating = tokio::task::spawn_blocking(move || directories.create_mount_points(&all));
             creating.await.map_err(PreparationFailure::temporary)?;
         }
+
+        // Write the files for `/etc`, and create the spec for the runtime.
         let hosts = self.resolve_links(&spec.extra_hosts, attached.as_ref())?;
         self.write_etc_files(&task_dir, task, spec, &hosts, attached.as_ref())
             .map_err(PreparationFailure::temporary)?;
@@ -458,7 +475,9 @@ impl Worker {
             }
             mounted_volumes::mount_all(&node_config.volumes_dir, &volume_options, &node_config.name)?;
             volume_limits::apply_all(&node_config.volumes_dir, &standbys, &volume_limits, &node_config.name)?;
-            directories.iter().try_for_each(|directories| directories.merge_files(&requests, &rootfs))?;
+            if let Some(directories) = &directories {
+                directories.merge_files(&requests, &rootfs)?;
+            }
             let created = mounts::create(
                 requests,
                 &rootfs,

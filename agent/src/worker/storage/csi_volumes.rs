@@ -1,5 +1,9 @@
-//! Connects tasks with CSI ([`crate::volumes::csi`]): tasks that are plugins of a driver, and tasks that use
-//! its volumes.
+//! Connects tasks with CSI storage drivers ([`crate::volumes::csi`]). Tasks appear in two roles:
+//!
+//! * A *plugin* is a task that runs a driver. It gets a directory for its socket. The leader decides which
+//!   calls the driver needs, and the agent makes them through that socket.
+//! * A task that uses a CSI volume waits for a *grant*: the leader's confirmation that the volume is mounted
+//!   on this node, and that the task may use it.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -58,7 +62,8 @@ impl Worker {
             requests.push(MountRequest { target, read_only: false, source });
         };
         let sockets = self.task_dir(task.id).join(SOCKET_DIR);
-        // A controller need not run as root. Other users of the node cannot enter the agent's run directory.
+        // A CSI controller plugin need not run as root, so everybody may write. Other users of the node
+        // cannot enter the agent's run directory.
         let created = fs::create_dir_all(&sockets)
             .and_then(|()| fs::set_permissions(&sockets, Permissions::from_mode(0o777)));
         created.map_err(MountError::io("create", &sockets))?;
@@ -79,15 +84,16 @@ impl Worker {
         call: CsiCall,
         cancelled: impl Future<Output = ()>,
     ) -> Result<CsiReply> {
-        // They become names of files.
+        // These names become names of files.
         if ![&call.volume, &call.driver, &call.key].into_iter().all(|name| is_volume_name(name)) {
             bail!("the request for the driver has a name that is not valid");
         }
-        let _turn = tokio::select! {
+        let _lock = tokio::select! {
             biased;
             () = cancelled => bail!("the call was cancelled"),
-            turn = self.csi_volumes.lock(&call.volume) => turn,
+            lock = self.csi_volumes.lock(&call.volume) => lock,
         };
+        // A call that names no task is made without a plugin.
         let plugin = match call.task.parse() {
             Ok(task) => {
                 let connected = self.connect_csi_plugin(task).await;
@@ -142,7 +148,7 @@ impl Worker {
     /// Writes the cached data of a CSI volume to its storage, if it is mounted.
     pub(super) async fn flush_csi_volume(&self, volume: &str) -> Result<()> {
         // An unmount would fail while the directory is open.
-        let _turn = self.csi_volumes.lock(volume).await;
+        let _lock = self.csi_volumes.lock(volume).await;
         let Some(directory) = self.csi_volumes.find_mount(volume) else { return Ok(()) };
         let flush = move || Ok::<(), io::Error>(nix::unistd::syncfs(File::open(directory)?)?);
         let flushed = tokio::task::spawn_blocking(flush).await?;

@@ -62,8 +62,9 @@ impl Worker {
         if sources.is_empty() || task.slot == 0 || self.directories.borrow().contains_key(&task.id) {
             return;
         }
-        // Another node would silently begin with a new copy of such a file. Other files are missing there,
-        // which is an error.
+        // Bind mounts of single files normally do not count: on another node, the file is missing and the
+        // task fails. But a file that was initialised from the project would silently be created anew there,
+        // so it counts.
         let copied = spec.mounts.iter().filter(|mount| spec.initial_files.contains_key(&mount.target));
         let copied: Vec<String> = copied.filter_map(Mount::data_directory).map(str::to_owned).collect();
         let worker = self.clone();
@@ -77,8 +78,8 @@ impl Worker {
             };
             let is_local =
                 |source: &String| is_on_own_disk(Path::new(source), &mounts, shared, copied.contains(source));
-            let found = sources.into_iter().map(|source| (is_local(&source), source));
-            let found: TaskDirectories = found.map(|(is_local, source)| (source, is_local)).collect();
+            let found: TaskDirectories =
+                sources.iter().map(|source| (source.clone(), is_local(source))).collect();
             // The task may have been removed meanwhile.
             if worker.tasks.lock().contains_key(&id) {
                 worker.directories.send_modify(|directories| drop(directories.insert(id, found)));

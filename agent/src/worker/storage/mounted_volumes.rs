@@ -116,12 +116,14 @@ impl MountCall {
                 .and_then(|(device, fs_type)| parse_server_name(device, fs_type))
                 .map(str::to_owned),
         };
-        let server = match host.filter(|_| fs_type.is_some_and(is_remote)) {
-            Some(host) => Some(resolve(&host).map_err(|error| MountFailure {
-                reason: format!("cannot resolve the server {host}: {error}"),
-                is_permanent: false,
-            })?),
-            None => None,
+        let server = match host {
+            Some(host) if fs_type.is_some_and(is_remote) => {
+                Some(resolve(&host).map_err(|error| MountFailure {
+                    reason: format!("cannot resolve the server {host}: {error}"),
+                    is_permanent: false,
+                })?)
+            }
+            _ => None,
         };
         if let Some(server) = server {
             if let Some(index) = addr_index {
@@ -193,14 +195,15 @@ fn split_options(list: &str, is_cifs: bool) -> Vec<String> {
     let mut options: Vec<String> = Vec::new();
     let mut is_continued = false;
     for part in list.split(',') {
-        match options.last_mut().filter(|_| is_cifs) {
-            Some(option) if is_continued => {
+        match options.last_mut() {
+            Some(option) if is_cifs && is_continued => {
                 option.push_str(",,");
                 option.push_str(part);
                 is_continued = false;
             }
-            Some(_) if part.is_empty() => is_continued = true,
-            _ => options.extend(Some(part.trim().to_owned()).filter(|option| !option.is_empty())),
+            Some(_) if is_cifs && part.is_empty() => is_continued = true,
+            _ if part.trim().is_empty() => {}
+            _ => options.push(part.trim().to_owned()),
         }
     }
     options

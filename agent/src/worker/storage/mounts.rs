@@ -240,8 +240,12 @@ fn prepare_volumes(
         } else {
             None
         };
-        create_volume(directory, content.as_ref().filter(|_| subpath.is_none()), ids)?;
-        if let Some(content) = content.filter(|_| fill == Fill::Empty) {
+        // The content for a subpath does not belong at the root of a new volume.
+        let initial_content = if subpath.is_none() { content.as_ref() } else { None };
+        create_volume(directory, initial_content, ids)?;
+        if fill == Fill::Empty
+            && let Some(content) = content
+        {
             fill_volume(directory, subpath.as_deref().unwrap_or(Path::new(".")), &content, ids)
                 .map_err(MountError::io("copy the image's content to", directory))?;
         }

@@ -1,6 +1,9 @@
-//! Volumes that were created for tasks which have not started yet. They contain at most files of the image.
-//! If the task ends before it starts, they are removed, so that the next task may run on another node. A
-//! volume to which a user has copied files meanwhile is kept.
+//! Tracks which tasks use each named volume, and which volumes are *new*: created for tasks that have not
+//! started yet.
+//!
+//! A volume with data ties its service to this node. A new volume contains at most files of the image. So if
+//! its task ends before it starts, the volume is removed, and the next task may run on another node. A volume
+//! to which a user has copied files meanwhile is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -32,7 +32,8 @@ pub(super) struct PausedWriters {
 
 impl PausedWriters {
     pub(super) async fn pause(worker: Arc<Worker>, volume: String) -> Result<Self> {
-        // A task of its own cannot be cancelled between a pause and its record.
+        // This runs in a Tokio task of its own, so that a cancelled caller cannot leave a container paused
+        // without a record.
         let pausing = tokio::spawn(async move {
             let has_new_user = worker.volume_users.watch(&volume);
             let mut paused = PausedWriters {

@@ -93,7 +93,7 @@ impl Worker {
     pub(crate) async fn remove_plugin_volume(&self, name: String) -> Vec<String> {
         // The lock is held until the end. Otherwise, a repeated request could remove a later volume of this
         // name.
-        let _turn = self.plugin_volumes.lock_removal(&name).await;
+        let _lock = self.plugin_volumes.lock_removal(&name).await;
         while !self.list_wanted_volumes().contains(&name) {
             match self.plugin_volumes.remove(&name).await {
                 Ok(()) => return self.remove_volumes(vec![(name, None)]).await,

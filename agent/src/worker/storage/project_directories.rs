@@ -1,5 +1,12 @@
-//! Connects the writable paths of projects with tasks: merges the project's files at a start, notices the
-//! first write, and removes copies that nothing has written to.
+//! Manages *project directories*: paths of a Compose project, such as `./data`, that a service mounts
+//! writably. The node keeps a *copy* of each in a volume (`volumes/directory`). This file connects the copies
+//! with tasks:
+//!
+//! * Before a task starts, `merge_files` merges its version of the project's files into the copy. A file that
+//!   both the project and a container have changed is a *conflict*.
+//! * After a task has ended, `release_directories` merges the version of the newest remaining task again.
+//! * Periodically, `examine_directories` notices the first write to a copy, reports conflicts, and removes
+//!   unused copies that nothing has written to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,9 +37,9 @@ pub type Conflicts = BTreeMap<String, Vec<String>>;
 /// Directories of projects on this node.
 #[derive(Default)]
 pub(in crate::worker) struct ProjectDirectories {
-    /// Held while the agent changes or examines a copy, so that it never takes its own changes for the
-    /// changes of a container. It has the mounts that each task has merged, because a task can end without
-    /// its assignment.
+    /// The mounts that each task has merged. They are remembered because a task can end without its
+    /// assignment. The lock is also held while the agent changes or examines a copy, so that it never
+    /// mistakes its own changes for changes of a container.
     lock: Mutex<BTreeMap<TaskId, Vec<DirectoryMount>>>,
     conflicts: watch::Sender<Conflicts>,
 }
@@ -46,8 +53,9 @@ pub(in crate::worker) struct TaskDirectoryMounts {
     node: String,
     /// User with whom the container starts, as in its spec or its image.
     user: String,
+    /// Volumes of the task's directories that the cluster has placed on this node.
     placed: Vec<String>,
-    /// Volumes whose data is not in their directory.
+    /// Volumes with a driver or `driver_opts`, which cannot hold a project directory.
     mounted: Vec<String>,
     mounts: Vec<PlannedMount>,
 }
@@ -59,15 +67,15 @@ struct PlannedMount {
 }
 
 impl PlannedMount {
-    /// Returns the path in the volume that another mount of the container covers, unless a third mount is
-    /// between them.
+    /// If another mount of the container with the target `inner` lies directly inside this mount, returns its
+    /// path in the volume. For a mount at `/app`, that is the case for `/app/node_modules`, but not for
+    /// `/app/a/b` if `/app/a` is a mount too. `targets` are the targets of all mounts.
     fn locate_inner<'a>(&self, inner: &Path, mut targets: impl Iterator<Item = &'a Path>) -> Option<String> {
         let rest = inner.strip_prefix(&self.target).ok()?.to_str().filter(|rest| !rest.is_empty())?;
         let is_between = |other: &Path| {
-            other != inner
-                && other != self.target
-                && inner.starts_with(other)
-                && other.starts_with(&self.target)
+            let contains_inner = other != inner && inner.starts_with(other);
+            let is_inside_self = other != self.target && other.starts_with(&self.target);
+            contains_inner && is_inside_self
         };
         (!targets.any(is_between))
             .then(|| format!("{}/{rest}", DirectoryCopy::locate_content(&self.directory.subpath)))
@@ -228,6 +236,8 @@ impl Worker {
         let _ = tokio::task::spawn_blocking(move || worker.merge_remaining(id, assigned)).await;
     }
 
+    /// Merges the files of the remaining tasks into the copies that the task `ended` has used. `assigned` are
+    /// that task's mounts, in case no merge of it is remembered. Blocks.
     fn merge_remaining(&self, ended: TaskId, assigned: Vec<DirectoryMount>) {
         let mut merged = self.project_directories.lock.lock();
         let released = merged.remove(&ended).unwrap_or(assigned);
@@ -237,7 +247,8 @@ impl Worker {
         let mut tasks = self.assignments();
         tasks.retain(|task| task.id != ended && has_begun(task.id));
         tasks.sort_by_key(|task| task.id);
-        // The owner of each directory stands for the user of its container.
+        // The user is left empty here. Below, the owner of each directory stands for the user of its
+        // container.
         let plans = Vec::from_iter(tasks.iter().filter_map(|task| {
             let spec = task.container.as_ref().ok()?;
             Some((spec, self.plan_directories(task, spec, "")?))
@@ -318,7 +329,7 @@ impl Worker {
     }
 
     /// Reports what a task's start or end has changed in its directories, without waiting for the next
-    /// regular look.
+    /// periodic refresh.
     pub(in crate::worker) async fn report_directories(self: &Arc<Self>, task: &TaskAssignment) {
         if task.container.as_ref().is_ok_and(|spec| spec.directory_mounts().next().is_some()) {
             self.refresh_volumes().await;

@@ -1,5 +1,9 @@
-//! Connects tasks with the standbys of their volumes: a task starts only while this node is the writer, and
-//! only with its lease.
+//! Connects tasks with volumes that have a *standby*: a replica on another node that can take over. Only one
+//! of the two nodes, the *writer*, may use the volume.
+//!
+//! A task starts only while this node is the writer. Its container gets a lease, which acts as fencing: the
+//! shim kills the container if the lease expires because nobody has confirmed that this node is still the
+//! writer.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -56,8 +60,9 @@ impl Worker {
         prepared.chain(self.volume_users.find_user(name)).collect()
     }
 
-    /// Returns the lease that the container of a task needs, or why it cannot use its volumes now. It must
-    /// count as their user.
+    /// Returns the lease that the container of a task needs, or `None` if it needs none. Fails with the
+    /// reason if the task cannot use its volumes now. A task that is going to start with the lease must be
+    /// registered as a user of these volumes.
     pub(in crate::worker) fn find_lease(&self, task: &TaskAssignment) -> Result<Option<Lease>> {
         let names = task.container.iter().flat_map(ContainerSpec::volume_names);
         let files = self.standbys.admit(names, &task.standby_volumes)?;

@@ -1,4 +1,8 @@
-//! Gives a tmpfs the mode of the directory that it hides, as in Docker.
+//! Chooses the mode of a tmpfs mount that specifies none. As in Docker, it gets the mode of the directory
+//! that it hides, or 1777 if it hides none.
+//!
+//! The difficulty is a second start: the OCI runtime has then left a mount point with the mode 755, which
+//! must not be mistaken for a directory of the image or of a volume.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;

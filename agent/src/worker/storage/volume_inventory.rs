@@ -40,7 +40,8 @@ impl VolumeInventory {
     /// Lists the volumes again, without the volumes in `users` that no task has started with. Blocks, but
     /// never on a mounted file system.
     pub(super) fn refresh(&self, users: &VolumeUsers) {
-        // The mark is examined first, because it disappears together with its volume.
+        // A project directory that nothing has written to has no data. Its mark is examined first, because
+        // the mark disappears together with its volume.
         let has_data = |name: &String| {
             !DirectoryCopy::new(&self.directory, name).is_unwritten() && users.may_have_data(name)
         };
@@ -175,9 +176,8 @@ pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<St
     let has_data = |name: &str| has_entries(&volume_data_dir(directory, name)) || has_snapshots(name);
     let is_unwritten = |name: &str| DirectoryCopy::new(directory, name).check_unwritten().unwrap_or(false);
     let has_standby = |name: &str| crate::volumes::standby::find_unit(directory, name).is_some();
-    Ok(names
-        .filter(|name| has_standby(name) || (!is_mount(name) && !is_unwritten(name) && has_data(name)))
-        .collect())
+    let has_own_data = |name: &str| !is_mount(name) && !is_unwritten(name) && has_data(name);
+    Ok(names.filter(|name| has_standby(name) || has_own_data(name)).collect())
 }
 
 pub(super) fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {

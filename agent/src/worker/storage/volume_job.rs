@@ -1,5 +1,12 @@
-//! Takes the steps that the leader requests for one volume: the steps of moves, snapshots, backups and
-//! restores. `volumes.proto` describes them. `files` has the work on the disk.
+//! Takes the steps that the leader requests for one volume, in moves, snapshots, backups and restores.
+//! `volumes.proto` describes the steps, and `files` has the work on the disk.
+//!
+//! A *job* lasts as long as one stream from the leader. The agent replies once when the job is open, and then
+//! after each step, except for `Updates`, which only carry data. When the stream ends, the running step is
+//! cancelled, paused containers are resumed, and an unfinished copy is deleted.
+//!
+//! A volume is copied in *rounds*, each with the changes since the previous round. Only for the last round
+//! may the containers have to be paused or stopped.
 
 pub(in crate::worker) mod files;
 
@@ -119,7 +126,8 @@ impl Job {
             let step =
                 step.context("this version of the agent does not support the request: upgrade the node")?;
             if let Step::Updates(_) = step {
-                reply = Box::pin(self.take_step(step)).await.map(|_| None)?;
+                Box::pin(self.take_step(step)).await?;
+                reply = None;
                 continue;
             }
             let progress = self.progress.clone();
@@ -289,8 +297,9 @@ impl Job {
     ) -> Result<T> {
         let files = self.files.clone().context("the job has ended")?;
         let (sender, result) = tokio::sync::oneshot::channel();
-        // With a box, the compiler needs the code of a blocking task only once for all steps.
+
         let progress = self.progress.clone();
+        // With a box, the compiler needs the code of a blocking task only once for all steps.
         let work: Box<dyn FnOnce() + Send> = Box::new(move || {
             let watched = progress.watch_thread();
             let result = work(&mut files.lock());
@@ -302,7 +311,8 @@ impl Job {
     }
 }
 
-/// Tells the leader that a step advances, until the leader has disconnected. It ends a job that stays silent.
+/// Tells the leader that a step advances, because the leader cancels a job that stays silent. Returns when
+/// the leader has disconnected.
 async fn report_progress(progress: &Progress, sender: &mpsc::Sender<StreamData>) {
     loop {
         tokio::time::sleep(REPORT_INTERVAL).await;

@@ -16,8 +16,8 @@ use crate::worker::Worker;
 
 /// Longest wait for a new measurement.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// A measurement that takes longer than that is followed by a break of this many times its duration, to leave
-/// the disk to the containers.
+/// A measurement that takes longer than `TIMEOUT` is followed by a pause of this many times its duration, to
+/// leave the disk to the containers.
 const BREAK_FACTOR: u32 = 10;
 
 /// Last known sizes of the volumes.
@@ -29,8 +29,8 @@ pub(in crate::worker) struct VolumeSizes {
 }
 
 impl VolumeSizes {
-    /// Measures the volumes, unless that is being done or was done recently. Returns false in the first case.
-    /// Blocks.
+    /// Measures the volumes, unless the pause after a slow measurement still lasts. Returns false, without
+    /// measuring, if another thread is measuring right now. Blocks.
     fn measure(&self, volumes: &Path, names: Vec<String>) -> bool {
         let Some(mut next_start) = self.next_start.try_lock() else { return false };
         let start = Instant::now();

@@ -52,10 +52,10 @@ impl Worker {
             }
             None => true,
         });
-        let ended = |status: crate::tasks::task::Status| status.state.is_final();
+        let is_final = |status: crate::tasks::task::Status| status.state.is_final();
         // A writer is a process of the task that may still write to volumes.
         let is_alive = |(id, entry): &(&TaskId, &TaskEntry)| {
-            entry.writer.is_some() || !self.components.reports.get(**id).is_some_and(ended)
+            entry.writer.is_some() || !self.components.reports.get(**id).is_some_and(is_final)
         };
         users.find(is_alive).map(|(id, _)| id.to_string())
     }

@@ -1,4 +1,12 @@
-//! Files of a job: the volume, its snapshots, and the job's unfinished copy. All methods block.
+//! The disk operations of a volume job: a move, snapshot, backup or restore that the leader drives step by
+//! step. All methods block.
+//!
+//! Most jobs build a *copy* in a temporary directory beside the volumes. A `Scanner` reads the source and
+//! produces updates, in rounds, and a `Replica` applies them to the copy. For a move, the two are on
+//! different nodes. The complete copy then becomes the volume's data, a snapshot, or the source of a backup.
+//! A copy that is not used is deleted with the job.
+//!
+//! The data of a volume, a snapshot or a copy is in its subdirectory `_data`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -76,9 +84,12 @@ impl JobFiles {
     /// recovered volume.
     fn check_is_directory(&self) -> io::Result<()> {
         if standby::find_unit(self.worker.volumes_dir(), &self.name).is_some() {
-            return is_mounted(&self.data_dir())?
-                .then_some(())
-                .ok_or_else(|| io::Error::other("it is not mounted yet"));
+            // A volume with a standby is always a mount, which belongs to the agent.
+            return if is_mounted(&self.data_dir())? {
+                Ok(())
+            } else {
+                Err(io::Error::other("it is not mounted yet"))
+            };
         }
         if self.worker.is_plugin_volume(&self.name) || is_mounted(&self.data_dir())? {
             Err(io::Error::other("its data belongs to a plugin or to a mounted file system"))
@@ -87,8 +98,8 @@ impl JobFiles {
         }
     }
 
-    /// Returns the directory of the volume's data. A copy of a missing one would look like a good copy of an
-    /// empty volume.
+    /// Returns the directory of the volume's data. Fails if it is missing, because the copy of a missing
+    /// directory would look like a good copy of an empty volume.
     fn find_data(&self) -> io::Result<PathBuf> {
         self.check_is_directory()?;
         let directory = self.data_dir();
@@ -171,7 +182,10 @@ impl JobFiles {
 
     /// Returns the copy, if it is complete.
     fn take_copy(&mut self) -> io::Result<IncomingVolume> {
-        self.copy.take().filter(|_| self.replica.is_none()).ok_or_else(no_copy_error)
+        match self.copy.take() {
+            Some(copy) if self.replica.is_none() => Ok(copy),
+            _ => Err(no_copy_error()),
+        }
     }
 
     pub(super) fn delete_copy(&mut self) -> io::Result<()> {
@@ -186,7 +200,7 @@ impl JobFiles {
         self.worker.keep_moved_volume(copy, accept.number)
     }
 
-    /// Makes the copy that a client has uploaded the volume, unless that has data.
+    /// Turns the copy that a client has uploaded into the volume. Fails if the volume has data already.
     pub(super) fn accept_upload(&mut self) -> io::Result<()> {
         self.replica.take().ok_or_else(no_copy_error)?.set_directory_times()?;
         let copy = self.take_copy()?;
@@ -227,7 +241,7 @@ impl JobFiles {
         self.start_local_copy(self.snapshots().find(name)?.join("_data"), Purpose::Data)?;
         let is_last = true;
         let digest = self.copy_changes(is_last)?.digest;
-        // A snapshot that is being deleted has another path. Files may have been missing then.
+        // Fails if the snapshot was removed during the copy, in which case the copy may lack files.
         self.snapshots().find(name)?;
         self.finish_copy(&digest)
     }
