@@ -112,8 +112,7 @@ impl LocalApi {
                 let mut objects = decode_objects(response).await?;
                 update_containers(&mut objects, |task| {
                     let status = reports.get(task)?;
-                    unstored.contains(&task).then(|| status.report(task))?;
-                    Some(status.report(task))
+                    unstored.contains(&task).then(|| status.report(task))
                 });
                 Ok(answer(body, |_| Ok(mem::take(&mut objects))).await)
             }
