@@ -1,5 +1,16 @@
-//! State of a node's networks: the attached tasks with their addresses and ports, and the latest update from
-//! the controllers.
+//! In-memory state of the router: the attached tasks with their addresses and ports, and the view (the
+//! controllers' description of the cluster's networks, services and tasks). The router holds it behind a
+//! mutex, and changes the kernel between the calls, so each operation has two phases:
+//!
+//! | operation | before the kernel is changed | afterwards |
+//! |---|---|---|
+//! | attach a task | `allocate` | `insert` |
+//! | change its networks | `begin_change` | `complete_change` or `revert_change` |
+//! | detach it | `begin_removal` | `release` |
+//!
+//! A task that ends on this node is *withdrawn* from the view at once, without waiting for the controllers.
+
+mod network_change;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -38,6 +49,7 @@ pub(super) struct State {
     /// Tasks of this node that have ended, although the controllers still report them as reachable. They may
     /// start again.
     withdrawn: BTreeMap<TaskId, TaskEndpoint>,
+    /// Tasks that get no new connections, because the path to their node is broken.
     detours: UnreachableTasks,
 }
 
@@ -47,14 +59,6 @@ pub(super) struct FormerTasks {
     pub(super) tasks: Vec<TaskEndpoint>,
     /// Their addresses that are no longer reachable.
     pub(super) unreachable: BTreeSet<IpAddr>,
-}
-
-/// Change of a container's networks.
-pub(super) struct NetworkChange {
-    previous: Attachment,
-    pub(super) new_attachment: Attachment,
-    /// Addresses that the container loses.
-    pub(super) removed_addresses: Vec<IpAddr>,
 }
 
 impl State {
@@ -111,12 +115,7 @@ impl State {
             DnsData { view: self.detours.avoid_broken_paths(&self.view), ..DnsData::default() };
         let ingress = self.view.find_network(INGRESS_NETWORK).map(|(vni, _)| vni);
         for (task, attached) in &self.attached {
-            // Earlier versions stored no stack. The stack of such a task is known only while the task is
-            // reachable.
-            let service_stack =
-                || Some(self.view.services.get(&self.view.tasks.get(task)?.service)?.stack.as_str());
-            let stack =
-                Some(attached.stack.as_str()).filter(|stack| !stack.is_empty()).or_else(service_stack);
+            let stack = self.find_stack(*task, attached);
             let networks: BTreeSet<u32> = attached
                 .addresses
                 .keys()
@@ -141,9 +140,21 @@ impl State {
         dns_data
     }
 
-    /// Applies an update from the controllers.
+    /// Returns the stack of an attached task. Attachments from earlier versions have no stack. The stack of
+    /// such a task is taken from its service, and so is known only while the task is reachable.
+    fn find_stack<'a>(&'a self, task: TaskId, attached: &'a Attachment) -> Option<&'a str> {
+        if !attached.stack.is_empty() {
+            return Some(&attached.stack);
+        }
+        let service = self.view.services.get(&self.view.tasks.get(&task)?.service)?;
+        Some(&service.stack)
+    }
+
+    /// Applies an update from the controllers. Returns the tasks that it has changed or removed, whose
+    /// conntrack entries may be outdated.
     pub(super) fn apply_update(&mut self, update: NetworkNews) -> FormerTasks {
-        // Packets may still be on their way to tasks that this node has withdrawn.
+        // Remember the tasks before the update. Withdrawn tasks are included, because connections may still
+        // lead to them.
         let mut healthy = self.view.tasks.clone();
         let starting = self.view.starting_tasks.clone();
         for (id, task) in &self.withdrawn {
@@ -170,6 +181,7 @@ impl State {
         if has_services {
             self.set_ingress_ports(&list_ingress_ports(&self.view));
         }
+        // Compare the tasks before and after the update.
         let mut former = FormerTasks::default();
         let mut reachable = BTreeSet::new();
         for (before, after, is_healthy) in
@@ -177,8 +189,11 @@ impl State {
         {
             for (id, task) in list_changes(before, after) {
                 former.tasks.extend(before.get(&id).cloned());
-                let task = task.filter(|task| is_healthy || task.canary.is_some());
-                reachable.extend(task.iter().flat_map(TaskEndpoint::list_addresses));
+                if let Some(task) = task
+                    && (is_healthy || task.canary.is_some())
+                {
+                    reachable.extend(task.list_addresses());
+                }
             }
         }
         let addresses = former.tasks.iter().flat_map(TaskEndpoint::list_addresses);
@@ -228,8 +243,10 @@ impl State {
 
     /// Returns a function that lists the ports at which programs of the machine listen.
     fn prepare_listing(&self) -> impl FnOnce() -> BTreeSet<NodePort> + use<> {
-        let gateway = (!self.is_rootless).then(|| self.node_pool.subnet().gateway());
-        move || gateway.map(list_listening_ports).unwrap_or_default()
+        let is_rootless = self.is_rootless;
+        let gateway = self.node_pool.subnet().gateway();
+        // A rootless agent cannot see the machine's sockets.
+        move || if is_rootless { BTreeSet::new() } else { list_listening_ports(gateway) }
     }
 
     /// Allocates the ports and addresses of a task: all of them or none. [`State::insert`] completes the
@@ -275,11 +292,7 @@ impl State {
         }
         let mut allocated: BTreeMap<u32, Ipv4Addr> = BTreeMap::new();
         for network in self.sort_by_preference(options.networks) {
-            let known = self.view.find_network(network.0).and_then(|(vni, _)| previous.get(&vni).copied());
-            let again = known.filter(|_| network.1.is_none());
-            let allocated_again =
-                again.and_then(|address| self.allocate_in_network((network.0, Some(address))).ok());
-            match allocated_again.map_or_else(|| self.allocate_in_network(network), Ok) {
+            match self.allocate_preferring_previous(network, previous) {
                 Ok((vni, address)) => {
                     first.get_or_insert(address);
                     allocated.insert(vni, address);
@@ -301,6 +314,23 @@ impl State {
         attached.addresses = allocated;
         attached.ipv6 = self.ipv6_networks(&attached);
         Ok(attached)
+    }
+
+    /// Like `allocate_in_network`. If no particular address is requested, the task's `previous` address in
+    /// the network is tried first.
+    fn allocate_preferring_previous(
+        &mut self,
+        (name, requested): RequestedNetwork<'_>,
+        previous: &BTreeMap<u32, Ipv4Addr>,
+    ) -> Result<(u32, Ipv4Addr), NetworkError> {
+        let previous_address = self.view.find_network(name).and_then(|(vni, _)| previous.get(&vni).copied());
+        if requested.is_none()
+            && previous_address.is_some()
+            && let Ok(allocated) = self.allocate_in_network((name, previous_address))
+        {
+            return Ok(allocated);
+        }
+        self.allocate_in_network((name, requested))
     }
 
     /// Returns the VNIs of the networks where a container has an IPv6 address as well. The first one provides
@@ -355,101 +385,6 @@ impl State {
             }
         })?;
         Ok((vni, address))
-    }
-
-    /// Allocates the addresses that a container needs to be in exactly these networks. Returns `None` if it
-    /// already is.
-    pub(super) fn begin_change(
-        &mut self,
-        task: TaskId,
-        networks: &[RequestedNetwork<'_>],
-    ) -> Result<Option<NetworkChange>, NetworkError> {
-        let previous = self.attached.get(&task).ok_or(NetworkError::NotAttached)?.clone();
-        let mut requested = Vec::with_capacity(networks.len());
-        for (name, address) in self.sort_by_preference(networks) {
-            let network = self.view.find_network(name);
-            let (vni, network) = network.ok_or_else(|| NetworkError::UnknownNetwork(name.to_owned()))?;
-            requested.push((vni, network.internal, (name, address)));
-        }
-        let is_requested = |vni: &u32| requested.iter().any(|(other, ..)| other == vni);
-        if previous.addresses.len() == requested.len() && previous.addresses.keys().all(is_requested) {
-            return Ok(None);
-        }
-
-        let mut target = previous.clone();
-        target.addresses.retain(|vni, _| is_requested(vni));
-        let mut allocated = BTreeMap::new();
-        for (vni, _, network) in requested.iter().filter(|(vni, ..)| !previous.addresses.contains_key(vni)) {
-            match self.allocate_in_network(*network) {
-                Ok((_, address)) => drop(allocated.insert(*vni, address)),
-                // Only the new addresses are released. The container keeps its previous ones.
-                Err(error) => {
-                    self.release_addresses(None, &allocated);
-                    return Err(error);
-                }
-            }
-        }
-        target.addresses.extend(&allocated);
-
-        // The source address of connections to the outside only changes if the container leaves its network,
-        // or if this network is internal and another network is not. Without another network, the container
-        // gets an address in the node's own subnet, which it then keeps.
-        let preferred = requested.first().filter(|(.., (name, _))| *name != INGRESS_NETWORK);
-        let current = requested.iter().find(|(vni, ..)| target.addresses.get(vni) == Some(&previous.address));
-        let is_replaceable = |internal| internal && preferred.is_some_and(|(_, internal, _)| !internal);
-        let is_node_address = self.node_pool.subnet().contains(previous.address);
-        if !is_node_address && current.is_none_or(|(_, internal, _)| is_replaceable(*internal)) {
-            let address = match preferred {
-                Some((vni, ..)) => target.addresses.get(vni).copied(),
-                None => self.node_pool.allocate_next(),
-            };
-            let Some(address) = address else {
-                self.release_addresses(None, &allocated);
-                return Err(NetworkError::NoFreeAddress(self.node_pool.subnet()));
-            };
-            target.address = address;
-        }
-        target.ipv6 = self.ipv6_networks(&target);
-        let removed_addresses =
-            previous.all_addresses().difference(&target.all_addresses()).copied().collect();
-        // If the task is detached during the change, all of these addresses are released.
-        let mut combined = target.clone();
-        combined.addresses.extend(&previous.addresses);
-        self.insert(task, combined);
-        Ok(Some(NetworkChange { previous, new_attachment: target, removed_addresses }))
-    }
-
-    /// Completes a change: releases the addresses that the container has lost. Returns the new attachment, or
-    /// `None` if the task was detached meanwhile.
-    pub(super) fn complete_change(&mut self, task: TaskId, change: NetworkChange) -> Option<Attachment> {
-        self.attached.get(&task)?;
-        self.release_lost_addresses(&change.previous, &change.new_attachment);
-        self.replace(task, change.new_attachment)
-    }
-
-    /// Reverts a change: releases the addresses that the container would have got.
-    pub(super) fn revert_change(&mut self, task: TaskId, change: NetworkChange) {
-        if self.attached.contains_key(&task) {
-            self.release_lost_addresses(&change.new_attachment, &change.previous);
-            self.replace(task, change.previous);
-        }
-    }
-
-    /// Stores the attachment of a task after a change of its networks, except for its links, which another
-    /// request may have changed meanwhile. Returns what is stored, or `None` if the task was detached
-    /// meanwhile.
-    pub(super) fn replace(&mut self, task: TaskId, attached: Attachment) -> Option<Attachment> {
-        let links = self.attached.get(&task)?.links.clone();
-        let attached = Attachment { links, ..attached };
-        self.insert(task, attached.clone());
-        Some(attached)
-    }
-
-    /// Releases the addresses that are in `before` but not in `after`.
-    fn release_lost_addresses(&mut self, before: &Attachment, after: &Attachment) {
-        let mut removed = before.addresses.clone();
-        removed.retain(|vni, _| !after.addresses.contains_key(vni));
-        self.release_addresses((before.address != after.address).then_some(before.address), &removed);
     }
 
     /// Releases addresses in the cluster's networks, and `address` if it belongs to the node's own subnet.
