@@ -67,7 +67,7 @@ impl ImageError {
         matches!(self, ImageError::Pull { cause: PullError::Registry(cause), .. } if cause.denies_image())
     }
 
-    /// Returns whether the registry answered that it does not deliver the image, which may exist.
+    /// Returns whether the registry denied access to the image, which may nevertheless exist.
     #[must_use]
     pub fn is_denied(&self) -> bool {
         self.is_missing()
@@ -139,12 +139,13 @@ pub trait ImageSource: Send + Sync + 'static {
         progress: &Arc<PullProgress>,
     ) -> Result<Arc<ImageRecord>, ImageError>;
 
-    /// Lets other nodes get an image, even if it was not pulled for the cluster. Returns its current record.
+    /// Lets other nodes download an image from this node, even if it was not pulled for a task of the
+    /// cluster. Returns the image's current record.
     async fn offer(&self, image: Arc<ImageRecord>) -> Arc<ImageRecord> {
         image
     }
 
-    /// Returns this node's part in spreading images, if it has one.
+    /// Returns the peer-to-peer distribution of images between nodes, if this source takes part in it.
     fn neighbours(&self) -> Option<&Arc<NodeNeighbours>> {
         None
     }
@@ -209,7 +210,7 @@ impl NodeImages {
         NodeImages { images, platform: Platform::host(), neighbours: None }
     }
 
-    /// Also gets images from other nodes.
+    /// Lets pulls download images from other nodes (neighbours), too.
     pub(crate) fn with_neighbours(self, neighbours: Arc<NodeNeighbours>) -> Self {
         NodeImages { neighbours: Some(neighbours), ..self }
     }

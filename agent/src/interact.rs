@@ -5,7 +5,7 @@
 //! * `containers`: starts and stops standalone containers; `layers`: lists, commits and exports changed files
 //! * `build`: builds for `wharf build`; `images`: images and builds for Docker's API; `build_progress`: the
 //!   exchange with the client of both kinds of builds
-//! * `limits`: what users who are no admins may do with images; `node_details`: properties of the node
+//! * `limits`: what non-admin users may do with images; `node_details`: properties of the node
 //! * the other modules are named after the actions of users
 
 mod attach;

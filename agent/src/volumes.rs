@@ -2,7 +2,8 @@
 //! volumes of tasks.
 //!
 //! * `mirror`: keeps a copy of a directory up to date, while programs write to it
-//! * `directory`: volumes that are paths of projects, and get the project's changes
+//! * `directory`: writable bind mounts of a Compose project's files, which are volumes that receive the
+//!   project's changes
 //! * `snapshots`: copies that stay beside their volume; `restic`: backups in a repository
 //! * `standby`: copies on a second node, which can take over
 //! * `quota`: size limits; `progress`: notices whether work advances

@@ -14,7 +14,8 @@ pub(super) const CONTEXT_RETENTION: Duration = Duration::from_secs(3600);
 pub(crate) async fn collect_garbage(builder: Builder, thresholds: DiskThresholds) {
     loop {
         let result = builder.images().free_disk_space(thresholds).await;
-        if !matches!(result, Ok(None)) {
+        let is_below_threshold = matches!(result, Ok(None));
+        if !is_below_threshold {
             match builder.delete_caches(CONTEXT_RETENTION).await {
                 Ok(0) => {}
                 Ok(bytes) => tracing::info!(bytes, "deleted the caches of builds to free disk space"),

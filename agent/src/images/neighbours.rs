@@ -1,9 +1,16 @@
 //! Peer-to-peer distribution of images: pulls the images of tasks from other nodes (neighbours), and serves
 //! them to further nodes (docs/adr/0044-the-leader-arranges-nodes-in-trees.md).
 //!
-//! * `pull`: asks the leader for a neighbour; `transfer`: reads a blob from it; `timeouts`: decides when to
-//!   give it up
-//! * `server`: answers other nodes; `links`: lets the standbys of volumes use its port
+//! 1. Each node sends the leader an *offer*: a hash for each image that it can serve, its port, and a random
+//!    key.
+//! 2. For each blob of a pull, a node asks the leader for a neighbour (`pull`). The answer contains a
+//!    *ticket*, which the leader creates with the neighbour's key, and which authorizes the download of this
+//!    blob.
+//! 3. The node reads the blob from the neighbour's port, or through the leader (`transfer`). It abandons a
+//!    slow neighbour (`timeouts`).
+//! 4. The neighbour verifies the ticket and sends the blob (`server`).
+//!
+//! The replication of volumes to their standby nodes uses the same port (`links`).
 
 mod links;
 mod pull;
@@ -37,18 +44,20 @@ use timeouts::UnreachableNodes;
 /// all nodes to the registry.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
 
-/// This node's part in spreading images.
+/// This node's client and server for the peer-to-peer distribution of images.
 pub struct NodeNeighbours {
     images: Images,
     credentials: CredentialsCell,
     /// Port for other nodes; 0 if there is none.
     port: u16,
+    /// Key with which the leader creates the tickets for this node, and with which this node verifies them.
     ticket_key: [u8; TICKET_KEY_LENGTH],
     leader: watch::Sender<Leader>,
-    silent_ports: Mutex<UnreachableNodes>,
+    unreachable_nodes: Mutex<UnreachableNodes>,
     link_handler: std::sync::OnceLock<links::LinkHandler>,
 }
 
+/// State of this node's session with the leader.
 #[derive(Clone)]
 enum Leader {
     Connected(Channel),
@@ -67,7 +76,7 @@ impl NodeNeighbours {
             port: if incoming.is_some() { port } else { 0 },
             ticket_key,
             leader: watch::Sender::new(Leader::LostAt(Instant::now())),
-            silent_ports: Mutex::default(),
+            unreachable_nodes: Mutex::default(),
             link_handler: std::sync::OnceLock::new(),
         });
         if let Some(incoming) = incoming {
@@ -81,8 +90,8 @@ impl NodeNeighbours {
         Arc::new(PullNeighbours::new(self.clone(), text.to_owned(), name.clone()))
     }
 
-    /// Lets pulls ask the leader of a session, and tells it about this node's images, until the future is
-    /// dropped.
+    /// Makes a session's connection to the leader available to pulls, and sends the leader a new offer
+    /// whenever this node's images change. Dropping the future marks the leader as lost.
     pub(crate) async fn follow_session(
         &self,
         leader: Channel,
@@ -97,11 +106,11 @@ impl NodeNeighbours {
         let _session = LoseOnDrop(&self.leader);
         self.leader.send_replace(Leader::Connected(leader));
         let mut records = self.images.watch_records();
-        let mut sent = None;
+        let mut last_offer = None;
         loop {
             let offer = self.build_offer();
-            if sent.as_ref() != Some(&offer) {
-                sent = Some(offer.clone());
+            if last_offer.as_ref() != Some(&offer) {
+                last_offer = Some(offer.clone());
                 let message = Some(agent_message::Message::OfferedImages(offer));
                 // If this fails, the session is ending.
                 let _ = to_controller.send(AgentMessage { message }).await;
@@ -116,6 +125,7 @@ impl NodeNeighbours {
         images.retain(|image| image.is_offered);
         images.sort_by_key(|image| std::cmp::Reverse(image.stored_at));
         let mut keys = BTreeSet::new();
+        // Each image has up to two keys. If not all images fit, the newest ones are offered.
         for image in images.iter().take(MAX_OFFERED_KEYS / 2) {
             let manifests = [image.target, image.manifest.digest];
             keys.extend(manifests.map(|manifest| build_key(&image.name, &image.target, &manifest)));
@@ -139,8 +149,9 @@ impl NodeNeighbours {
     }
 }
 
-/// Returns the key under which the leader knows the nodes with a manifest or index, and with all that it
-/// names for their platform.
+/// Returns the 64-bit hash by which offers and requests identify an image to the leader. `target` is the
+/// digest that the image name resolves to. `manifest` is either `target` again, or the manifest of one
+/// platform in the index `target`.
 fn build_key(name: &ImageName, target: &Digest, manifest: &Digest) -> u64 {
     let text = format!("{}/{} {target} {manifest}", name.registry(), name.repository());
     blake3::hash(text.as_bytes()).as_bytes().iter().take(8).fold(0, |key, byte| (key << 8) | u64::from(*byte))

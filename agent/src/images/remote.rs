@@ -22,7 +22,8 @@ pub(crate) async fn find_remote(
                 .fetch_small_blob(&source.name, &manifest.config, source.credentials.as_ref())
                 .await?;
             // Other artifacts than images have no platform.
-            ConfigFile::parse(&config).ok().and_then(|config| config.platform()).into_iter().collect()
+            let platform = ConfigFile::parse(&config).ok().and_then(|config| config.platform());
+            Vec::from_iter(platform)
         }
     };
     Ok(FoundImage {

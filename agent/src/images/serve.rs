@@ -62,6 +62,8 @@ async fn send(sender: &mpsc::Sender<StreamData>, reply: NodeImagesReply) {
     let _ = sender.send(StreamData { data: Some(Data::Images(reply)) }).await;
 }
 
+/// Asks the registry about an image, without a pull. Returns the image for each of the request's `platforms`,
+/// or else the tags in the range `versions`, or else the digest.
 async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Reply, ImageError> {
     if !request.platforms.is_empty() {
         let mut reply = ImageVariants::default();
@@ -86,7 +88,8 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
     Ok(Reply::Tags(ImageTags::select(&range, &request.name, &all)))
 }
 
-/// Pushes an image to the replacement of its registry. `missing` is set if this node does not have the image.
+/// Pushes the stored image `name` to `target`, a name in the registry that replaces the image's original
+/// registry. The reply's `missing` is set if this node does not have the image.
 async fn copy(builder: Option<&Builder>, CopyImage { name, target }: CopyImage) -> NodeImagesReply {
     let mut missing = false;
     let reply = match (builder, name.parse::<ImageName>(), target.parse::<ImageName>()) {
@@ -130,8 +133,11 @@ async fn prune(
 ) -> Result<Reply, ImageError> {
     let pruned = images.prune(all, unused_for).await?;
     let mut build_bytes = 0;
-    // Nothing tells when a cache mount was last used.
-    if let Some(builder) = builder.filter(|_| all && unused_for.is_zero()) {
+    // The last use of a cache mount is not recorded, so build caches are only deleted without an age limit.
+    if let Some(builder) = builder
+        && all
+        && unused_for.is_zero()
+    {
         match builder.delete_caches(CONTEXT_RETENTION).await {
             Ok(bytes) => build_bytes = bytes,
             Err(error) => return Ok(Reply::Error(format!("cannot delete the caches of builds: {error}"))),

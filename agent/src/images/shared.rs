@@ -1,6 +1,14 @@
-//! Images of the cluster's endpoint of Docker's API. They are in the cluster's registry, so that every node
-//! can run them. Each image has a tag for its id there, and one for each name that users gave it
-//! (`wharf_image::build_shared_name`).
+//! Cluster-wide images: the images that `docker images`, `tag` and `rmi` see through the cluster's endpoint
+//! of Docker's API, as opposed to a node's own socket.
+//!
+//! They are stored in the cluster's registry, so that every node can run them. There, each image has
+//!
+//! * one tag for its id, in a repository that all images share (`build_shared_name_from_id`), and
+//! * one tag for each name that users gave it (`build_shared_name`).
+//!
+//! A name belongs to an image if both tags refer to the same manifest. In this file, `name` is a name as
+//! users see it, `stored` is the corresponding name in the registry, and `text` is a name or an id as a user
+//! typed it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,8 +34,8 @@ pub(super) struct SharedImages<'a> {
     images: &'a Images,
     /// `HOST` or `HOST:PORT`.
     registry: &'a str,
-    /// True if an id that the registry has keeps its layers. They can differ, and other stacks may rely on
-    /// them.
+    /// If set, adding an image whose id already exists in the registry does not overwrite the stored image.
+    /// Two images with the same id can have different layers, and other stacks may rely on the stored ones.
     pub(super) keeps_ids: bool,
 }
 
@@ -114,7 +122,7 @@ impl<'a> SharedImages<'a> {
 
     /// Lists the ids of all images.
     async fn list_ids(&self) -> ImageResult<Vec<Digest>> {
-        // The tag of this name has no effect.
+        // Only the repository of this name is used, so any digest will do.
         let repository = build_shared_name_from_id(self.registry, &Digest::of(b""))?;
         let tags = self.images.registry().list_tags(&repository, self.credentials().await.as_ref()).await?;
         Ok(tags.iter().filter_map(|tag| format!("sha256:{tag}").parse().ok()).collect())
@@ -246,20 +254,20 @@ impl<'a> SharedImages<'a> {
         let mut removed = RemovedImages::default();
         for text in texts {
             let (image, name) = self.find_without_names(text).await?;
-            let has_its_manifest = |name: &NamedManifest| name.1 == image.manifest;
             // A pull also adds a name with a digest. Such a name alone does not keep an image.
             let tags: Vec<&ImageName> = names
                 .iter()
-                .filter(|name| has_its_manifest(name) && name.0.tag().is_some())
+                .filter(|(name, manifest)| *manifest == image.manifest && name.tag().is_some())
                 .map(|(name, _)| name)
                 .collect();
             // If the user gave one of several names of the image, only this name is removed.
-            let single = name.filter(|name| tags.len() > 1 && tags.contains(&name));
-            let is_removed = |name: &NamedManifest| {
-                has_its_manifest(name) && single.as_ref().is_none_or(|single| *single == name.0)
+            let single_name = name.filter(|name| tags.len() > 1 && tags.contains(&name));
+            let is_removed = |(name, manifest): &mut NamedManifest| {
+                *manifest == image.manifest && single_name.as_ref().is_none_or(|single| *single == *name)
             };
-            let gone = names.extract_if(.., |name| is_removed(name)).map(|(name, _)| name).collect();
-            self.delete(gone, single.is_none().then_some(&image), &mut removed).await?;
+            let removed_names = names.extract_if(.., is_removed).map(|(name, _)| name).collect();
+            let removed_image = single_name.is_none().then_some(&image);
+            self.delete(removed_names, removed_image, &mut removed).await?;
         }
         Ok(removed)
     }
@@ -275,9 +283,9 @@ impl<'a> SharedImages<'a> {
                     format!("{text} is the id of an image, which only admins remove: give its name instead");
                 return Err(UserImageError::new(Code::PermissionDenied, message));
             };
-            let gone = take_name(&mut names, &name, &image.manifest);
+            let removed_names = take_name(&mut names, &name, &image.manifest);
             let is_unnamed = names.iter().all(|(_, manifest)| *manifest != image.manifest);
-            self.delete(gone, is_unnamed.then_some(&image), &mut removed).await?;
+            self.delete(removed_names, is_unnamed.then_some(&image), &mut removed).await?;
         }
         Ok(removed)
     }
@@ -329,8 +337,8 @@ impl<'a> SharedImages<'a> {
     }
 }
 
-/// Takes a name of the image with this manifest out of `names`. With the last tag in its repository, this
-/// includes the names with a digest that pulls have added.
+/// Removes `name` of the image with this manifest from `names`, and returns the removed names. If it was the
+/// image's last tag in its repository, also removes the `REPOSITORY@DIGEST` names that pulls have added.
 fn take_name(names: &mut Vec<NamedManifest>, name: &ImageName, manifest: &str) -> Vec<ImageName> {
     let is_related =
         |(other, its_manifest): &NamedManifest| its_manifest == manifest && other.is_same_repository(name);
@@ -358,7 +366,7 @@ fn add_name(details: &mut ImageDetails, name: &ImageName) {
     names.push(name.familiar());
 }
 
-/// Ignores that something is missing that had to be deleted.
+/// Treats the deletion of a tag that does not exist as a success.
 fn ignore_missing(result: Result<(), RegistryError>) -> Result<(), RegistryError> {
     match result {
         Err(RegistryError::NotFound { .. }) => Ok(()),

@@ -1,5 +1,10 @@
-//! Images that users of the Docker Engine API manage: the images of the node, or the images of the cluster's
-//! endpoint.
+//! Image commands of the Docker Engine API: find, list, tag, remove, pull, push and save.
+//!
+//! Docker's API has two kinds of endpoints. A node's own socket manages the images in the node's store. The
+//! cluster's endpoint manages cluster-wide images, which are stored in the cluster's registry (`shared`).
+//! [`UserImages`] offers the same operations for both. A parameter `text` is a name or an id as a user typed
+//! it. The node's store keeps an untagged image under a name that is made from its digest
+//! (`build_placeholder_name`).
 
 use std::sync::Arc;
 
@@ -30,11 +35,12 @@ pub(crate) struct TransferOptions {
     pub(crate) progress: Arc<dyn Progress>,
 }
 
-/// Effect of a pull on the name at the cluster's endpoint, if it refers to another image or to none.
+/// Whether a pull at the cluster's endpoint may create the name, or point it to a different image.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExistingImage {
+    /// The name refers to the pulled image afterwards.
     Replace,
-    /// The pull fails.
+    /// The pull fails, unless the name already refers to the pulled image.
     Keep,
 }
 
@@ -47,7 +53,9 @@ impl<'a> UserImages<'a> {
 
     /// Keeps a new image from changing an image with the same id at the cluster's endpoint.
     pub(crate) fn keep_ids(&mut self) {
-        self.shared.iter_mut().for_each(|shared| shared.keeps_ids = true);
+        if let Some(shared) = &mut self.shared {
+            shared.keeps_ids = true;
+        }
     }
 
     /// Returns the image with this name or id (a prefix is enough), and with its configuration.
@@ -73,7 +81,7 @@ impl<'a> UserImages<'a> {
     /// Gives a new image its names, which replace the name under which this node has stored it. Without
     /// names, users find the image only by its id.
     pub(crate) async fn add(&self, image: &Arc<ImageRecord>, names: &[ImageName]) -> ImageResult {
-        let is_temporary = if let Some(shared) = &self.shared {
+        let removes_stored_name = if let Some(shared) = &self.shared {
             shared.add(image, names).await?;
             true
         } else {
@@ -84,7 +92,7 @@ impl<'a> UserImages<'a> {
             }
             !names.contains(&image.name)
         };
-        if is_temporary {
+        if removes_stored_name {
             self.images.remove(&image.name).await?;
         }
         Ok(())
@@ -109,21 +117,22 @@ impl<'a> UserImages<'a> {
         if let Some(shared) = &self.shared {
             return shared.remove(texts).await;
         }
-        let used: Vec<Vec<Digest>> =
+        let layers_in_use: Vec<Vec<Digest>> =
             self.images.snapshots().await?.into_iter().map(|snapshot| snapshot.layers).collect();
         let mut removed = RemovedImages::default();
         for text in texts {
             let image = self.images.find_local(text)?;
             let tags: Vec<ImageName> = image.tags().cloned().collect();
             // One of several names is removed alone.
-            let single = text.parse::<ImageName>().ok().filter(|name| tags.len() > 1 && tags.contains(name));
-            if let Some(name) = single {
+            let single_name =
+                text.parse::<ImageName>().ok().filter(|name| tags.len() > 1 && tags.contains(name));
+            if let Some(name) = single_name {
                 self.images.remove(&name).await?;
                 removed.untagged.push(name.familiar());
                 continue;
             }
             removed.untagged.extend(tags.iter().map(ImageName::familiar));
-            if used.contains(&image.record.chain_ids) {
+            if layers_in_use.contains(&image.record.chain_ids) {
                 // Its containers refer to the image by its digest, and need it when they start again.
                 self.images
                     .add_name(&image.record, &build_placeholder_name(image.record.manifest.digest))
@@ -142,7 +151,8 @@ impl<'a> UserImages<'a> {
         Ok(removed)
     }
 
-    /// Removes names at the cluster's endpoint, but no others of the same images.
+    /// Removes names at the cluster's endpoint, and keeps the other names of the same images. This is the
+    /// removal for non-admin users.
     pub(crate) async fn remove_only_names(&self, texts: &[String]) -> ImageResult<RemovedImages> {
         let shared = self.shared.as_ref();
         let shared =
@@ -284,7 +294,9 @@ impl<'a> UserImages<'a> {
     /// Returns images of this node for an archive, as [`Self::collect`] describes.
     fn collect_local(&self, text: &str) -> ImageResult<Vec<(ImageName, Arc<ImageRecord>)>> {
         let name = text.parse::<ImageName>().ok();
-        if let Some(name) = name.as_ref().filter(|_| !has_reference(text)) {
+        if let Some(name) = &name
+            && !has_reference(text)
+        {
             let images = self.images.local_images();
             let tags = images.iter().flat_map(|image| image.tags().map(move |tag| (tag, image)));
             let found: Vec<_> = tags

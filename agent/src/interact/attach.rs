@@ -1,5 +1,12 @@
-//! Attaches a client to the input and output of a task's main process. The client of `wharf run` may connect
-//! before the task has started, and clients of a standalone container before each start.
+//! Attaches a client to the input and output of a task's main process.
+//!
+//! * For a task of a service or of `wharf run`, the client may connect before the task has started. The agent
+//!   waits for the start, and meanwhile sends the task's status as notes.
+//! * A standalone container can be started many times. A client that connects while it is stopped is
+//!   registered with the worker, which attaches the client at the next start.
+//!
+//! In both cases, the client receives `Begun`, then the output, and finally the exit code. An *owner*
+//! (`AttachOptions::owner`) is a client that must not miss any output, such as `wharf run`.
 
 use std::time::Duration;
 
@@ -129,7 +136,7 @@ async fn wait_for_start(task_handle: &TaskHandle<'_>, sender: &FrameSender) -> O
             (has_started || status.state.is_final()).then_some(status)
         };
         if let Ok(status) = tokio::time::timeout(MESSAGE_DELAY, worker.wait_until(started_or_ended)).await {
-            return Some(status).filter(|status| status.state.is_final());
+            return status.state.is_final().then_some(status);
         }
         let message = worker.status(task).map(|status| status.message).unwrap_or_default();
         if !message.is_empty() && message != last_message {
@@ -159,11 +166,12 @@ fn describe_end(task_handle: &TaskHandle<'_>, status: Status) -> InteractionResu
 
 /// Handles a container that ended just before its client was attached.
 async fn handle_missed_end(task_handle: &TaskHandle<'_>) -> InteractionResult {
-    let ended = || match task_handle.worker.status(task_handle.task) {
+    let worker = task_handle.worker;
+    let has_ended_or_is_removed = || match worker.status(task_handle.task) {
         Some(status) if !status.state.is_final() => None,
-        status => Some(status),
+        final_status => Some(final_status),
     };
-    match task_handle.worker.wait_until(ended).await {
+    match worker.wait_until(has_ended_or_is_removed).await {
         Some(status) => describe_end(task_handle, status),
         None => Err(task_handle.request_refusal(&RequestError::Removed)),
     }

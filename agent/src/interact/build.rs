@@ -1,5 +1,11 @@
-//! Builds images for `wharf build`: receives the request and the build context, sends progress, and pushes
-//! the image or sends it to the client.
+//! Builds images for `wharf build`. The client and the node exchange `wharf_build::wire::Message`s inside the
+//! input and output frames of the interaction:
+//!
+//! 1. The client sends the request, and then the list of files of each build context.
+//! 2. The node answers with the digests of the files that it lacks, and the client sends these files.
+//! 3. The node builds the image and sends progress events.
+//! 4. The node pushes the image, or sends it to the client as files or as an archive.
+//! 5. The node sends `Built`, with the image's digest and size.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
@@ -42,16 +48,20 @@ pub(super) async fn build(
     let request = *request;
     // Check the request before the context is transferred.
     let dockerfile = Dockerfile::parse(&request.dockerfile).map_err(|e| invalid_dockerfile(&e))?;
-    let (graph, others) = create_graphs(&dockerfile, &request)?;
+    let (graph, other_platforms) = create_graphs(&dockerfile, &request)?;
     let names = parse_names(&request.names)?;
     let [name, ..] = names.as_slice() else {
         return Err(refusal(Code::InvalidArgument, "the image has no name"));
     };
     let cache_to = parse_names(request.cache_to.as_slice())?.pop();
-    let pushed = names.iter().filter(|_| request.output == wire::ImageOutput::Push);
-    pushed.chain(&cache_to).try_for_each(|name| limits.check_write(name))?;
-    // Tasks on this node would run the image instead of the one in the name's registry, even if it is not
-    // pushed.
+    if request.output == wire::ImageOutput::Push {
+        names.iter().try_for_each(|name| limits.check_write(name))?;
+    }
+    if let Some(cache_name) = &cache_to {
+        limits.check_write(cache_name)?;
+    }
+    // The node stores the image under its names only if the user may write all of them. Even without a push,
+    // tasks on this node would run the stored image instead of the image in the name's registry.
     let keeps_names = names.iter().all(|name| limits.may_write(name));
     let stored_name = if keeps_names { name.clone() } else { create_temporary_name() };
     // Commands of the build can use SSH agents of the client. `messages` carry this traffic to the client.
@@ -75,13 +85,13 @@ pub(super) async fn build(
         cache_to: cache_to.map(|name| CacheExport { name, mode: request.cache_mode }),
         limits: limits.for_build(),
     };
-    let built = run_build(builder, spec, others, messages, &mut connection).await?;
+    let built = run_build(builder, spec, other_platforms, messages, &mut connection).await?;
     if keeps_names {
         for other in &names[1..] {
             builder.images().tag(name, other).await.map_err(precondition_failed)?;
         }
     } else {
-        // `built` keeps the content.
+        // Removing the temporary name deletes no layers, because `built` pins them.
         builder.images().remove(&stored_name).await.map_err(precondition_failed)?;
     }
     let export = Export { builder, request: &request, names: &names, built: &built };
@@ -97,15 +107,15 @@ fn create_graphs(
     dockerfile: &Dockerfile,
     request: &BuildRequest,
 ) -> Result<(BuildGraph, Vec<BuildGraph>), Refusal> {
-    let (first, others) = match request.platforms.split_first() {
-        Some((first, others)) => (first.clone(), others),
+    let (first, other_platforms) = match request.platforms.split_first() {
+        Some((first, other_platforms)) => (first.clone(), other_platforms),
         None => (Platform::host(), &[][..]),
     };
-    if others.len() >= MAX_PLATFORMS {
+    if other_platforms.len() >= MAX_PLATFORMS {
         let message = format!("an image can have at most {MAX_PLATFORMS} platforms");
         return Err(refusal(Code::InvalidArgument, message));
     }
-    if !others.is_empty() && request.output == wire::ImageOutput::Files {
+    if !other_platforms.is_empty() && request.output == wire::ImageOutput::Files {
         let message = "files can only be written for one platform: select it with --platform";
         return Err(refusal(Code::InvalidArgument, message));
     }
@@ -119,12 +129,13 @@ fn create_graphs(
         };
         BuildGraph::new(dockerfile, &options).map_err(|e| invalid_dockerfile(&e))
     };
-    Ok((create_graph(&first)?, others.iter().map(create_graph).collect::<Result<_, _>>()?))
+    Ok((create_graph(&first)?, other_platforms.iter().map(create_graph).collect::<Result<_, _>>()?))
 }
 
 fn invalid_dockerfile(error: &DockerfileError) -> Refusal {
     let cause = Cause { line: Some(error.line as u64), ..Cause::default() };
-    // A Git deployment gives up a commit whose build is invalid.
+    // A Git deployment does not retry a commit after `InvalidArgument`, so a transient error gets another
+    // code.
     let refusal = if error.is_transient { precondition_failed(error) } else { invalid_request(error) };
     Refusal { cause: Some(cause), ..refusal }
 }
@@ -216,16 +227,17 @@ impl BuildConnection<'_> {
             }
         }
         let files = builder.files().clone();
-        let (main, named, missing) = run_blocking(move || {
+        let (main, additional, missing) = run_blocking(move || {
             let manifest = |entries| ContextManifest::new(entries).map_err(|e| invalid_request(&e));
             let main = manifest(main_entries)?;
-            let named = additional_entries.into_iter().map(|(name, entries)| Ok((name, manifest(entries)?)));
-            let named: BTreeMap<String, ContextManifest> = named.collect::<Result<_, Refusal>>()?;
+            let additional =
+                additional_entries.into_iter().map(|(name, entries)| Ok((name, manifest(entries)?)));
+            let additional: BTreeMap<String, ContextManifest> = additional.collect::<Result<_, Refusal>>()?;
             let contents: BTreeMap<Digest, u64> =
-                named.values().chain([&main]).flat_map(ContextManifest::contents).collect();
+                additional.values().chain([&main]).flat_map(ContextManifest::contents).collect();
             let missing: VecDeque<(Digest, u64)> =
                 contents.into_iter().filter(|(digest, size)| !files.contains(digest, *size)).collect();
-            Ok((main, named, missing))
+            Ok((main, additional, missing))
         })
         .await?;
         let digests: Vec<Digest> = missing.iter().map(|(digest, _)| *digest).collect();
@@ -236,7 +248,7 @@ impl BuildConnection<'_> {
         for (digest, size) in missing {
             self.receive_file(builder, digest, size).await?;
         }
-        Ok((main, named))
+        Ok((main, additional))
     }
 
     /// Receives a file of the build context, and stores it if it is the expected one.

@@ -19,9 +19,9 @@ use crate::error::format_error;
 use crate::tasks::lifecycle::SettingsChange;
 use crate::worker::{RequestError, StartOutcome, StopOptions, StopOutcome};
 
-/// Messages that tell the Docker endpoint the state of the container, where it does not follow from the
-/// request.
+/// Message of `Ended` that tells the Docker endpoint that the container was already running before a start.
 const RUNNING: &str = "running";
+/// Message of `Ended` that tells the Docker endpoint that the container's process had already exited.
 pub(super) const EXITED: &str = "exited";
 /// Grace period of a container that is never killed: a hundred years.
 const UNLIMITED: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
@@ -44,7 +44,8 @@ pub(super) async fn start(
     report_start(task_handle, started).await
 }
 
-/// Creates, removes or starts a checkpoint. Otherwise, returns the names of all.
+/// Creates or removes a checkpoint, or starts the container from it. A request without an action lists the
+/// names of the checkpoints.
 pub(super) async fn use_checkpoint(
     task_handle: &TaskHandle<'_>,
     request: CheckpointAction,
@@ -82,6 +83,7 @@ pub(super) async fn use_checkpoint(
     Ok(Ended::default())
 }
 
+/// Converts the result of a start for the client, and waits until the controllers have stored the new state.
 async fn report_start(
     task_handle: &TaskHandle<'_>,
     started: Result<StartOutcome, RequestError>,
@@ -155,7 +157,7 @@ pub(super) async fn wait(
     Ok(Ended { code, message: String::new() })
 }
 
-/// Changes settings.
+/// Changes settings of the container, for `docker update`.
 pub(super) async fn update(task_handle: &TaskHandle<'_>, request: UpdateContainer) -> InteractionResult {
     let changes = SettingsChange::try_from(request).map_err(|error| invalid_request(&error))?;
     let changed = task_handle.worker.change_container(task_handle.task, changes).await;
@@ -193,10 +195,9 @@ impl TaskHandle<'_> {
         let has_expected = || {
             let Some(assigned) = self.worker.assignment(self.task) else { return true };
             let Ok(container) = &assigned.container else { return true };
-            let networks = container.networks.iter();
-            networks
-                .map(|(name, used)| (name, used.address))
-                .eq(expected.iter().map(|(name, address)| (name, address.parse().ok())))
+            let assigned_addresses = container.networks.iter().map(|(name, network)| (name, network.address));
+            let expected_addresses = expected.iter().map(|(name, address)| (name, address.parse().ok()));
+            assigned_addresses.eq(expected_addresses)
         };
         let assigned = self.worker.wait_until(|| has_expected().then_some(()));
         if tokio::time::timeout(NETWORKS_TIMEOUT, assigned).await.is_err() {

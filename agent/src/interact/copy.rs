@@ -135,7 +135,7 @@ pub(super) async fn copy_in(
     request: CopyIn,
     client: &mut ClientFrames,
 ) -> InteractionResult {
-    // The container's new node would not get the files.
+    // Refuse while the container is being moved, because the files would not arrive on its new node.
     task_handle.worker.check_not_held(task_handle.task).map_err(|error| task_handle.to_refusal(error))?;
     let root = open_task_root(task_handle).await?;
     let path = parse_path(&request.path);
@@ -237,6 +237,7 @@ pub(super) async fn open_task_root(task_handle: &TaskHandle<'_>) -> Result<Conta
 async fn open_running(task_handle: &TaskHandle<'_>) -> Result<ContainerRoot, RuntimeError> {
     let runtime = task_handle.worker.runtime();
     let container = runtime.inspect(&task_handle.container_id).await?;
+
     let directory = Root::open_process(container.pid);
     let mounts = list_mount_points(container.pid);
     // The kernel may reuse the id of a process that has ended. If the container still has the same process

@@ -29,7 +29,7 @@ pub(super) async fn exec(
         cwd: request.working_dir.map(Into::into),
         user: request.user.map(User::Name),
         privileged: request.privileged,
-        // Only health checks are known to change nothing.
+        // The user's command may modify the container. Only health checks are treated as read-only.
         is_read_only: false,
         owner: Some(task_handle.owner.to_owned()).filter(|owner| !owner.is_empty()),
     };

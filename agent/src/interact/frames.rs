@@ -58,8 +58,8 @@ impl ClientFrames {
                 // Sending fails if the work has ended. Its result contains the reason.
                 let _ = sender.send(chunk).await;
                 if is_last {
-                    // Stop reading, because the next frames do not belong to this input. `work` ends the
-                    // wait.
+                    // Stop reading, because the next frames do not belong to this input. The `select!` below
+                    // returns when `work` completes.
                     return std::future::pending().await;
                 }
             }

@@ -37,7 +37,7 @@ pub(super) async fn run(
     let ImageAction { what, store } = action;
     let what = what.ok_or_else(|| refusal(Code::InvalidArgument, "the request contains no action"))?;
     let mut images = UserImages::new(builder.images(), &store);
-    if limits.apply() {
+    if limits.is_limited() {
         images.keep_ids();
     }
     let action = Action { builder, images, limits, sender };
@@ -62,7 +62,7 @@ impl Action<'_> {
         let reply = match what {
             What::Inspect(text) => Reply::Details(self.images.find(&text).await?),
             What::Tag(request) => Reply::Details(self.images.tag(&request.source, &request.name).await?),
-            What::Remove(request) if self.limits.apply() => {
+            What::Remove(request) if self.limits.is_limited() => {
                 Reply::Removed(self.images.remove_only_names(&request.images).await?)
             }
             What::Remove(request) => Reply::Removed(self.images.remove(&request.images).await?),
@@ -105,7 +105,8 @@ impl Action<'_> {
         let platform = parse_platform(&request.platform)?;
         let credentials = request.login.map(to_credentials);
         let registry = self.builder.images().registry();
-        // An image for another platform would break the containers of all who use the name.
+        // A user without write permission may update a name only for this node's platform. An image for
+        // another platform would break the containers of other users of the name.
         let is_refresh = self.limits.may_refresh() && platform == Platform::host();
         let existing = if is_refresh || self.limits.may_write(&name) {
             ExistingImage::Replace

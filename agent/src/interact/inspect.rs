@@ -78,7 +78,8 @@ fn find_paths(worker: &Worker, task: TaskId) -> ContainerPaths {
     let mounts = spec.and_then(|spec| {
         spec::list_mount_requests(task, spec, &ImageConfig::default(), worker.volumes_dir()).ok()
     });
-    let volumes = mounts.into_iter().flatten().map(|mount| match mount.source {
+    // There is one entry for each mount. It is empty for mounts that are not volumes.
+    let volumes = mounts.unwrap_or_default().into_iter().map(|mount| match mount.source {
         MountSource::Volume { directory, .. } => directory.display().to_string(),
         MountSource::Bind { .. } | MountSource::Tmpfs { .. } => String::new(),
     });

@@ -95,7 +95,7 @@ impl<'a> Layers<'a> {
 
     /// Creates an image from the changes, and pushes or stores it.
     pub(super) async fn commit(&self, request: Commit, sender: &FrameSender) -> InteractionResult {
-        // An image that is stored on the node needs no name.
+        // `request.local` means that the image is stored instead of pushed. A stored image needs no name.
         let name: Option<ImageName> = if request.local && request.name.is_empty() {
             None
         } else {
@@ -108,7 +108,8 @@ impl<'a> Layers<'a> {
         pins.add(base.blobs());
         let layer = self.create_layer(request.pause, &pins).await?;
         // `store` is the registry with the images that all nodes can run, or empty for images of this node.
-        if let Some(layer) = layer.as_ref().filter(|_| request.local && request.store.is_empty()) {
+        let is_stored_on_node = request.local && request.store.is_empty();
+        if is_stored_on_node && let Some(layer) = &layer {
             // Containers of this node can use the image only if all its layers are unpacked. The new layer is
             // on this node, so no registry is given to download it from.
             let unpacked = self.images.ensure_layer(layer, &base.chain_ids, None, &pins).await;
@@ -120,7 +121,10 @@ impl<'a> Layers<'a> {
         let completed = self.images.download_missing_blobs(&base, &pins).await;
         completed.map_err(|error| failed(self.task_handle, error))?;
         // `UserImages::add` replaces a temporary name later.
-        let stored_name = name.clone().filter(|_| !request.local).unwrap_or_else(create_temporary_name);
+        let stored_name = match &name {
+            Some(name) if !request.local => name.clone(),
+            _ => create_temporary_name(),
+        };
         let created = self.images.create_image(config, layers, &stored_name, &pins).await;
         let created = created.map_err(|error| failed(self.task_handle, error))?;
         if request.local {
@@ -181,10 +185,16 @@ impl<'a> Layers<'a> {
     /// Describes how the changes were made. As in Docker, the history of a stored image contains the
     /// container's command.
     fn describe_creation(&self, is_stored: bool) -> String {
-        let assigned = self.task_handle.worker.assignment(self.task_handle.task).filter(|_| is_stored);
-        let spec = assigned.as_ref().and_then(|task| task.container.as_ref().ok());
-        let words = spec.into_iter().flat_map(|spec| [&spec.entrypoint, &spec.command]).flatten().flatten();
-        let command = words.cloned().collect::<Vec<_>>().join(" ");
+        let assigned = self.task_handle.worker.assignment(self.task_handle.task);
+        let mut words: Vec<String> = Vec::new();
+        if is_stored
+            && let Some(task) = &assigned
+            && let Ok(spec) = &task.container
+        {
+            words.extend(spec.entrypoint.iter().flatten().cloned());
+            words.extend(spec.command.iter().flatten().cloned());
+        }
+        let command = words.join(" ");
         if command.is_empty() { format!("wharf commit {}", self.task_handle.name) } else { command }
     }
 

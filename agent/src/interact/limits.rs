@@ -14,11 +14,12 @@ pub(super) struct Limits<'a>(pub(super) Option<&'a ImageLimits>);
 
 impl Limits<'_> {
     /// Returns whether the client has limits.
-    pub(super) fn apply(self) -> bool {
+    pub(super) fn is_limited(self) -> bool {
         self.0.is_some()
     }
 
-    /// Returns whether the client may write the repository of an image.
+    /// Returns whether the client may write the repository of an image. `ImageLimits::names` lists the names
+    /// that the leader has authorized for this request.
     pub(super) fn may_write(self, name: &ImageName) -> bool {
         let is_same =
             |text: &String| text.parse::<ImageName>().is_ok_and(|checked| checked.is_same_repository(name));

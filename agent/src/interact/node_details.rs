@@ -46,7 +46,7 @@ pub(super) async fn describe(
         os_version: read_os_field(&os_release, "VERSION_ID").unwrap_or_default(),
         data_dir: data_dir.display().to_string(),
         security: list_security_options(),
-        gateway: subnet.as_ref().map(|_| gateway.to_string()).unwrap_or_default(),
+        gateway: if subnet.is_some() { gateway.to_string() } else { String::new() },
         subnet: subnet.unwrap_or_default(),
         addresses: worker
             .addresses()

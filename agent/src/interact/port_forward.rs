@@ -36,7 +36,8 @@ pub(super) async fn forward(
 ) -> InteractionResult {
     let port = u16::try_from(request.port).map_err(|error| invalid_request(&error))?;
     let mut stream = connect(task, port).await?;
-    // The client has already decided when to send. Without this option, the connection is only slower.
+    // The client's own TCP stack has already batched the data. If the option cannot be set, the connection is
+    // only slower.
     let _ = stream.set_nodelay(true);
     // If the client has disconnected, the caller notices it.
     let _ = sender.send(Frame::Begun(task.create_begun())).await;
@@ -84,25 +85,27 @@ async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
     let namespace = File::open(format!("/proc/{pid}/ns/net"));
     // If the container has ended meanwhile, the process id may belong to a process of another user.
     let is_same_process = read_pid().await? == pid;
-    namespace
-        .ok()
-        .filter(|_| is_same_process)
-        .ok_or_else(|| task.to_refusal(RuntimeError::NotRunning(task.container_id.clone())))
+    match namespace {
+        Ok(namespace) if is_same_process => Ok(namespace),
+        _ => Err(task.to_refusal(RuntimeError::NotRunning(task.container_id.clone()))),
+    }
 }
 
 /// Moves this thread into the namespace, and returns a socket for each address there, beginning with the
 /// loopback addresses. Some servers listen only at the address of their host name.
 fn create_sockets(namespace: &File) -> io::Result<Vec<(TcpSocket, IpAddr)>> {
     setns(namespace, CloneFlags::CLONE_NEWNET)?;
-    let own = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
+    let interface_addresses = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
         let address = interface.address?;
         let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
         ipv4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
     });
     let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
     let mut sockets = Vec::new();
-    for address in
-        loopback.into_iter().chain(own.filter(|address| !address.is_loopback())).take(MAX_ADDRESSES)
+    for address in loopback
+        .into_iter()
+        .chain(interface_addresses.filter(|address| !address.is_loopback()))
+        .take(MAX_ADDRESSES)
     {
         match address {
             IpAddr::V4(_) => sockets.push((TcpSocket::new_v4()?, address)),

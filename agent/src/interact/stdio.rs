@@ -1,6 +1,14 @@
-//! Forwards input and output between a process and the client. While the process runs, all buffers are
-//! limited: the process waits while the client does not read its output, and the client waits while the
-//! process does not read its input.
+//! Forwards input and output between a process and the client, for `exec` and `attach`.
+//!
+//! Both directions have backpressure while the process runs:
+//!
+//! * Input uses a sliding window. The client may have `INPUT_WINDOW_SIZE` unacknowledged bytes in flight, and
+//!   the agent acknowledges bytes with `Frame::Taken` once it has written them to the process. Signals and
+//!   resizes therefore arrive even while the process does not read its input.
+//! * Output is buffered up to `MAX_BUFFERED_BYTES`. Then the agent stops reading, and the process blocks.
+//!
+//! After the process has exited, its remaining output is drained. Its children may keep the pipes open, so
+//! draining is limited by `DRAIN_TIME` and `MAX_DRAINED_BYTES`.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -44,17 +52,17 @@ pub(super) async fn forward_stdio(
     client: &mut ClientFrames,
     sender: &FrameSender,
 ) -> Result<i32, Refusal> {
-    let Streams { input, output, error, has_complete_output: complete, process } = streams;
+    let Streams { input, output, error, has_complete_output, process } = streams;
     // `window` limits the input that waits in this channel.
     let (queue, chunks) = mpsc::unbounded_channel();
     let window = Semaphore::new(INPUT_WINDOW_SIZE);
-    let (ended, has_ended) = watch::channel(false);
-    let mut handling = pin!(handle_frames(client, queue, &window, &*process));
-    let mut writing = pin!(write_input(input, ends_terminal_input, chunks, &window, sender));
+    let (exit_sender, has_ended) = watch::channel(false);
+    let mut frame_handler = pin!(handle_frames(client, queue, &window, &*process));
+    let mut input_writer = pin!(write_input(input, ends_terminal_input, chunks, &window, sender));
     let outputs = async {
         tokio::join!(
-            forward_output(output, Frame::Output, complete, has_ended.clone(), sender),
-            forward_output(error, Frame::ErrorOutput, complete, has_ended.clone(), sender),
+            forward_output(output, Frame::Output, has_complete_output, has_ended.clone(), sender),
+            forward_output(error, Frame::ErrorOutput, has_complete_output, has_ended.clone(), sender),
         )
     };
     let mut outputs = pin!(outputs);
@@ -62,16 +70,16 @@ pub(super) async fn forward_stdio(
     let code = loop {
         tokio::select! {
             code = process.wait() => break code.map_err(|error| refusal(Code::Unknown, error.to_string()))?,
-            error = &mut handling => return Err(error),
-            () = &mut writing => {}
+            error = &mut frame_handler => return Err(error),
+            () = &mut input_writer => {}
             _ = &mut outputs, if outputs_open => outputs_open = false,
         }
     };
-    ended.send_replace(true);
+    exit_sender.send_replace(true);
     while outputs_open {
         tokio::select! {
             _ = &mut outputs => outputs_open = false,
-            error = &mut handling => return Err(error),
+            error = &mut frame_handler => return Err(error),
         }
     }
     Ok(code)
@@ -165,9 +173,9 @@ async fn write_input(
             let _ = sender.send(Frame::Taken(written as u64)).await;
         }
     }
-    // Clients that leave after their input wait for this.
+    // A client that disconnects after sending its input waits for this final acknowledgement.
     let _ = sender.send(Frame::Taken(written as u64)).await;
-    if let Some(open_input) = input.as_mut().filter(|_| ends_terminal_input) {
+    if ends_terminal_input && let Some(open_input) = &mut input {
         // The terminal may be closed already.
         let _ = open_input.write_all(&[END_OF_TRANSMISSION]).await;
     }
@@ -176,13 +184,14 @@ async fn write_input(
 }
 
 /// Forwards output until the stream ends, or until a limit is reached after the end of the process
-/// (`DRAIN_TIME`). `frame` creates a frame for the client from some output. `complete` is set if the output
-/// ends with the container: it is then read without a limit. Once the process has ended, output is read even
-/// while the client is slow, because the runtime keeps the remaining output for a limited time only.
+/// (`DRAIN_TIME`). `frame` creates a frame for the client from some output. `has_complete_output` is set if
+/// the output ends with the container: it is then read without a limit. Once the process has ended, output is
+/// read even while the client is slow, because the runtime keeps the remaining output for a limited time
+/// only.
 async fn forward_output(
     output: Option<Output>,
     frame: fn(Bytes) -> Frame,
-    complete: bool,
+    has_complete_output: bool,
     mut has_ended: watch::Receiver<bool>,
     sender: &FrameSender,
 ) -> Result<(), Disconnected> {
@@ -191,9 +200,9 @@ async fn forward_output(
     let mut chunks: VecDeque<Bytes> = VecDeque::new();
     let mut buffered = 0;
     let mut drained = 0;
-    let mut open = true;
-    let mut ended = false;
-    while open || !chunks.is_empty() {
+    let mut is_output_open = true;
+    let mut has_exited = false;
+    while is_output_open || !chunks.is_empty() {
         tokio::select! {
             biased;
             sent = sender.reserve(), if !chunks.is_empty() => {
@@ -203,19 +212,19 @@ async fn forward_output(
                     permit.send(frame(bytes));
                 }
             }
-            read = output.read(&mut buffer), if open && (ended || buffered < MAX_BUFFERED_BYTES) => match read {
+            read = output.read(&mut buffer), if is_output_open && (has_exited || buffered < MAX_BUFFERED_BYTES) => match read {
                 Ok(count) if count > 0 => {
                     chunks.push_back(Bytes::copy_from_slice(&buffer[..count]));
                     buffered += count;
-                    drained += if ended { count } else { 0 };
-                    open = complete || drained < MAX_DRAINED_BYTES;
+                    drained += if has_exited { count } else { 0 };
+                    is_output_open = has_complete_output || drained < MAX_DRAINED_BYTES;
                 }
                 // After an error, there is no more output.
-                Ok(_) | Err(_) => open = false,
+                Ok(_) | Err(_) => is_output_open = false,
             },
             // This never returns an error, because the sender lives as long as this future.
-            _ = has_ended.wait_for(|ended| *ended), if !ended => ended = true,
-            () = sleep(DRAIN_TIME), if ended && open && !complete => open = false,
+            _ = has_ended.wait_for(|has_exited| *has_exited), if !has_exited => has_exited = true,
+            () = sleep(DRAIN_TIME), if has_exited && is_output_open && !has_complete_output => is_output_open = false,
         }
     }
     Ok(())

@@ -1,10 +1,13 @@
-//! Makes the calls to CSI plugins that the leader requests, and remembers which tasks may use the mounted
-//! volumes.
+//! Node side of CSI volumes. The leader decides when a volume is created, attached, mounted or unmounted, and
+//! sends each step to an agent as a `CsiCall`. This module passes the call to the driver's local plugin.
 //!
-//! * `client`: the calls of the specification; `mounts`: the directories in which plugins mount volumes
-//! * `grants`: the tasks that the leader has admitted
+//! A volume is published (mounted) once per node, and containers use bind mounts of that directory. A mount
+//! call also lists the tasks that may use the volume. The agent records them in a *grant*: a task starts only
+//! if it is in the grant, and an unmount waits until the tasks of the grant have ended.
 //!
-//! A volume is published once on a node, and its containers get bind mounts of that.
+//! * `client`: the gRPC calls of the CSI specification
+//! * `mounts`: the directories in which plugins mount volumes
+//! * `grants`: the files that store the grants
 
 mod client;
 mod grants;
@@ -27,7 +30,7 @@ pub(crate) use client::Plugin;
 use grants::{Grant, Grants};
 use mounts::VolumeDirs;
 
-/// Time for the clean-up of ended tasks, before an unmount is refused.
+/// Longest time that an unmount waits for the volume's tasks to be cleaned up. Then the unmount is refused.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CLEANUP_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -37,12 +40,13 @@ pub(crate) struct CsiVolumes {
     grants: Grants,
     /// Notified when tasks were admitted.
     pub(crate) granted: Notify,
-    /// A call of a previous leader may still run when the next leader repeats or undoes it.
+    /// One lock per volume, because a call of a previous leader may still run when the next leader repeats or
+    /// undoes it.
     locks: KeyedLocks<String>,
 }
 
 impl CsiVolumes {
-    /// `grants_dir` must be in memory, because the mounts end with the machine.
+    /// `grants_dir` must be on a tmpfs, so that a reboot removes the grants together with the mounts.
     pub(crate) fn new(volumes_dir: PathBuf, grants_dir: PathBuf) -> Self {
         CsiVolumes {
             volumes_dir,
@@ -113,10 +117,11 @@ impl CsiVolumes {
         if !mounts::is_mount_point(&dirs.target) {
             return Err(Status::unavailable("the driver reports success, but the node sees no mount"));
         }
-        // The unmount has to wait for earlier tasks, too.
-        let earlier = self.read_own_grant(call, &dirs.target).into_iter().flat_map(|grant| grant.tasks);
-        let admitted = mount.tasks.iter().filter_map(|task| task.parse().ok());
-        let tasks = earlier.filter(|task| is_active(*task)).chain(admitted).collect();
+        // Tasks of the previous grant that are still active stay in it, so that an unmount waits for them,
+        // too.
+        let mut tasks = self.read_own_grant(call, &dirs.target).map(|grant| grant.tasks).unwrap_or_default();
+        tasks.retain(|task| is_active(*task));
+        tasks.extend(mount.tasks.iter().filter_map(|task| task.parse::<TaskId>().ok()));
         self.grants.write(&call.volume, &Grant { directory: dirs.target, tasks }).map_err(failed)?;
         self.granted.notify_waiters();
         Ok(CsiReply::default())
@@ -131,8 +136,8 @@ impl CsiVolumes {
         let dirs = VolumeDirs::new(&self.volumes_dir, &call.driver, &call.key);
         let failed = |error: io::Error| Status::unavailable(format!("cannot clean up the mount: {error}"));
         if let Some(grant) = self.read_own_grant(call, &dirs.target) {
-            // For the leader, a task on a node that was declared down has ended. Only the node knows if that
-            // is true.
+            // The leader considers the tasks of a node that it has declared down as ended, but they may still
+            // run. So the node checks for itself.
             let deadline = Instant::now() + CLEANUP_TIMEOUT;
             while let Some(task) = grant.tasks.iter().find(|task| is_active(**task)) {
                 if Instant::now() > deadline {
@@ -154,7 +159,7 @@ impl CsiVolumes {
                     mounts::unmount_rest(&dirs.staging).await.map_err(failed)?;
                 }
             }
-            // This is the state after a restart of the machine.
+            // Without mounts, as after a reboot, the plugin is not needed.
             None if !dirs.has_mounts().map_err(failed)? => {}
             None => return Err(Status::unavailable(format!("CSI driver {} is not running", call.driver))),
         }
@@ -168,7 +173,7 @@ impl CsiVolumes {
     }
 }
 
-/// Removes the secrets of a call from the error of a plugin. Some repeat their whole command line.
+/// Masks the secrets of a call in the error of a plugin. Some plugins include a whole command line in errors.
 fn hide_secrets(message: &str, call: &CsiCall) -> String {
     let flags = call.spec.iter().flat_map(|spec| &spec.mount_flags).flat_map(|flags| flags.split(','));
     let passwords = flags.filter(|flag| mask_mount_options(flag) != *flag);

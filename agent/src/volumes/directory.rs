@@ -1,17 +1,21 @@
-//! A node's copy of a writable path of a project. All functions block.
+//! A node's copy of a writable bind mount from a Compose project, such as `./data:/var/lib/app`. All
+//! functions block.
 //!
-//! The volume's `_data` has everything that moves and backups have to keep:
+//! Such a mount is a volume. The cluster *delivers* the project's files into it (`merge`), and containers can
+//! change them. Until the first write, every node can have its own copy, which is marked by a file
+//! `unwritten` beside `_data`. After a write, the cluster places the volume, and its tasks, on that node.
+//!
+//! The volume's `_data` contains everything that moves and backups have to keep:
 //!
 //! * `content`: the file or directory that containers see
-//! * `delivered.json`: the files that the project or an upload has brought. Whatever differs from them was
-//!   written by a container
+//! * `delivered.json`: the *record* of the files that the project or an upload has delivered. Whatever
+//!   differs from the record was written by a container
 //! * `conflicts/content`: the project's versions of the files that a container has changed or deleted
 //! * `conflicts/removed/content`: an empty file for each file that a container has changed, and the project
 //!   has removed
 //!
-//! The file `unwritten` beside `_data` marks a copy that the cluster need not know, because any node can make
-//! it again. Containers can change all of `_data` at any time, so no path follows a link, and the record is
-//! input like any other.
+//! Containers can change all of `_data` at any time. So paths are resolved without following symbolic links,
+//! and the record is untrusted input.
 
 mod merge;
 mod remaining_version;
@@ -44,17 +48,18 @@ const MAX_RECORD_BYTES: u64 = 32 << 20;
 /// Largest number of conflicts that are listed.
 const MAX_CONFLICTS: usize = 10;
 
-/// Files that the project has brought, by their path in `_data`.
+/// Content of `delivered.json`: the delivered files, by their path in `_data`.
 type Record = BTreeMap<String, DeliveredEntry>;
 
-/// File, directory or link as the project has brought it.
+/// File, directory or link as it was delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct DeliveredEntry {
     content: Content,
     mode: u32,
     /// Time of a file in seconds since 1970.
     modified: u64,
-    /// See [`wharf_cluster::model::DirectoryMount::lineage`].
+    /// Id that successive versions of the same project share
+    /// ([`wharf_cluster::model::DirectoryMount::lineage`]). Empty for uploaded files.
     lineage: String,
 }
 
@@ -132,7 +137,7 @@ impl DataRoot {
     }
 }
 
-/// Returns whether a file was created so that another mount can cover it.
+/// Returns whether a file is a mount point from `create_mount_point`, which marks it with size 0 and time 0.
 fn is_mount_point(file: &Metadata) -> bool {
     file.is_file() && file.len() == 0 && file.mtime() == 0
 }
@@ -180,8 +185,8 @@ impl DirectoryCopy {
         }
     }
 
-    /// Looks for the first write, and remembers it. Returns whether the copy is still unwritten. It reads no
-    /// file's content.
+    /// Compares an unwritten copy with its record, and removes the `unwritten` mark if it differs. Returns
+    /// whether the copy is still unwritten. Only metadata is compared, not the content of files.
     ///
     /// # Errors
     /// If the write cannot be recorded.
@@ -189,8 +194,8 @@ impl DirectoryCopy {
         if !self.is_unwritten() {
             return Ok(false);
         }
-        // A file that vanishes while it is examined was written, too. Any other doubt only costs freedom of
-        // placement.
+        // An error counts as a write. A file that vanishes during the check was indeed written, and a false
+        // alarm only ties the volume to this node.
         let is_unchanged = matches!(self.is_as_delivered(), Ok(true));
         if !is_unchanged {
             self.mark_written()?;
@@ -198,8 +203,8 @@ impl DirectoryCopy {
         Ok(is_unchanged)
     }
 
-    /// Directories, owners and modes do not count: runtimes create mount points, and many images call `chown`
-    /// at their start.
+    /// Returns whether the files match the record. Directories, owners and modes are ignored: runtimes create
+    /// mount points, and many images call `chown` at their start.
     fn is_as_delivered(&self) -> io::Result<bool> {
         let Some(root) = if_exists(self.open_root())? else { return Ok(true) };
         let mut record = root.read_record()?;
@@ -224,7 +229,8 @@ impl DirectoryCopy {
         Ok(visited.is_ok() && record.is_empty())
     }
 
-    /// Returns the first files whose change in the project has not arrived, by their paths in the content.
+    /// Returns up to `MAX_CONFLICTS` files that both a container and the project have changed, by their paths
+    /// in `content`.
     pub fn list_conflicts(&self) -> Vec<String> {
         let mut paths = Vec::new();
         for directory in [CONFLICTS_NAME, REMOVAL_CONFLICTS] {
@@ -262,8 +268,8 @@ impl DirectoryCopy {
         self.open_root().and_then(|root| root.open(path)).is_ok()
     }
 
-    /// Creates the mount point for another mount at a path in `_data`. The runtime could not in a read-only
-    /// mount, and its file would look like a write.
+    /// Creates the mount point for another mount at a path in `_data`. The runtime could not create it in a
+    /// read-only mount, and a file that the runtime creates would look like a write of the container.
     ///
     /// # Errors
     /// If a link or a file is on the way.

@@ -1,9 +1,12 @@
-//! Volumes whose data belongs to a volume plugin of Docker. Each task mounts them with an id of its own.
+//! Volumes whose data belongs to a Docker volume plugin. `discovery` finds the plugins, and `client` speaks
+//! their protocol.
 //!
-//! * `discovery`: finds plugins; `client`: their protocol
+//! Each task mounts a volume with its own id, and every `Mount` call needs a matching `Unmount`. So a mount
+//! is recorded in `.plugin-mounts/TASK/VOLUME` before the plugin is called, and can be undone after a crash,
+//! too. A mount that no task needs any more, but whose unmount is still outstanding, is *abandoned*.
+//! `retry_unmounts` retries these mounts.
 //!
-//! The directory of such a volume stays empty, except for a file with the name of the plugin. Each mount is
-//! recorded on the disk before the plugin is called, so that it is undone after a crash, too.
+//! The volume's own directory on the node stays empty, except for a file with the name of the plugin.
 
 mod client;
 mod discovery;
@@ -85,19 +88,20 @@ impl PluginVolumes {
 
     /// Creates a volume unless its plugin has it, mounts it for a task, and returns its directory.
     pub(crate) async fn mount(&self, task: TaskId, name: &str, volume: &PluginVolume) -> Result<PathBuf> {
-        let _turn = self.lock(name).await;
+        let _guard = self.lock(name).await;
         let failed = |error: PluginError| error.classify().context(format!("plugin {}", volume.driver));
         let mount = (name.to_owned(), task);
-        // The container may run, or a user may be copying its files.
-        let known = self.mounted.lock().get(&mount).cloned();
-        if let Some((path, device)) = known
+        // Reuse an intact mount of this task: its container may be running, or a user may be copying its
+        // files.
+        let previous_mount = self.mounted.lock().get(&mount).cloned();
+        if let Some((path, device)) = previous_mount
             && find_device(&path).await == Some(device)
         {
             return Ok(path);
         }
         self.abandoned.lock().remove(&mount);
-        // An earlier mount may have ended with the machine or with the plugin, and would then be an empty
-        // directory.
+        // Undo any other recorded mount before mounting again. It may have been lost in a reboot or a restart
+        // of the plugin, and would then be an empty directory.
         if let Err(error @ PluginError::NoAnswer(_)) = self.undo_mount(task, name).await {
             return Err(failed(error));
         }
@@ -111,7 +115,8 @@ impl PluginVolumes {
         recorded.with_context(|| format!("cannot record the mount in {}", self.volumes_dir.display()))?;
         let id = wharf_engine::container_id(task);
         let path = match plugin.mount(&to_plugin_name(name), &id).await {
-            // Some plugins only count calls, so a mount that has failed must not be undone.
+            // Some plugins keep only a reference count, so a refused mount must not be followed by an
+            // unmount.
             Err(error @ PluginError::Refused(_)) => {
                 remove_record(&record);
                 return Err(failed(error));
@@ -132,7 +137,7 @@ impl PluginVolumes {
             if self.abandoned.lock().contains_key(&(name.clone(), task)) {
                 continue;
             }
-            let _turn = self.lock(&name).await;
+            let _guard = self.lock(&name).await;
             if let Err(error) = self.undo_mount(task, &name).await {
                 tracing::warn!(volume = name, %task, %error, "cannot unmount the volume of a plugin; retrying");
                 self.abandoned.lock().insert((name, task), 0);
@@ -144,20 +149,20 @@ impl PluginVolumes {
     pub(crate) async fn retry_unmounts(&self) {
         let names: BTreeSet<String> = self.abandoned.lock().keys().map(|(name, _)| name.clone()).collect();
         for name in names {
-            let _turn = self.lock(&name).await;
+            let _guard = self.lock(&name).await;
             self.undo_abandoned_mounts(&name).await;
         }
     }
 
     /// Waits until nobody else is removing a volume.
     pub(crate) async fn lock_removal(&self, name: &str) -> OwnedMutexGuard<()> {
-        // No volume has this name.
+        // This is a separate lock: no volume can have such a name.
         self.lock(&format!("removal of {name}")).await
     }
 
     /// Removes a volume from its plugin, unless it is mounted. Afterwards, it is an empty directory.
     pub(crate) async fn remove(&self, name: &str) -> Result<()> {
-        let _turn = self.lock(name).await;
+        let _guard = self.lock(name).await;
         let Some(driver) = self.find_driver(name) else { return Ok(()) };
         // A node that was down may still be stopping a task. Not every plugin protects a mounted volume.
         let mounts = self.volumes_dir.join(MOUNTS_DIR);
@@ -173,16 +178,17 @@ impl PluginVolumes {
 
     async fn undo_abandoned_mounts(&self, name: &str) {
         let abandoned = self.abandoned.lock().clone();
-        for (mount, refusals) in abandoned.into_iter().filter(|((other, _), _)| other == name) {
-            match self.undo_mount(mount.1, name).await {
+        for (mount, refusals) in abandoned.into_iter().filter(|((volume, _), _)| volume == name) {
+            let (_, task) = mount;
+            match self.undo_mount(task, name).await {
                 Err(PluginError::NoAnswer(_)) => continue,
                 Err(PluginError::Refused(_)) if refusals < MAX_REFUSALS => {
                     self.abandoned.lock().insert(mount, refusals + 1);
                     continue;
                 }
                 Err(PluginError::Refused(reason)) => {
-                    tracing::warn!(volume = name, task = %mount.1, reason, "a plugin keeps refusing to unmount a volume; giving up");
-                    remove_record(&self.find_mounts_dir(mount.1).join(name));
+                    tracing::warn!(volume = name, %task, reason, "a plugin keeps refusing to unmount a volume; giving up");
+                    remove_record(&self.find_mounts_dir(task).join(name));
                 }
                 Ok(()) => {}
             }

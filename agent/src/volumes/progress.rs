@@ -1,4 +1,7 @@
-//! Notices whether the work on a volume advances. The kernel's counters show that for any kind of work, also
+//! Measures whether a step of a volume job (a snapshot, backup or move) makes progress. The agent polls
+//! `Progress::take_report` and sends the reports to the leader, which ends a job that is stuck.
+//!
+//! Progress is read from the kernel's I/O and CPU counters in `/proc`. This works for any kind of work, also
 //! for restic, which prints no progress for most commands.
 
 use std::fs;
@@ -44,11 +47,11 @@ struct Current {
 /// Thread that works for the step.
 struct Thread {
     id: i32,
-    /// Its work at the first look, and at the last one. Most steps end before the first.
-    seen: Option<(Work, Work)>,
+    /// Counters of the thread at the first poll and at the latest poll. Most steps end before the first poll.
+    samples: Option<(Work, Work)>,
 }
 
-/// Watch of a thread, which ends when this is dropped.
+/// Guard that stops counting the work of a thread as progress when it is dropped.
 pub(crate) struct WatchedThread<'a>(&'a Progress);
 
 impl Progress {
@@ -69,15 +72,15 @@ impl Progress {
 
     /// Lets the work of the calling thread count as progress.
     pub(crate) fn watch_thread(&self) -> WatchedThread<'_> {
-        self.0.lock().thread = Some(Thread { id: nix::unistd::gettid().as_raw(), seen: None });
+        self.0.lock().thread = Some(Thread { id: nix::unistd::gettid().as_raw(), samples: None });
         WatchedThread(self)
     }
 
     /// Returns a report if the step has advanced since the previous call.
     pub(crate) fn take_report(&self) -> Option<StepProgress> {
         let mut current = self.0.lock();
-        let of_thread = current.thread.as_mut().and_then(Thread::look);
-        let report = of_thread
+        let thread_bytes = current.thread.as_mut().and_then(Thread::poll);
+        let report = thread_bytes
             .map(|bytes| StepProgress { bytes, ..StepProgress::default() })
             .or(current.report.take())?;
         Some(StepProgress { total: current.total, ..report })
@@ -85,12 +88,13 @@ impl Progress {
 }
 
 impl Thread {
-    /// Returns the number of bytes that it has processed, unless it has stood still.
-    fn look(&mut self) -> Option<u64> {
+    /// Returns the number of bytes that the thread has processed since the first poll, or `None` if its
+    /// counters have not changed since the previous poll.
+    fn poll(&mut self) -> Option<u64> {
         // Without counters, the step must not be ended for a lack of progress.
         let Some(now) = Work::read(&format!("/proc/self/task/{}", self.id)) else { return Some(0) };
-        let (first, last) = self.seen.unwrap_or((now, Work::default()));
-        self.seen = Some((first, now));
+        let (first, last) = self.samples.unwrap_or((now, Work::default()));
+        self.samples = Some((first, now));
         (now != last).then(|| now.bytes.saturating_sub(first.bytes))
     }
 }

@@ -104,6 +104,7 @@ pub(crate) fn apply_limit(directory: &Path, bytes: u64) -> Result<(), QuotaError
     if method.set_limit(&parent, directory, bytes)? {
         return Ok(());
     }
+    // The directory is missing, or was created without a quota. If it is empty, create it again with a quota.
     match fs::remove_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
             return Err(QuotaError::CreatedWithoutLimit);
@@ -111,7 +112,7 @@ pub(crate) fn apply_limit(directory: &Path, bytes: u64) -> Result<(), QuotaError
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         _ => method.create(&parent, directory)?,
     }
-    method.set_limit(&parent, directory, bytes)?.then_some(()).ok_or(QuotaError::CreatedWithoutLimit)
+    if method.set_limit(&parent, directory, bytes)? { Ok(()) } else { Err(QuotaError::CreatedWithoutLimit) }
 }
 
 fn open_parent(directory: &Path) -> io::Result<File> {

@@ -39,7 +39,7 @@ const SHORT_LOCK_WAIT: Duration = Duration::from_secs(120);
 /// Longest delay between the attempts to get a lock.
 const MAX_LOCK_DELAY: Duration = Duration::from_secs(30);
 
-/// Needs of the restore of a backup.
+/// Space and options that the restore of a backup needs.
 pub(crate) struct Download {
     /// Size of the files.
     pub(crate) total_bytes: u64,
@@ -78,11 +78,12 @@ impl Restic {
         if !request.create && !request.must_exist {
             return Ok(restic);
         }
-        // This removes only the locks of processes that have ended, which would prevent the deletion of old
-        // backups.
+        // `unlock` also tests whether the repository exists. It removes only stale locks, which would prevent
+        // the deletion of old backups.
         match restic.launcher.run(&["unlock"], None).await {
             Ok(_) => {}
-            // Before version 0.17, `init` overwrites the key of a repository in S3 that it cannot read.
+            // Run `init` only if the repository is certainly missing: before restic 0.17, it overwrites the
+            // key of a repository in S3 that it cannot read.
             Err(error) if !error.is_missing() => return Err(error.into()),
             Err(_) if request.create => {
                 drop(restic.launcher.run(&["init"], None).await?);
@@ -140,25 +141,32 @@ impl Restic {
                 .find_map(|line| serde_json::from_slice::<Summary>(line).ok());
             summary.map(|summary| shorten_id(&summary.snapshot_id))
         };
-        // With `--force`, restic reads all files. Their times do not show all writes to mapped memory.
+
         let time = jiff::Timestamp::from_millisecond(request.at.cast_signed())?;
         let host = name_host(&request.cluster);
         let time = time.strftime("%F %T").to_string();
-        // A label can name the stack, and restic splits tags at commas.
+        // The stack's name can come from a label with any characters, and restic splits tags at commas.
         let is_plain = request.stack.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         let stack = format!("{STACK_TAG}{}", if is_plain { &request.stack } else { "" });
         let sparse = extras.sparse_bytes.map(|bytes| format!("{SPARSE_TAG}{bytes}"));
-        let tags = [volume, &stack]
-            .into_iter()
-            .chain(request.by_hand.then_some(BY_HAND_TAG))
-            .chain(sparse.as_deref());
+        // `--force` makes restic read all files, because modification times miss some writes to mapped
+        // memory.
         let mut args = vec!["backup", "--json", "--quiet", "--force", "--host", &host, "--time", &time];
-        args.extend(tags.flat_map(|tag| ["--tag", tag]).chain(["_data"]));
-        args.extend(extras.file.as_ref().map(|_| EXTRAS_FILE));
+        args.extend(["--tag", volume, "--tag", &stack]);
+        if request.by_hand {
+            args.extend(["--tag", BY_HAND_TAG]);
+        }
+        if let Some(sparse) = &sparse {
+            args.extend(["--tag", sparse.as_str()]);
+        }
+        args.push("_data");
+        if extras.file.is_some() {
+            args.push(EXTRAS_FILE);
+        }
         match self.run_with_lock(&args, Some(directory), LOCK_WAIT).await {
             Ok(output) => find_id(&output).context("restic has not printed the id of the backup"),
             Err(ResticError { code: Some(INCOMPLETE), output, message }) => {
-                // Otherwise, a restore would take it for the latest good backup.
+                // Delete the incomplete backup, or a restore would take it for the latest good backup.
                 let Some(id) = find_id(&output) else { bail!(message) };
                 match self.run_with_lock(&["forget", &id], None, SHORT_LOCK_WAIT).await {
                     Ok(_) => bail!(message),
@@ -227,7 +235,10 @@ impl Restic {
             let help = self.launcher.run(&["restore", "--help"], None).await?;
             String::from_utf8_lossy(&help).contains("--sparse")
         };
-        let needed_bytes = sparse_bytes.filter(|_| skips_zeros).unwrap_or(total_bytes);
+        let needed_bytes = match sparse_bytes {
+            Some(sparse_bytes) if skips_zeros => sparse_bytes,
+            _ => total_bytes,
+        };
         Ok(Download { total_bytes, needed_bytes, is_sparse: sparse_bytes.is_some(), skips_zeros })
     }
 
@@ -235,10 +246,13 @@ impl Restic {
     pub(crate) async fn download(&self, id: &str, plan: &Download, directory: &Path) -> Result<()> {
         // The lock of a node that has died must not prevent a restore, and the repository may be read-only.
         let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target", "."];
-        args.extend(plan.skips_zeros.then_some("--sparse").into_iter().chain(["--", id]));
+        if plan.skips_zeros {
+            args.push("--sparse");
+        }
+        args.extend(["--", id]);
         self.launcher.run(&args, Some(directory)).await?;
-        // For a volume with a limit, `_data` has existed before. Other files show that it is not the content
-        // of the backup.
+        // For a volume with a size limit, `_data` existed before the restore, so its presence proves nothing.
+        // Any other file shows that the backup has a different layout.
         let is_alone = std::fs::read_dir(directory).is_ok_and(|entries| {
             entries.flatten().filter(|entry| entry.file_name() != EXTRAS_FILE).count() == 1
         });

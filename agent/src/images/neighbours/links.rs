@@ -1,4 +1,7 @@
-//! Further use of the port for other nodes: links between the writer of volumes and their standby.
+//! Links: connections between two nodes for the replication of volumes (`volumes::standby`).
+//!
+//! They share the port and the mutual TLS of the image distribution. A connection becomes a link if its first
+//! message, a `BlobRequest`, has a `standby_unit`: the name of the group of volumes that is replicated.
 
 use std::io;
 use std::pin::Pin;
@@ -22,7 +25,8 @@ pub(crate) struct NodeLink {
     pub(crate) stream: BoxStream<'static, io::Result<Bytes>>,
 }
 
-/// Takes a link, with the id of the node that has opened it, and the unit of volumes that it concerns.
+/// Receives an incoming link. The arguments are the id of the node that has opened it, the `standby_unit` of
+/// its request, and the link.
 pub(super) type LinkHandler = Box<dyn Fn(&str, &str, NodeLink) + Send + Sync>;
 
 impl NodeLink {
@@ -40,9 +44,9 @@ impl NodeNeighbours {
         self.port
     }
 
-    /// Passes all links that other nodes open to `handler`, which decides what the caller may do.
+    /// Passes all links that other nodes open to `handler`, which authorizes the other node.
     pub(crate) fn accept_links(&self, handler: LinkHandler) {
-        // There is only one caller.
+        // Cannot fail, because the agent calls this function only once.
         let _ = self.link_handler.set(handler);
     }
 

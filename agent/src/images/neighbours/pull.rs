@@ -1,4 +1,9 @@
-//! Asks the leader which neighbour supplies each blob of a pull.
+//! Asks the leader which neighbour (another node) supplies each blob of a pull, and starts the download.
+//!
+//! A pull has one bidirectional gRPC call to the leader. On it, the node asks for one blob at a time, and
+//! reports each layer that it has stored, so that the leader can direct other nodes to it. A question lists
+//! the neighbours that have failed for the blob. If the leader names no neighbour, the pull falls back to the
+//! registry.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,20 +32,21 @@ use super::{NodeNeighbours, build_key, transfer};
 const MAX_ATTEMPTS: usize = 4;
 /// Longest time for an answer of the leader, including an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same without the registry. A new leader does not say that nobody has a blob before all nodes could
-/// connect to it.
-const PATIENT_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest time for an answer of the leader if the registry cannot supply the blob. It is longer, because a
+/// new leader waits for the nodes to connect before it answers that no node has a blob.
+const LEADER_TIMEOUT_WITHOUT_REGISTRY: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Neighbours of one pull.
+/// State of one pull's downloads from neighbours.
 pub(super) struct PullNeighbours {
     node: Arc<NodeNeighbours>,
     /// Name as it is written in the task, which the leader compares.
-    text: String,
+    name_in_task: String,
     name: ImageName,
-    /// Both directions of the call to the leader. It starts with the first question, so a pull without
-    /// downloads needs none.
+    /// Sending half of the call to the leader. The call starts with the first question, so a pull without
+    /// downloads makes no call.
     news: Mutex<Option<mpsc::UnboundedSender<PullNews>>>,
+    /// Receiving half of the call to the leader. The lock is held from a question until its answer.
     answers: tokio::sync::Mutex<Option<Streaming<FoundNeighbour>>>,
     /// Set if the leader has refused or has not answered, so that further layers do not wait for it.
     has_given_up: AtomicBool,
@@ -56,10 +62,10 @@ struct BlobNeighbour {
 }
 
 impl PullNeighbours {
-    pub(super) fn new(node: Arc<NodeNeighbours>, text: String, name: ImageName) -> Self {
+    pub(super) fn new(node: Arc<NodeNeighbours>, name_in_task: String, name: ImageName) -> Self {
         PullNeighbours {
             node,
-            text,
+            name_in_task,
             name,
             news: Mutex::default(),
             answers: tokio::sync::Mutex::default(),
@@ -68,12 +74,14 @@ impl PullNeighbours {
         }
     }
 
+    /// Asks the leader for a neighbour, and requests the blob from it. Returns `None` if there is no
+    /// neighbour.
     async fn find_and_open(&self, request: &NeighbourRequest) -> Option<(Neighbour, BlobChunks)> {
         if !request.lacks_registry && self.has_given_up.load(Ordering::Relaxed) {
             return None;
         }
         let question = self.build_question(request)?;
-        let limit = if request.lacks_registry { PATIENT_LEADER_TIMEOUT } else { LEADER_TIMEOUT };
+        let limit = if request.lacks_registry { LEADER_TIMEOUT_WITHOUT_REGISTRY } else { LEADER_TIMEOUT };
         let Ok(Some((found, leader))) = timeout(limit, self.ask_until_answered(&question)).await else {
             self.has_given_up.store(true, Ordering::Relaxed);
             return None;
@@ -119,8 +127,9 @@ impl PullNeighbours {
         }
     }
 
-    /// Waits a while for the neighbour's check, so that the next attempt does not get the same bytes through
-    /// the leader.
+    /// Reports a blob with a wrong digest to the neighbour that sent it. The neighbour then verifies its
+    /// copy, and deletes it if it is damaged. Waits for this check, so that a retry through the leader does
+    /// not receive the same bytes.
     async fn complain(&self, digest: Digest) {
         let Some(source) = self.sources.lock().remove(&digest) else { return };
         let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
@@ -128,7 +137,8 @@ impl PullNeighbours {
         let _ = self.request_blob(&source, &complaint, MinThroughput::COMPLETE_BLOB).next().await;
     }
 
-    /// Returns `None` if all attempts are used up.
+    /// Builds the request for a neighbour. Returns `None` if too many transfers through the leader have
+    /// failed.
     fn build_question(&self, request: &NeighbourRequest) -> Option<FindNeighbour> {
         let list_failed = |is_relayed: bool| -> Vec<String> {
             let failed = request.failed.iter().filter(|neighbour| neighbour.is_relayed == is_relayed);
@@ -139,12 +149,14 @@ impl PullNeighbours {
         if failed_relayed.len() >= MAX_ATTEMPTS {
             return None;
         }
-        let silent = self.node.silent_ports.lock().list(Instant::now());
-        // An isolated node still asks, because others may be able to get the layer from it.
-        let is_isolated = silent.is_none() || failed.len() >= MAX_ATTEMPTS;
-        failed.extend(silent.unwrap_or_default());
+        // `None` means that a firewall seems to block the ports of all nodes.
+        let unreachable_nodes = self.node.unreachable_nodes.lock().list(Instant::now());
+        // An isolated node cannot connect to neighbours. It still asks, because other nodes may be able to
+        // download the layer from it.
+        let is_isolated = unreachable_nodes.is_none() || failed.len() >= MAX_ATTEMPTS;
+        failed.extend(unreachable_nodes.unwrap_or_default());
         let blob = ImageBlob {
-            image: self.text.clone(),
+            image: self.name_in_task.clone(),
             target: request.target.to_string(),
             digest: request.digest.to_string(),
         };
@@ -184,7 +196,7 @@ impl PullNeighbours {
                     ) =>
                 {
                     tracing::debug!(
-                        image = self.text,
+                        image = self.name_in_task,
                         reason = status.message(),
                         "the leader names no neighbours"
                     );
@@ -195,6 +207,7 @@ impl PullNeighbours {
         }
     }
 
+    /// Sends a question on `call`, or on a new call if there is none. Returns the answer and the call.
     async fn ask(
         &self,
         leader: Channel,
@@ -226,7 +239,7 @@ impl PullNeighbours {
     async fn ask_for_digest(&self) -> Option<Digest> {
         let leader = NodeNeighbours::wait_for_leader(&mut self.node.leader.subscribe()).await?;
         let mut client = NeighbourApiClient::new(leader);
-        let call = client.find_pinned_digest(FindPinnedDigestRequest { image: self.text.clone() });
+        let call = client.find_pinned_digest(FindPinnedDigestRequest { image: self.name_in_task.clone() });
         // Without an answer, the pull fails with the error of the registry.
         let response = timeout(LEADER_TIMEOUT, call).await.ok()?.ok()?;
         response.into_inner().digest.parse().ok()

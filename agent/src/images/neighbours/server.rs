@@ -1,4 +1,8 @@
-//! Sends blobs to other nodes that have a ticket of the leader, and to the leader itself.
+//! Server side of the peer-to-peer distribution of images: sends blobs to other nodes.
+//!
+//! A node connects with mutual TLS and sends one `BlobRequest`. The request must contain a ticket, with which
+//! the leader has authorized this node to read this blob. For a node that cannot reach the port, the leader
+//! requests the blob and relays it. The port also accepts the links that replicate volumes (`links`).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -79,13 +83,15 @@ impl NodeNeighbours {
         let mut frames = split_into_frames(connection);
         let request = timeout(READER_TIMEOUT, frames.next()).await?.context("it has sent no request")??;
         let request = BlobRequest::decode(&request[..])?;
-        if let Some(handler) = self.link_handler.get().filter(|_| !request.standby_unit.is_empty()) {
+        if let Some(handler) = self.link_handler.get()
+            && !request.standby_unit.is_empty()
+        {
             handler(&reader, &request.standby_unit, super::NodeLink::new(frames));
             return Ok(());
         }
         let blob = request.blob.as_ref().context("the request names no blob")?;
         ensure!(is_valid_ticket(&self.ticket_key, &reader, blob, &request.ticket), "the ticket is not valid");
-        let _turn = timeout(READER_TIMEOUT, transfers.acquire()).await??;
+        let _permit = timeout(READER_TIMEOUT, transfers.acquire()).await??;
         let mut chunks = self.read_blob(&request).await?;
         while let Some(chunk) = chunks.try_next().await? {
             timeout(READER_TIMEOUT, frames.send(chunk)).await??;
@@ -109,7 +115,8 @@ impl NodeNeighbours {
         Ok(())
     }
 
-    /// Returns the requested bytes. A complaint gets none.
+    /// Returns the requested bytes. If the request is a complaint that the blob was damaged, verifies the
+    /// stored blob instead, and returns no bytes.
     async fn read_blob(&self, request: &BlobRequest) -> Result<BlobChunks> {
         let blob = request.blob.as_ref().context("the request names no blob")?;
         let name: ImageName = blob.image.parse()?;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Time for which a node is not tried again after its port has not answered.
-const SILENT_PORT_MEMORY: Duration = Duration::from_secs(600);
-/// Number of silent ports from which a firewall is assumed to be in the way to all nodes.
-const MAX_SILENT_PORTS: usize = 2;
+const UNREACHABLE_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// If this many nodes are unreachable, a firewall is assumed to block the ports of all nodes.
+const FIREWALL_THRESHOLD: usize = 2;
 
 /// Enforces the minimum throughput of a transfer. Only the time spent waiting for the neighbour counts, not
 /// the time spent writing to the local disk.
@@ -40,7 +40,8 @@ impl MinThroughput {
 
     /// Counts bytes, and the time until they came. Returns whether the neighbour is fast enough.
     pub(super) fn count(&mut self, bytes: usize, waited: Duration) -> bool {
-        (self.received, self.waited) = (self.received + bytes, self.waited + waited);
+        self.received += bytes;
+        self.waited += waited;
         if self.received >= self.minimum {
             self.received = 0;
             self.waited = Duration::ZERO;
@@ -49,7 +50,8 @@ impl MinThroughput {
     }
 }
 
-/// Nodes whose port has not answered since the last connection to any node. Each attempt would delay a pull.
+/// Nodes whose port has timed out, with the time of the attempt. Pulls skip them to avoid further timeouts. A
+/// successful connection to any node clears the list.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableNodes(BTreeMap<String, Instant>);
 
@@ -62,10 +64,10 @@ impl UnreachableNodes {
         self.0.clear();
     }
 
-    /// Returns the nodes to avoid, or `None` for all.
+    /// Returns the nodes to skip, or `None` if all nodes are to be skipped because a firewall is assumed.
     pub(super) fn list(&mut self, now: Instant) -> Option<Vec<String>> {
-        self.0.retain(|_, since| now < *since + SILENT_PORT_MEMORY);
-        (self.0.len() < MAX_SILENT_PORTS).then(|| self.0.keys().cloned().collect())
+        self.0.retain(|_, since| now < *since + UNREACHABLE_RETRY_DELAY);
+        (self.0.len() < FIREWALL_THRESHOLD).then(|| self.0.keys().cloned().collect())
     }
 }
 

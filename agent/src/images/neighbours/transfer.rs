@@ -21,10 +21,11 @@ use wharf_proto::v1::{BlobRequest, RelayBlobRequest};
 use super::NodeNeighbours;
 use super::timeouts::MinThroughput;
 
-/// Longest time for a TCP connection. It is enough for one lost packet, and each pull behind a firewall may
-/// have to wait for it.
+/// Timeout for establishing a TCP connection. It allows for one lost packet, but is short, because each pull
+/// behind a firewall may wait this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Longest time without any message. A node that waits for its own source says so every second.
+/// Longest time without any message. A neighbour that is itself waiting for the blob sends a keepalive every
+/// second.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 /// Splits a connection between nodes into messages.
@@ -34,7 +35,7 @@ pub(super) fn split_into_frames<T: AsyncRead + AsyncWrite>(connection: T) -> Fra
 
 /// Reads from the port of the node with this id.
 pub(super) fn read_directly(
-    own: Arc<NodeNeighbours>,
+    this_node: Arc<NodeNeighbours>,
     node: String,
     address: String,
     request: BlobRequest,
@@ -42,14 +43,15 @@ pub(super) fn read_directly(
 ) -> BlobChunks {
     let open = async move {
         let Ok(tcp) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await else {
-            own.silent_ports.lock().add(node, Instant::now());
+            this_node.unreachable_nodes.lock().add(node, Instant::now());
             return Err(io::Error::other(format!(
                 "{address} does not answer: open this TCP port between the nodes"
             )));
         };
         let tcp = tcp.map_err(|error| io::Error::other(format!("cannot connect to {address}: {error}")))?;
-        own.silent_ports.lock().clear();
-        let mut frames = split_into_frames(secure_node_connection(tcp, node, own.credentials.clone()).await?);
+        this_node.unreachable_nodes.lock().clear();
+        let mut frames =
+            split_into_frames(secure_node_connection(tcp, node, this_node.credentials.clone()).await?);
         frames.send(Bytes::from(request.encode_to_vec())).await?;
         let chunks: BlobChunks = frames.map_ok(Bytes::from).boxed();
         Ok(chunks)
@@ -57,7 +59,7 @@ pub(super) fn read_directly(
     require_throughput(stream::once(open).try_flatten().boxed(), min_throughput, MAX_SILENCE)
 }
 
-/// Has the leader read from the node with this id.
+/// Reads from the node with this id through the leader, which relays the blob.
 pub(super) fn read_through_leader(
     leader: Channel,
     node: String,
@@ -71,7 +73,7 @@ pub(super) fn read_through_leader(
     };
     let chunks =
         stream::once(open).try_flatten().map_err(|status| io::Error::other(status.message().to_owned()));
-    // The leader is silent while other transfers have their turn.
+    // There is no idle timeout, because the leader sends nothing while this transfer is queued behind others.
     require_throughput(chunks.boxed(), min_throughput, Duration::MAX)
 }
 

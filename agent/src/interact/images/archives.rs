@@ -23,9 +23,10 @@ impl Action<'_> {
         let images = self.builder.images();
         for (image, mut names) in client.receive_input(|archive| images.load(archive)).await?? {
             let id = image.config_digest.to_string();
-            // No controller has checked these names. The client has to request each one, which is impossible
-            // with a digest.
-            let is_limited = self.limits.apply();
+            // The names come from the archive, so no controller has authorized them. For a non-admin user,
+            // the image is stored without names, and `Reply::Untagged` asks the client to request each name
+            // as a tag. Names with a digest are dropped, because they cannot be tags.
+            let is_limited = self.limits.is_limited();
             names.retain(|name| !is_limited || name.digest().is_none());
             self.images.add(&image, if is_limited { &[] } else { &names }).await?;
             if names.is_empty() {

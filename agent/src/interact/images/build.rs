@@ -1,6 +1,11 @@
-//! Builds images from archives of the build contexts: for Docker's classic builder, and for clients of
-//! BuildKit. The latter are interactive: they send credentials and secrets when this node asks for them, and
-//! forward their SSH agents.
+//! Builds images for `docker build`. The steps are:
+//!
+//! 1. Receive each build context as a tar archive (`context`).
+//! 2. Create the build graph, and resolve the names of its images (`resolve`).
+//! 3. Ask an interactive client for the credentials, secrets and SSH agents that the build needs (`grants`).
+//!    Clients of BuildKit are interactive; clients of Docker's classic builder are not.
+//! 4. Run the build and send its progress.
+//! 5. Store the image, or send it to the client (`output`).
 
 mod context;
 mod grants;
@@ -45,7 +50,7 @@ impl Action<'_> {
             let caches = request.cache_from.iter().chain([&request.cache_to]).filter(|name| !name.is_empty());
             self.ask_client(grants::find_needs(&graph, remote_images.iter().chain(caches)), client).await?
         } else {
-            // Users of Docker's classic builder see them as the steps of the build.
+            // Docker's classic builder shows the instructions as the steps of the build.
             self.reply(Reply::Instructions(instructions)).await;
             BuildAnswers::default()
         };

@@ -1,4 +1,9 @@
-//! Calls of the Container Storage Interface, on the socket of one plugin.
+//! gRPC client of the Container Storage Interface, on the Unix socket of one plugin.
+//!
+//! It translates the leader's `CsiCall`s into the calls of the CSI specification. In a call, `id` is the
+//! driver's id of the volume or snapshot, and `key` is the name that Wharf asks the driver to create.
+//! Drivers differ in the access modes and file systems that they accept, so calls that contain a
+//! `VolumeCapability` try several (`try_capabilities`).
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -20,12 +25,13 @@ use wharf_proto::v1::{
     CsiCall, CsiCreateSnapshot, CsiCreateVolume, CsiMount, CsiPlugin, CsiReply, CsiTopology,
 };
 
-/// Time for a call that changes something. A plugin goes on with its work, and a later call gets the result.
+/// Timeout of a call that changes something. After it, the plugin continues its work, and a retry receives
+/// the result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time for a call that may copy all data of a volume. The driver for NFS would start again with each call,
-/// and write one archive twice at the same time.
+/// Timeout of a call that may copy all data of a volume. It is long, because the NFS driver would start a
+/// second copy for each retry, and write the same archive twice concurrently.
 const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// Time for a call that only asks.
+/// Timeout of a read-only call.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Connection to a plugin.
@@ -39,6 +45,8 @@ impl Plugin {
     pub(crate) async fn connect(socket: &Path) -> Result<Self> {
         // At any time, the container can replace the socket by a link to any socket of the node.
         let socket =
+            // The plugin's container could replace the socket by a link to any socket of the node. So the
+            // file is opened once without following links, and all connections use this descriptor.
             File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(socket).ok();
         let socket = socket.filter(|file| file.metadata().is_ok_and(|found| found.file_type().is_socket()));
         let socket = socket.context("it has not created its socket")?;
@@ -65,13 +73,16 @@ impl Plugin {
     }
 
     async fn read_description(&self, role: CsiRole) -> Result<CsiPlugin, Status> {
-        let own = query(IdentityClient::new(self.channel.clone()).get_plugin_capabilities(Empty {})).await?;
+        let plugin_capabilities =
+            query(IdentityClient::new(self.channel.clone()).get_plugin_capabilities(Empty {})).await?;
         let mut plugin = CsiPlugin::default();
-        if role.includes(CsiRole::Controller) && has(&own, PluginCapability::Controller) {
+        if role.includes(CsiRole::Controller)
+            && has_capability(&plugin_capabilities, PluginCapability::Controller)
+        {
             let controller = query(self.controller().controller_get_capabilities(Empty {})).await?;
-            plugin.can_create = has(&controller, ControllerCapability::Create);
-            plugin.can_attach = has(&controller, ControllerCapability::Attach);
-            plugin.can_snapshot = has(&controller, ControllerCapability::Snapshot);
+            plugin.can_create = has_capability(&controller, ControllerCapability::Create);
+            plugin.can_attach = has_capability(&controller, ControllerCapability::Attach);
+            plugin.can_snapshot = has_capability(&controller, ControllerCapability::Snapshot);
         }
         if role.includes(CsiRole::Node) {
             let info = query(self.node().node_get_info(Empty {})).await?;
@@ -81,8 +92,9 @@ impl Plugin {
             }
             plugin.node_id = info.node_id;
             plugin.max_volumes = info.max_volumes.try_into().unwrap_or_default();
-            let place = info.topology.filter(|_| has(&own, PluginCapability::Topology));
-            plugin.topology = place.unwrap_or_default().segments;
+            if has_capability(&plugin_capabilities, PluginCapability::Topology) {
+                plugin.topology = info.topology.unwrap_or_default().segments;
+            }
         }
         Ok(plugin)
     }
@@ -106,10 +118,12 @@ impl Plugin {
                 reply.incomplete = !snapshot.ready;
             }
             Some(Action::DeleteVolume(_)) => {
-                change(csi::DeleteRequest { id, secrets }, |request| client.delete_volume(request)).await?;
+                send_change(csi::DeleteRequest { id, secrets }, |request| client.delete_volume(request))
+                    .await?;
             }
             Some(Action::DeleteSnapshot(_)) => {
-                change(csi::DeleteRequest { id, secrets }, |request| client.delete_snapshot(request)).await?;
+                send_change(csi::DeleteRequest { id, secrets }, |request| client.delete_snapshot(request))
+                    .await?;
             }
             Some(Action::Attach(node_id)) => {
                 let volume_context = call.context.clone();
@@ -118,13 +132,16 @@ impl Plugin {
                 let attach = |capability| {
                     let request = csi::AttachRequest { capability: Some(capability), ..request.clone() };
                     let mut client = self.controller();
-                    change(request, |request| async move { client.controller_publish_volume(request).await })
+                    send_change(
+                        request,
+                        |request| async move { client.controller_publish_volume(request).await },
+                    )
                 };
-                reply.context = try_uses(&read_spec(call)?, "", attach).await?.0.publish_context;
+                reply.context = try_capabilities(&read_spec(call)?, "", attach).await?.0.publish_context;
             }
             Some(Action::Detach(node_id)) => {
                 let request = csi::DetachRequest { volume_id: id, node_id, secrets };
-                change(request, |request| client.controller_unpublish_volume(request)).await?;
+                send_change(request, |request| client.controller_unpublish_volume(request)).await?;
             }
             Some(Action::Mount(_) | Action::Unmount(_)) | None => {
                 return Err(Status::unavailable("the agent does not support the request: upgrade the node"));
@@ -141,7 +158,7 @@ impl Plugin {
             let mut client = self.controller();
             send_within(timeout, request, |request| async move { client.create_volume(request).await })
         };
-        let (answer, fs_type) = try_uses(&spec, &create.default_fs_type, send).await?;
+        let (answer, fs_type) = try_capabilities(&spec, &create.default_fs_type, send).await?;
         let volume = answer.volume.filter(|volume| !volume.id.is_empty()).ok_or_else(no_id_error)?;
         Ok(CsiReply {
             id: volume.id,
@@ -158,10 +175,10 @@ impl Plugin {
     }
 
     pub(super) async fn needs_staging(&self) -> Result<bool, Status> {
-        // An error of this question says nothing about the volume.
+        // The code of a failed query says nothing about the volume, so it is replaced by `Unavailable`.
         let capabilities = query(self.node().node_get_capabilities(Empty {})).await;
         let capabilities = capabilities.map_err(|status| Status::unavailable(status.message()))?;
-        Ok(has(&capabilities, NodeCapability::Stage))
+        Ok(has_capability(&capabilities, NodeCapability::Stage))
     }
 
     pub(super) async fn stage(&self, call: &CsiCall, mount: &CsiMount, staging: &Path) -> Result<(), Status> {
@@ -176,9 +193,9 @@ impl Plugin {
         let stage = |capability| {
             let request = csi::StageRequest { capability: Some(capability), ..request.clone() };
             let mut client = self.node();
-            change(request, |request| async move { client.node_stage_volume(request).await })
+            send_change(request, |request| async move { client.node_stage_volume(request).await })
         };
-        try_uses(&read_spec(call)?, "", stage).await.map(drop)
+        try_capabilities(&read_spec(call)?, "", stage).await.map(drop)
     }
 
     pub(super) async fn publish(
@@ -202,19 +219,23 @@ impl Plugin {
         let publish = |capability| {
             let request = csi::PublishRequest { capability: Some(capability), ..request.clone() };
             let mut client = self.node();
-            change(request, |request| async move { client.node_publish_volume(request).await })
+            send_change(request, |request| async move { client.node_publish_volume(request).await })
         };
-        try_uses(&spec, "", publish).await.map(drop)
+        try_capabilities(&spec, "", publish).await.map(drop)
     }
 
     pub(super) async fn unpublish(&self, call: &CsiCall, target: &Path) -> Result<(), Status> {
         let mut client = self.node();
-        change(unmount_request(call, target), |request| client.node_unpublish_volume(request)).await.map(drop)
+        send_change(unmount_request(call, target), |request| client.node_unpublish_volume(request))
+            .await
+            .map(drop)
     }
 
     pub(super) async fn unstage(&self, call: &CsiCall, staging: &Path) -> Result<(), Status> {
         let mut client = self.node();
-        change(unmount_request(call, staging), |request| client.node_unstage_volume(request)).await.map(drop)
+        send_change(unmount_request(call, staging), |request| client.node_unstage_volume(request))
+            .await
+            .map(drop)
     }
 
     fn controller(&self) -> ControllerClient<Channel> {
@@ -236,7 +257,7 @@ async fn query<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Re
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer"))).map(Response::into_inner)
 }
 
-async fn change<M, T, F>(message: M, send: impl FnOnce(Request<M>) -> F) -> Result<T, Status>
+async fn send_change<M, T, F>(message: M, send: impl FnOnce(Request<M>) -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
@@ -254,12 +275,13 @@ where
 {
     let mut request = Request::new(message);
     request.set_timeout(timeout);
-    // The channel's deadline ends with the head of the response.
+    // The channel enforces the deadline only until the response headers arrive, so an outer timeout is
+    // needed.
     let answer = tokio::time::timeout(timeout + QUERY_TIMEOUT, send(request)).await;
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it does not answer"))).map(Response::into_inner)
 }
 
-fn has(list: &csi::Capabilities, wanted: impl Into<i32>) -> bool {
+fn has_capability(list: &csi::Capabilities, wanted: impl Into<i32>) -> bool {
     let wanted = wanted.into();
     list.capabilities.iter().any(|capability| capability.kind.is_some_and(|kind| kind.number == wanted))
 }
@@ -276,9 +298,11 @@ fn no_id_error() -> Status {
     Status::internal("the driver's answer has no id")
 }
 
-/// Sends a request with each way to describe the use of a volume, the best first, until the driver does not
-/// call it invalid. Returns the answer, and `default_fs_type` if the driver has accepted that.
-async fn try_uses<'a, T, F>(
+/// Sends a request with each suitable combination of file system and access mode, the best first, until the
+/// driver answers with anything but `InvalidArgument`. Returns the answer, and `default_fs_type` if the
+/// driver has accepted it, or else an empty string. An empty `default_fs_type` leaves the choice to the
+/// driver.
+async fn try_capabilities<'a, T, F>(
     spec: &CsiSpec,
     default_fs_type: &'a str,
     send: impl Fn(csi::VolumeCapability) -> F,
@@ -329,26 +353,28 @@ fn create_volume_request(
         parameters: create.parameters.clone(),
         secrets: call.secrets.clone(),
         source: snapshot.map(|snapshot| csi::ContentSource { snapshot: Some(snapshot) }),
-        topology: require_places(spec, &create.place),
+        topology: build_topology_requirement(spec, &create.place),
     }
 }
 
-/// Returns where a volume has to be, if its first task is in `place`. A driver without places must get no
-/// requirement.
-fn require_places(spec: &CsiSpec, place: &Topology) -> Option<csi::TopologyRequirement> {
+/// Returns the topologies (such as zones) in which a volume may be created. `place` is the topology of the
+/// node of its first task. It is empty if the driver does not support topologies, and then no requirement may
+/// be sent.
+fn build_topology_requirement(spec: &CsiSpec, place: &Topology) -> Option<csi::TopologyRequirement> {
     if place.is_empty() {
         return None;
     }
-    // Without a list of the user, the volume may be in the preferred places.
+    // If the user has listed no requisite topologies, the task's topology and the preferred ones are allowed.
     let mut requisite: Vec<&Topology> = if spec.requisite.is_empty() {
         [place].into_iter().chain(spec.preferred.iter().filter(|other| *other != place)).collect()
     } else {
         spec.requisite.iter().collect()
     };
-    let has_task = |other: &Topology| is_reachable(std::slice::from_ref(other), place);
+    let is_reachable_by_task = |other: &Topology| is_reachable(std::slice::from_ref(other), place);
+    // Topologies that the task can reach come first, in the order of the user's preference.
     requisite.sort_by_key(|other| {
         (
-            !has_task(other),
+            !is_reachable_by_task(other),
             spec.preferred.iter().position(|preferred| preferred == *other).unwrap_or(usize::MAX),
         )
     });
@@ -369,8 +395,8 @@ mod tests {
         let require = |requisite, preferred| {
             let spec =
                 CsiSpec { requisite: zones(requisite), preferred: zones(preferred), ..CsiSpec::default() };
-            assert!(require_places(&spec, &Topology::new()).is_none());
-            let places = require_places(&spec, &zones("b")[0]).unwrap();
+            assert!(build_topology_requirement(&spec, &Topology::new()).is_none());
+            let places = build_topology_requirement(&spec, &zones("b")[0]).unwrap();
             assert!(places.preferred.iter().all(|place| places.requisite.contains(place)));
             places.preferred.iter().map(|place| place.segments["zone"].as_str()).collect::<String>()
         };

@@ -1,6 +1,8 @@
-//! Records which tasks may use a mounted volume. A mount alone permits nothing: the volume may have gone to
-//! another node while this node was cut off. The files are in memory, so they outlive an agent, but not the
-//! mounts.
+//! Records which tasks the leader has allowed to use a mounted CSI volume.
+//!
+//! An existing mount is no permission: the leader may have given the volume to another node while this node
+//! was partitioned. The files are on a tmpfs, so they survive a restart of the agent, but a reboot removes
+//! them together with the mounts.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +12,8 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::TaskId;
 
-/// Mounted volume and its tasks. Later agents read this.
+/// Mount point of a volume, and the tasks that may use it. Later versions of the agent must be able to read
+/// this format.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Grant {
     pub(super) directory: PathBuf,

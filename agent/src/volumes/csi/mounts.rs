@@ -18,8 +18,8 @@ const DRIVERS_DIR: &str = ".csi";
 /// Makes a driver's directory a shared mount, so that the mounts of its container appear on the node. Blocks.
 pub(super) fn share_directory(volumes: &Path, driver: &str) -> io::Result<PathBuf> {
     // Two plugins of a driver may start at the same time.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock();
+    static LOCK: Mutex<()> = Mutex::new(());
+    let _guard = LOCK.lock();
     let directory = volumes.join(DRIVERS_DIR).join(driver);
     let none = None::<&str>;
     DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
@@ -58,10 +58,13 @@ impl VolumeDirs {
     /// Creates the directories that the plugin expects. It creates `target` itself.
     pub(super) fn create(&self, with_staging: bool) -> io::Result<()> {
         fs::create_dir_all(&self.root)?;
-        match with_staging.then(|| fs::create_dir(&self.staging)) {
-            Some(Err(error)) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-            _ => Ok(()),
+        if with_staging
+            && let Err(error) = fs::create_dir(&self.staging)
+            && error.kind() != io::ErrorKind::AlreadyExists
+        {
+            return Err(error);
         }
+        Ok(())
     }
 
     pub(super) fn has_mounts(&self) -> io::Result<bool> {

@@ -1,6 +1,20 @@
-//! Three-way merge of a project's files into a directory, much as `git pull` does. For each path, it compares
-//! the project's previous version, its new version, and the disk. Nothing that a container has written is
-//! replaced.
+//! Three-way merge of a Compose project's files into a writable volume, much as `git pull` does. It runs when
+//! a task starts, and never replaces what a container has written.
+//!
+//! For each path, it compares the previous delivery (the *record*, `base`), the new delivery, and the disk:
+//!
+//! ```text
+//! project     disk                      result
+//! new         missing                   the file is created
+//! changed     as in the record          the file is replaced
+//! changed     written by a container    the file stays; the project's version goes to `conflicts`
+//! removed     as in the record          the file is deleted
+//! removed     written by a container    the file stays; a mark goes to `conflicts/removed`
+//! unchanged   written by a container    the file stays
+//! ```
+//!
+//! An SQLite database and its journals only work together, so all of them stay if a container has written
+//! one. The new record is written last, so that an interrupted merge can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -31,7 +45,8 @@ pub struct Delivery<'a> {
     pub subpath: &'a str,
     /// Checked listing; `None` if the project has nothing there, so that all files stay.
     pub listing: Option<&'a ProjectListing>,
-    /// Only files that came with this lineage are removed from a copy that has data.
+    /// Id that successive versions of the same project share. A copy that containers have written to loses
+    /// only files of this lineage, because a project from another place may lack files that are data.
     pub lineage: &'a str,
     /// User and group with which the container starts, if it can write to the mount.
     pub writer: Option<(u32, u32)>,
@@ -63,7 +78,7 @@ impl DirectoryCopy {
     /// # Errors
     /// If the disk cannot be read or written.
     pub fn merge(&self, delivery: &Delivery<'_>) -> io::Result<()> {
-        // Afterwards, a write that was not noticed yet could look like a file of the project.
+        // Check for writes first: after the merge, an unnoticed write could look like a file of the project.
         let has_no_data = self.check_unwritten()?;
         let root = self.open_root()?;
         let merge = Merge { base: root.read_record()?, root, delivery };
@@ -71,34 +86,38 @@ impl DirectoryCopy {
         merge.root.create_parents(&top)?;
         let Some(listing) = delivery.listing else {
             merge.root.create_directory(&top)?;
-            return merge.hand_over(&top, &ProjectEntry::default());
+            return merge.assign_owner(&top, &ProjectEntry::default());
         };
         let entries: BTreeMap<String, &ProjectEntry> =
             listing.entries.iter().map(|entry| (join_paths(&top, &entry.path), entry)).collect();
+        // Find the paths that the project has removed (children before their directories) or changed.
         let is_removed = |(path, old): &(&String, &DeliveredEntry)| {
-            Path::new(path).starts_with(&top)
-                && !entries.contains_key(*path)
-                && (has_no_data || (!old.lineage.is_empty() && old.lineage == delivery.lineage))
+            let has_left_project = Path::new(path).starts_with(&top) && !entries.contains_key(*path);
+            let has_same_lineage = !old.lineage.is_empty() && old.lineage == delivery.lineage;
+            has_left_project && (has_no_data || has_same_lineage)
         };
         let removed: Vec<&String> =
             merge.base.iter().rev().filter(is_removed).map(|(path, _)| path).collect();
         let changed = entries
             .iter()
             .filter(|(path, entry)| merge.base.get(*path).is_none_or(|old| old.content != describe(entry)));
+        // Find the SQLite files that must stay, before anything on the disk changes.
         let mut in_use = BTreeSet::new();
         for path in changed.map(|(path, _)| path).chain(removed.iter().copied()) {
             if merge.has_written_journal(path)? {
                 in_use.insert(path);
             }
         }
+        // Apply the removals, and then the updates.
         let mut record = merge.base.clone();
         for path in removed {
             merge.remove(path, in_use.contains(path)).map_err(|error| explain_failure(path, &error))?;
             record.remove(path);
         }
         for (path, entry) in &entries {
-            let updated =
-                merge.update(path, entry, in_use.contains(path)).and_then(|()| merge.hand_over(path, entry));
+            let updated = merge
+                .update(path, entry, in_use.contains(path))
+                .and_then(|()| merge.assign_owner(path, entry));
             updated.map_err(|error| explain_failure(path, &error))?;
             let lineage = delivery.lineage.to_owned();
             record.insert(
@@ -106,7 +125,7 @@ impl DirectoryCopy {
                 DeliveredEntry {
                     content: describe(entry),
                     mode: entry.mode,
-                    modified: find_time(entry),
+                    modified: to_modified_time(entry),
                     lineage,
                 },
             );
@@ -127,8 +146,9 @@ fn describe(entry: &ProjectEntry) -> Content {
     }
 }
 
-/// Returns the time of a file. Listings from before feature level 7 have none, and 0 marks mount points.
-fn find_time(entry: &ProjectEntry) -> u64 {
+/// Returns the modification time for a delivered file. It is at least 1, because 0 marks mount points, and
+/// listings from before feature level 7 have no times.
+fn to_modified_time(entry: &ProjectEntry) -> u64 {
     entry.modified.clamp(1, u64::from(u32::MAX))
 }
 
@@ -183,12 +203,13 @@ impl Merge<'_> {
         self.base.get(path).map_or(Ok(is_mount_point(file.metadata())), |old| has_content(file, &old.content))
     }
 
-    /// Returns whether a path belongs to a database of SQLite of which a container has written another file.
+    /// Returns whether `path` is an SQLite database or journal, and a container has written another file of
+    /// the same database.
     fn has_written_journal(&self, path: &str) -> io::Result<bool> {
         let database = JOURNAL_ENDS.iter().find_map(|end| path.strip_suffix(end)).unwrap_or(path);
         let files = JOURNAL_ENDS.iter().chain(&[""]).map(|end| format!("{database}{end}"));
         for other in files.filter(|other| other != path) {
-            // A name can be too long with such an end.
+            // Errors are ignored, because the suffix can make the name too long.
             if let Ok(DiskEntry::Entry(file)) = self.find(&other)
                 && file.metadata().is_file()
                 && !self.is_untouched(&other, &file)?
@@ -199,10 +220,11 @@ impl Merge<'_> {
         Ok(false)
     }
 
-    /// `is_in_use` is true if the path must stay as it is on the disk.
+    /// Handles a path that the project has removed: deletes it, or marks a conflict if a container has
+    /// written it. `is_in_use` is true if the path must stay as it is on the disk.
     fn remove(&self, path: &str, is_in_use: bool) -> io::Result<()> {
         self.remove_conflict(path);
-        // The record may name any path.
+        // Errors are ignored, because the record is untrusted and may contain invalid paths.
         let Ok(DiskEntry::Entry(file)) = self.find(path) else { return Ok(()) };
         if self.delivery.mount_points.iter().any(|covered| covered == path) {
             Ok(())
@@ -212,7 +234,7 @@ impl Merge<'_> {
             Ok(())
         } else {
             let mark = join_paths(REMOVAL_CONFLICTS, path);
-            self.make_room(&mark)?;
+            self.create_conflict_parents(&mark)?;
             // Earlier marks are in the way if the path was a directory before.
             if_exists(fs::remove_dir_all(&self.root.locate(&mark)?.path))?;
             self.replace(&mark, |incoming| create_file(incoming).map(drop))
@@ -229,6 +251,7 @@ impl Merge<'_> {
         if_exists(removed).map(drop)
     }
 
+    /// Handles a path of the new delivery: installs it, or records a conflict if a container has written it.
     /// `is_in_use` is true if the path must stay as it is on the disk.
     fn update(&self, path: &str, entry: &ProjectEntry, is_in_use: bool) -> io::Result<()> {
         let old = self.base.get(path);
@@ -239,7 +262,7 @@ impl Merge<'_> {
         }
         let has_new_content = old.is_none_or(|old| old.content != content);
         if !has_new_content
-            && old.is_some_and(|old| (old.mode, old.modified) == (entry.mode, find_time(entry)))
+            && old.is_some_and(|old| (old.mode, old.modified) == (entry.mode, to_modified_time(entry)))
         {
             return Ok(());
         }
@@ -273,7 +296,8 @@ impl Merge<'_> {
         let directory = match found {
             // A directory that the project did not deliver may hold uploaded data, or be a mount point.
             DiskEntry::Entry(file) if file.metadata().is_dir() => {
-                Some(file).filter(|_| old_mode.is_some_and(|mode| mode != entry.mode))
+                let has_new_mode = old_mode.is_some_and(|mode| mode != entry.mode);
+                has_new_mode.then_some(file)
             }
             DiskEntry::Entry(file) if self.is_untouched(path, &file)? => {
                 self.unlink(path, &file)?;
@@ -291,9 +315,10 @@ impl Merge<'_> {
         directory.map_or(Ok(()), |file| fs::set_permissions(file.path(), Permissions::from_mode(entry.mode)))
     }
 
-    /// Gives an entry that belongs to root to the user who writes there. A program that starts as root may
-    /// change to the user who owns the entry in the project.
-    fn hand_over(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
+    /// Changes the owner of a root-owned entry to the container's user, so that the container can write it.
+    /// If the container starts as root, the owner from the project is used, because the process may switch to
+    /// that user.
+    fn assign_owner(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
         let owner = match self.delivery.writer {
             Some((0, _)) => entry.owner.map(|owner| (owner.user, owner.group)),
             writer => writer,
@@ -307,16 +332,17 @@ impl Merge<'_> {
         }
     }
 
+    /// Stores the project's version of a path in `conflicts`.
     fn keep_conflict(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
         let kept = join_paths(CONFLICTS_NAME, path);
-        self.make_room(&kept)?;
+        self.create_conflict_parents(&kept)?;
         self.remove_conflict(path);
         self.install(&kept, entry, (0, 0))?;
-        self.hand_over(&kept, entry)
+        self.assign_owner(&kept, entry)
     }
 
     /// Creates the directories for the file of a conflict. The files of earlier conflicts may be in the way.
-    fn make_room(&self, kept: &str) -> io::Result<()> {
+    fn create_conflict_parents(&self, kept: &str) -> io::Result<()> {
         for (end, _) in kept.match_indices('/') {
             if let DiskEntry::Entry(file) = self.find(&kept[..end])?
                 && !file.metadata().is_dir()
@@ -351,7 +377,7 @@ impl Merge<'_> {
             }
             set_owner(|user, group| std::os::unix::fs::fchown(&file, user, group), owner)?;
             file.set_permissions(Permissions::from_mode(entry.mode))?;
-            file.set_modified(UNIX_EPOCH + Duration::from_secs(find_time(entry)))?;
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(to_modified_time(entry)))?;
             // After a loss of power, an incomplete file would look like one that a container has written.
             file.sync_all()
         })
@@ -374,7 +400,7 @@ impl Merge<'_> {
         self.root.0.sync_all()
     }
 
-    /// Lets `create` make a new entry, and gives that its path in one step.
+    /// Replaces a path atomically: `create` makes the entry under a temporary name, which is then renamed.
     fn replace(&self, path: &str, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
         let incoming = self.root.locate(INCOMING_NAME)?;
         if_exists(fs::remove_file(&incoming.path))?;

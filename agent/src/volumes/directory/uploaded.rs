@@ -1,5 +1,8 @@
-//! Records the files of an upload. If the project later contains the same paths, a merge has to know which
-//! files no container has changed.
+//! Writes the record of delivered files (`delivered.json`) for a directory that a client has uploaded into a
+//! volume.
+//!
+//! The Compose project may later deliver files with the same paths. The merge replaces a file only if it
+//! still matches the record, which shows that no container has changed it.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, Metadata};
@@ -23,23 +26,23 @@ const MAX_ENTRIES: usize = 10_000;
 /// If the disk cannot be read or written.
 pub fn record_upload(data: &Path) -> io::Result<()> {
     let mut record = Record::new();
-    let mut waiting = VecDeque::from([CONTENT_NAME.to_owned()]);
-    let mut room = MAX_ENTRIES;
-    while let Some(path) = waiting.pop_front() {
+    let mut queue = VecDeque::from([CONTENT_NAME.to_owned()]);
+    let mut remaining_entries = MAX_ENTRIES;
+    while let Some(path) = queue.pop_front() {
         let location = data.join(&path);
         let Some(found) = if_exists(fs::symlink_metadata(&location))? else { continue };
         if found.is_dir() {
-            for entry in fs::read_dir(&location)?.take(room) {
-                room -= 1;
-                waiting.extend(entry?.file_name().to_str().map(|name| join_paths(&path, name)));
+            for entry in fs::read_dir(&location)?.take(remaining_entries) {
+                remaining_entries -= 1;
+                queue.extend(entry?.file_name().to_str().map(|name| join_paths(&path, name)));
             }
         } else if let Some(content) = describe(&location, &path, &found)? {
-            // No version has an empty lineage, so none removes these files: they may be the only copy of the
-            // data.
+            // A merge removes only files of its own lineage (the id of the project's source), and never those
+            // with an empty lineage. Uploaded files may be the only copy of the data.
             record.insert(path, DeliveredEntry { content, mode: 0, modified: 0, lineage: String::new() });
         }
     }
-    // The client has chosen all entries, so this name may be a link.
+    // The upload may contain a link with this name, which `create_new` does not follow.
     File::create_new(data.join(RECORD_NAME))?.write_all(&serde_json::to_vec(&record)?)
 }
 

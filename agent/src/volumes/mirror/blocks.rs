@@ -87,20 +87,21 @@ impl BlockReader<'_> {
         Ok(block)
     }
 
-    /// Returns the blocks at `offsets` that do not have the `known` hashes. Programs wait for this in the
-    /// last round, so it uses several processors.
-    pub(super) fn find_changed(&self, offsets: &[u64], known: &BlockHashes) -> io::Result<Vec<u64>> {
+    /// Returns the offsets of the blocks whose hashes differ from `known_hashes`. It uses several threads,
+    /// because the volume's containers are paused during the last round of a copy.
+    pub(super) fn find_changed(&self, offsets: &[u64], known_hashes: &BlockHashes) -> io::Result<Vec<u64>> {
         if offsets.len() <= BLOCKS_PER_THREAD {
-            return self.compare(offsets, known);
+            return self.compare(offsets, known_hashes);
         }
         let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         let mut parts = offsets.chunks(offsets.len().div_ceil(threads).max(BLOCKS_PER_THREAD));
-        // This thread takes a part, too, because its work shows that the copy advances.
+        // The calling thread takes a part, too, because progress is measured by this thread's I/O counters.
         let first = parts.next().unwrap_or_default();
         thread::scope(|scope| {
-            let start = |part| thread::Builder::new().spawn_scoped(scope, move || self.compare(part, known));
+            let start =
+                |part| thread::Builder::new().spawn_scoped(scope, move || self.compare(part, known_hashes));
             let others = parts.map(start).collect::<io::Result<Vec<_>>>()?;
-            let mut changed = self.compare(first, known)?;
+            let mut changed = self.compare(first, known_hashes)?;
             for thread in others {
                 changed.extend(thread.join().map_err(|_| io::Error::other("a thread panicked"))??);
             }
@@ -108,10 +109,10 @@ impl BlockReader<'_> {
         })
     }
 
-    fn compare(&self, offsets: &[u64], known: &BlockHashes) -> io::Result<Vec<u64>> {
+    fn compare(&self, offsets: &[u64], known_hashes: &BlockHashes) -> io::Result<Vec<u64>> {
         let mut changed = Vec::new();
         for &offset in offsets {
-            match known.get(&offset) {
+            match known_hashes.get(&offset) {
                 Some(hash) if *hash == hash_block(&self.read_block(offset)?) => {}
                 _ => changed.push(offset),
             }

@@ -1,8 +1,10 @@
-//! Keeps what restic loses: holes, hard links between other files than regular ones, targets of links and
-//! names of attributes that are not UTF-8, and attributes of links. All functions block.
+//! Preserves the properties of files that a backup with restic loses. All functions block.
 //!
-//! The backup of a volume with such links or attributes has the file [`EXTRAS_FILE`] beside `_data`, with the
-//! updates that correct them after a restore. Holes need no list, because they are zeros.
+//! * Hard links between special files, link targets and attribute names that are not UTF-8, and extended
+//!   attributes of symbolic links: [`Extras::collect`] writes *corrections* (`FileUpdate`s) to
+//!   [`EXTRAS_FILE`] beside `_data`. The file becomes part of the backup, and [`restore`] applies it.
+//! * Holes of sparse files: the backup is only marked as sparse, and [`restore`] turns blocks of zeros into
+//!   holes.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -100,20 +102,27 @@ impl Extras {
 impl Drop for Extras {
     fn drop(&mut self) {
         // The next backup overwrites a file that is left.
-        let _ = self.file.as_ref().map(fs::remove_file);
+        if let Some(file) = &self.file {
+            let _ = fs::remove_file(file);
+        }
     }
 }
 
 /// Returns the updates that correct what restic makes of a file.
 fn list_corrections(Description { path, file_type, attributes, .. }: Description) -> Vec<FileUpdate> {
-    let is_same_as_other = !file_type.same_as.is_empty() && file_type.mode != libc::S_IFREG;
+    let is_special_hard_link = !file_type.same_as.is_empty() && file_type.mode != libc::S_IFREG;
     let has_binary_target = str::from_utf8(&file_type.target).is_err();
     let needs_attributes = has_binary_target
         || !attributes.binary_extended.is_empty()
         || (file_type.mode == libc::S_IFLNK && !attributes.extended.is_empty());
-    let create = (is_same_as_other || has_binary_target).then_some(Update::Create(file_type));
-    let updates = create.into_iter().chain(needs_attributes.then_some(Update::Attributes(attributes)));
-    updates.map(|update| FileUpdate { path: path.clone(), update: Some(update) }).collect()
+    let mut updates = Vec::new();
+    if is_special_hard_link || has_binary_target {
+        updates.push(FileUpdate { path: path.clone(), update: Some(Update::Create(file_type)) });
+    }
+    if needs_attributes {
+        updates.push(FileUpdate { path, update: Some(Update::Attributes(attributes)) });
+    }
+    updates
 }
 
 /// Corrects `_data` in `directory` after restic has restored it, and deletes [`EXTRAS_FILE`].
@@ -131,15 +140,16 @@ pub(crate) fn restore(directory: &Path, is_sparse: bool, cancelled: &Cancellatio
             let Some(size) = size.filter(|size| *size >= HOLE_SIZE) else { return Ok(()) };
             let file = File::options().read(true).write(true).open(handle.path())?;
             make_holes(&BlockReader { file: &file, size, block_size: HOLE_SIZE, cancelled })?;
-            // A new hole changes the time, and removes privileges.
+            // Punching a hole changes the modification time and clears set-id bits, so the attributes are set
+            // again.
             replica.send(FileUpdate { path, update: Some(Update::Attributes(attributes)) })
         })?;
     }
     replica.set_directory_times()
 }
 
-/// Reads and deletes the corrections. Whoever can write to the repository chooses the type and the content of
-/// their file.
+/// Reads and deletes the corrections. The file is untrusted: anyone who can write to the repository controls
+/// its type and content.
 fn take_corrections(path: &Path) -> io::Result<Vec<FileUpdate>> {
     let invalid = || io::Error::other(format!("the file {EXTRAS_FILE} of the backup was not made by Wharf"));
     let Some(found) = if_exists(path.symlink_metadata())? else { return Ok(Vec::new()) };
@@ -151,8 +161,8 @@ fn take_corrections(path: &Path) -> io::Result<Vec<FileUpdate>> {
     Ok(FileUpdates::decode(Bytes::from(content)).map_err(|_| invalid())?.updates)
 }
 
-/// Returns whether a correction fits the restored files. With `programs: run`, they may have changed before
-/// restic read them.
+/// Returns whether a correction fits the restored files. If the containers kept running during the backup
+/// (`programs: run`), the files may have changed before restic read them.
 fn is_applicable(replica: &Replica, FileUpdate { path, update }: &FileUpdate) -> bool {
     let find_type = |path: &[u8]| replica.find_file(path).map(|found| found.mode() & libc::S_IFMT);
     match update {

@@ -1,5 +1,9 @@
-//! Applies the changes of a directory to its copy. They may come from another node, so no path may lead out
-//! of the copy.
+//! Receiving side of the incremental copy of a directory: applies the `FileUpdate`s of a `Scanner` to the
+//! copy.
+//!
+//! The updates may come from another node and are untrusted, so no path may lead out of the copy. Each
+//! written block is read back and hashed. `Replica::finish` computes the digest of the copy from these
+//! hashes, and compares it with the digest of the original.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -82,7 +86,8 @@ impl Replica {
         self.locate(path).and_then(|location| location.path.symlink_metadata()).ok()
     }
 
-    /// Lets [`Replica::set_directory_times`] return the directory of a file to its present time.
+    /// Remembers the current modification time of a file's directory, so that
+    /// [`Replica::set_directory_times`] restores it.
     pub(super) fn keep_parent_time(&mut self, path: &Bytes) {
         let parent = path.slice(..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
         if let Some(found) = self.find_file(&parent) {
@@ -201,10 +206,10 @@ impl Replica {
         if !handle.metadata().is_symlink() {
             fs::set_permissions(&location.path, Permissions::from_mode(attributes.mode))?;
         }
-        let binary = attributes.binary_extended.iter().map(|own| (&own.name[..], &own.value));
-        for (name, value) in
-            attributes.extended.iter().map(|(name, value)| (name.as_bytes(), value)).chain(binary)
-        {
+        let utf8_named = attributes.extended.iter().map(|(name, value)| (name.as_bytes(), value));
+        let binary_named =
+            attributes.binary_extended.iter().map(|attribute| (&attribute.name[..], &attribute.value));
+        for (name, value) in utf8_named.chain(binary_named) {
             xattr::set(&location.path, OsStr::from_bytes(name), value)?;
         }
         let time = Timespec { tv_sec: attributes.seconds, tv_nsec: attributes.nanoseconds };

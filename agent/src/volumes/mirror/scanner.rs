@@ -1,5 +1,11 @@
-//! Finds the changes of a directory since the previous round. The scanner remembers what it has sent, so it
-//! knows the content of the copy without asking.
+//! Sending side of the incremental copy of a directory, while containers write to it.
+//!
+//! Each *round* walks the directory and sends the changes since the previous round to an `UpdateSink`. The
+//! scanner remembers the attributes and block hashes that it has sent, so it knows the content of the copy
+//! without asking.
+//!
+//! To find changed blocks, a round has to read and hash a file. It skips a file whose `Version` (inode, size
+//! and ctime) is unchanged, but only if every write is certain to change the ctime (`will_show_changes`).
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, Metadata};
@@ -20,8 +26,9 @@ use super::UpdateSink;
 use super::blocks::{BlockHashes, BlockReader, choose_block_size, hash_block};
 use super::description::{Description, TreeDigest, describe_tree};
 
-/// Time since the last change of a file after which its times show the next one. The kernel sets them when a
-/// write begins, and this is its timeout for the requests to a disk.
+/// Minimum age of a file's ctime before the ctime is trusted to reveal further changes. The kernel sets it
+/// when a write begins, so a more recent write may still be in progress. The value is the kernel's timeout
+/// for disk requests.
 const QUIET_TIME: Duration = Duration::from_secs(30);
 /// Magic numbers of the file systems that also set the times for writes to mapped memory: ext4, XFS and
 /// btrfs.
@@ -51,15 +58,28 @@ struct Entry {
     file_type: FileType,
     attributes: Option<FileAttributes>,
     blocks: BlockHashes,
-    /// Present if the original has the same data as long as it has this version.
+    /// Version of the original when it was read; `None` if the next round has to read it again in any case.
     version: Option<Version>,
 }
 
-/// Device, inode, size, and time of the last change of a file. Programs cannot set this time.
-type Version = (u64, u64, u64, i64, i64);
+/// Metadata that changes when a file is written or replaced. Unlike the mtime, programs cannot set the ctime.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Version {
+    device: u64,
+    inode: u64,
+    size: u64,
+    ctime_seconds: i64,
+    ctime_nanoseconds: i64,
+}
 
 fn find_version(metadata: &Metadata) -> Version {
-    (metadata.dev(), metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec())
+    Version {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+        size: metadata.len(),
+        ctime_seconds: metadata.ctime(),
+        ctime_nanoseconds: metadata.ctime_nsec(),
+    }
 }
 
 impl Scanner {
@@ -98,8 +118,8 @@ struct ScanRound<'a> {
     scanner: &'a Scanner,
     sink: &'a mut dyn UpdateSink,
     bytes: u64,
-    /// Files with several hard links that were created in this round. Their other paths in the copy lead to
-    /// an earlier file.
+    /// Files with several hard links that this round has created anew in the copy. Their other paths still
+    /// link to the old file, so these links have to be created again.
     new_linked_files: HashSet<Bytes>,
 }
 
@@ -127,9 +147,12 @@ impl ScanRound<'_> {
             Some(entry) => entry,
             None => self.create_file(handle, file)?,
         };
-        if let Some(size) = size.filter(|_| entry.version != Some(find_version(handle.metadata()))) {
+        if let Some(size) = *size
+            && entry.version != Some(find_version(handle.metadata()))
+        {
             self.update_data(handle, path, size, &mut entry)?;
-            // A write changes the time, and removes privileges.
+            // Writing to the copy changes its modification time and clears set-id bits, so the attributes are
+            // sent again.
             entry.attributes = None;
         }
         if file_type.same_as.is_empty() && entry.attributes.as_ref() != Some(attributes) {

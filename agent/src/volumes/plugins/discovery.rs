@@ -26,14 +26,14 @@ const MAX_PLUGINS: usize = 64;
 /// Volume plugins of this node.
 pub(crate) struct PluginList {
     directories: Vec<PathBuf>,
-    /// Time of each plugin's file, and its scope if it provides volumes. A plugin is asked again when its
-    /// file changes.
-    known: BTreeMap<String, (SystemTime, Option<PluginScope>)>,
+    /// For each plugin that has answered: the modification time of its file, and its scope, or `None` if it
+    /// provides no volumes. A plugin is probed again when its file changes.
+    probe_cache: BTreeMap<String, (SystemTime, Option<PluginScope>)>,
 }
 
 impl PluginList {
     pub(crate) fn new(directories: Vec<PathBuf>) -> Self {
-        PluginList { directories, known: BTreeMap::new() }
+        PluginList { directories, probe_cache: BTreeMap::new() }
     }
 
     /// Returns the scope of each plugin that has answered since its file was created.
@@ -44,7 +44,7 @@ impl PluginList {
         };
         let names: BTreeSet<String> =
             self.directories.iter().flat_map(|path| list_names(path)).map(to_name).collect();
-        let mut previous = std::mem::take(&mut self.known);
+        let mut previous = std::mem::take(&mut self.probe_cache);
         for name in names.into_iter().filter(|name| name != LOCAL_DRIVER).take(MAX_PLUGINS) {
             let file = find_file(&self.directories, &name);
             let Some(time) = file.and_then(|file| file.metadata().ok()?.modified().ok()) else { continue };
@@ -60,9 +60,9 @@ impl PluginList {
                     Ok(Err(PluginError::NoAnswer(_))) | Err(_) => continue,
                 },
             };
-            self.known.insert(name, (time, scope));
+            self.probe_cache.insert(name, (time, scope));
         }
-        self.known.iter().filter_map(|(name, (_, scope))| Some((name.clone(), (*scope)?))).collect()
+        self.probe_cache.iter().filter_map(|(name, (_, scope))| Some((name.clone(), (*scope)?))).collect()
     }
 
     async fn probe(&self, name: &str) -> Result<PluginScope, PluginError> {
@@ -130,15 +130,16 @@ fn configure_tls(tls: &Value) -> Result<ClientConfig> {
         let path = find_field(tls, field).as_str().filter(|path| !path.is_empty());
         path.map(|path| fs::read(path).with_context(|| format!("cannot read {path}"))).transpose()
     };
-    let builder = match read("CAFile")?.filter(|_| find_field(tls, "InsecureSkipVerify") != true) {
-        Some(pem) => {
+    let skips_verification = find_field(tls, "InsecureSkipVerify") == true;
+    let builder = match read("CAFile")? {
+        Some(pem) if !skips_verification => {
             let mut roots = RootCertStore::empty();
             for certificate in CertificateDer::pem_slice_iter(&pem) {
                 roots.add(certificate.context("CAFile")?).context("CAFile")?;
             }
             wharf_tls::configure_client()?.with_root_certificates(roots)
         }
-        None => wharf_tls::configure_client_without_verification()?,
+        _ => wharf_tls::configure_client_without_verification()?,
     };
     let mut config = match read("CertFile")?.zip(read("KeyFile")?) {
         Some((chain, key)) => {

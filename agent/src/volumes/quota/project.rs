@@ -13,7 +13,7 @@ pub(super) const XFS_HINT: &str = "the XFS of the agent's volumes enforces no pr
 pub(super) const EXT4_HINT: &str = "the ext4 of the agent's volumes enforces no project quotas; unmount it, run tune2fs \
     -O project,quota DEVICE, and mount it with the option prjquota (this needs Linux 5.14 or newer)";
 
-/// Projects of volumes. Administrators and Docker count theirs from small numbers.
+/// Project ids for volumes. They are high, because administrators and Docker assign ids from small numbers.
 const PROJECTS: Range<u32> = 1 << 30..1 << 31;
 /// Flag of a directory whose new files get its project.
 const INHERITS_PROJECT: u32 = 0x200;
@@ -81,14 +81,15 @@ pub(super) fn assign(directory: &File) -> io::Result<()> {
         let mut quota = Quota::default();
         // SAFETY: the quota has the layout that this command writes.
         match unsafe { control_quota(directory, GET_QUOTA, project, &mut quota) } {
+            // This id is in use: try another one.
             Ok(()) if quota.used_inodes > 0 || quota.max_blocks > 0 => {}
             // XFS has no record of an unused project.
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => break project,
         }
     };
-    let known = read_attributes(directory)?;
-    let attributes = Attributes { flags: known.flags | INHERITS_PROJECT, project, ..known };
+    let current = read_attributes(directory)?;
+    let attributes = Attributes { flags: current.flags | INHERITS_PROJECT, project, ..current };
     // SAFETY: the attributes have the layout that this command reads.
     check_result(unsafe { libc::ioctl(directory.as_raw_fd(), SET_ATTRIBUTES, &raw const attributes) })
 }

@@ -113,12 +113,14 @@ impl Confinement {
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
         let namespace = File::open("/proc/thread-self/ns/mnt")?;
-        let mut copies = Vec::new();
+
+        // While the node's files are still visible, open everything that restic may use.
+        let mut mount_trees = Vec::new();
         let mut files = Vec::new();
         for path in self.select_readable() {
-            // Programs replace files such as /etc/group and /etc/resolv.conf at any time. The kernel then
-            // refuses to mount the old file, but it can still be read. A copied program could not start while
-            // a forked child still has it open.
+            // Non-executable files are copied, not mounted: programs replace files such as /etc/resolv.conf
+            // at any time, and the kernel refuses to mount a replaced file. Executables are mounted, because
+            // a copy could not be executed while a forked child still has it open for writing.
             if fs::metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o111 == 0) {
                 let file = if_exists(File::open(&path)).map_err(name_path(&path))?;
                 files.extend(file.map(|file| (path, file)));
@@ -126,24 +128,25 @@ impl Confinement {
             }
             let copy = copy_mounts(&path).map_err(name_path(&path))?;
             make_mounts_read_only(copy.as_fd()).map_err(name_path(&path))?;
-            copies.push((path, copy));
+            mount_trees.push((path, copy));
         }
-        copies.push((self.cache.clone(), copy_mounts(&self.cache)?));
+        mount_trees.push((self.cache.clone(), copy_mounts(&self.cache)?));
         for path in self.repository.as_deref().into_iter().chain(directory) {
-            copies.push((path.to_owned(), copy_without_links(path).map_err(name_path(path))?));
+            mount_trees.push((path.to_owned(), copy_without_links(path).map_err(name_path(path))?));
         }
-        copies.sort_by(|first, second| first.0.cmp(&second.0));
-        // Any directory can hold the new root. The old root ends up on top of it, and is unmounted: see
-        // pivot_root(2).
+        mount_trees.sort_by(|first, second| first.0.cmp(&second.0));
+        // Switch to an empty tmpfs as the root; any directory can serve as its mount point. The old root ends
+        // up on top of it, and is unmounted: see pivot_root(2).
         mount(Some("restic"), &self.cache, Some("tmpfs"), MsFlags::empty(), Some("mode=700"))?;
         chdir(&self.cache)?;
         pivot_root(".", ".")?;
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")?;
+        // Populate the new root.
         for (path, file) in &files {
             write_file(file, path).map_err(name_path(path))?;
         }
-        for (path, copy) in &copies {
+        for (path, copy) in &mount_trees {
             attach(copy, path).map_err(name_path(path))?;
         }
         for (path, content) in &self.secrets {

@@ -60,7 +60,8 @@ impl ResticError {
     /// Returns whether the storage has answered that there is no repository. Before version 0.17, restic has
     /// no exit code for that.
     pub(super) fn is_missing(&self) -> bool {
-        // The location follows the question, and could contain any words.
+        // restic ends the error with "Is there a repository at the following location?" and the location,
+        // which could contain any words.
         let cause = self.message.split("Is there a repository").next().unwrap_or_default().trim_end();
         let is_absent = MISSING_ENDINGS.iter().any(|ending| cause.trim_end_matches('.').ends_with(ending));
         self.code == Some(NO_REPOSITORY) || (cause.contains("unable to open config file") && is_absent)
@@ -139,8 +140,8 @@ impl Launcher {
             let message = format!("cannot prepare the files that restic may use: {error}");
             ResticError { code: None, output: Vec::new(), message }
         })?;
-        // The next agent deletes the copy that restic reads. If restic went on, it would store a backup
-        // without these files.
+        // restic must die with the agent. A restarted agent deletes the copy of the volume that restic reads,
+        // so a surviving restic would store an incomplete backup.
         // SAFETY: The closure makes one system call, and neither allocates nor locks.
         unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?)) };
         let name = args.first().copied().unwrap_or_default();

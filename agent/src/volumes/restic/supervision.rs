@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::volumes::progress::{Progress, Work};
 
 /// Longest time without progress.
-const MAX_SILENCE: Duration = Duration::from_secs(600);
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest time without progress for the first command of a job, which transfers little.
-const MAX_FIRST_SILENCE: Duration = Duration::from_secs(60);
+const SHORT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Least work that counts as progress. restic also renews its lock and repeats requests while it waits.
 const MIN_WORK: Work = Work { bytes: 256 << 10, ticks: 500 };
-/// Interval between the looks at the process.
+/// Interval at which the counters of the process are polled.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time for restic to remove its lock before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,14 +33,14 @@ pub(super) async fn supervise(mut command: Command, name: &str, progress: &Progr
     let mut process = Process(Some(child));
     let mut stdout = Vec::new();
     let mut stderr = Vec::new();
-    let limit = if matches!(name, "unlock" | "snapshots") { MAX_FIRST_SILENCE } else { MAX_SILENCE };
+    let limit = if matches!(name, "unlock" | "snapshots") { SHORT_STALL_TIMEOUT } else { STALL_TIMEOUT };
     let ended = async {
         tokio::try_join!(output.read_to_end(&mut stdout), errors.read_to_end(&mut stderr))?;
         process.0.as_mut().ok_or_else(|| io::Error::other("it has ended"))?.wait().await
     };
     let status = tokio::select! {
         status = ended => Some(status?),
-        () = wait_for_silence(id, limit, name, progress) => None,
+        () = wait_for_stall(id, limit, name, progress) => None,
     };
     let Some(status) = status else {
         let errors = String::from_utf8_lossy(&stderr);
@@ -53,7 +53,7 @@ pub(super) async fn supervise(mut command: Command, name: &str, progress: &Progr
 }
 
 /// Reports the progress of a process, and returns when it has made none for the time `limit`.
-async fn wait_for_silence(id: u32, limit: Duration, name: &str, progress: &Progress) {
+async fn wait_for_stall(id: u32, limit: Duration, name: &str, progress: &Progress) {
     // Each backup is a small file, so a list of thousands from a slow server advances in small steps.
     let min_bytes = if name == "snapshots" { MIN_WORK.bytes / 16 } else { MIN_WORK.bytes };
     let mut last = Work::default();
@@ -62,9 +62,9 @@ async fn wait_for_silence(id: u32, limit: Duration, name: &str, progress: &Progr
         sleep(INTERVAL).await;
         // Without counters, only the leader's limit for the whole job applies.
         let now = Work::read(&format!("/proc/{id}"));
-        if now
-            .is_none_or(|now| now.bytes >= last.bytes + min_bytes || now.ticks >= last.ticks + MIN_WORK.ticks)
-        {
+        let has_advanced =
+            |now: Work| now.bytes >= last.bytes + min_bytes || now.ticks >= last.ticks + MIN_WORK.ticks;
+        if now.is_none_or(has_advanced) {
             last = now.unwrap_or_default();
             since = Instant::now();
             progress.report_bytes(last.bytes);

@@ -26,7 +26,7 @@ pub(super) struct ResolvedBuild {
 struct KnownImages {
     /// Images that the endpoint does not have.
     remote: Vec<String>,
-    /// Ids of the images that it has.
+    /// Ids of the images that the endpoint has.
     ids: BTreeMap<String, String>,
 }
 
@@ -81,20 +81,21 @@ impl Action<'_> {
     ) -> ImageResult<String> {
         // No registry has images by their id.
         let is_id = image.starts_with("sha256:");
-        let own = if pull && !is_id {
+        let endpoint_image = if pull && !is_id {
             None
         } else {
             match self.images.find(image).await {
                 Ok(found) => Some(found),
                 Err(error) if matches!(error.code, Code::NotFound | Code::InvalidArgument) => None,
-                // The endpoint may have the image, and Docker Hub a stranger's with the same name.
+                // Do not fall back to a registry: the endpoint may have the image, while Docker Hub has an
+                // unrelated image with the same name.
                 Err(error) => return Err(error),
             }
         };
         let is_suitable = |found: &ImageDetails| {
             found.platform.parse().is_ok_and(|found: Platform| platform.match_score(&found).is_some())
         };
-        if let Some(found) = own.filter(is_suitable) {
+        if let Some(found) = endpoint_image.filter(is_suitable) {
             known_images.ids.insert(found.reference.clone(), found.id);
             return Ok(found.reference);
         }
@@ -143,7 +144,7 @@ fn find_image_names(graph: &BuildGraph) -> Vec<String> {
         // The builder resolves names with variables itself.
         names.extend(sources.filter(|name| !name.contains('$')));
     }
-    // A name that a stage has refers to the stage, even if an image has the same name.
+    // The name or index of a stage refers to the stage, even if an image has the same name.
     let is_stage = |name: &String| {
         name.parse::<usize>().is_ok()
             || graph.stages.iter().any(|stage| stage.label.eq_ignore_ascii_case(name))
