@@ -1,13 +1,24 @@
-//! This node's part in the standbys of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md). The
-//! rules are in [`wharf_cluster::standby`].
+//! Replicates volumes to a second node, which takes over if the first node is lost
+//! (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md). The decisions are in [`wharf_cluster::standby`];
+//! this module does the I/O on a node.
 //!
-//! * `unit`: the record and the lease of a set of volumes; `store`: its file system; `leader`: gets the
-//!   orders
-//! * `duties`: brings the disk in line with the order; `placement`: moves the data of a volume into a store
-//!   and out of it
-//! * `sender`: rounds and requests of a writer; `receiver`: the answers of a standby; `link`: their
-//!   connection
-//! * `stream`: checks what a writer sends; `size_limit`: the quota of a store
+//! | term | meaning |
+//! |---|---|
+//! | unit | volumes that are replicated and fail over together |
+//! | plain volume | a volume that is in no unit |
+//! | store | a unit's btrfs in a file, with one directory for each volume |
+//! | writer, standby | the node whose tasks use the volumes; the node that has the copy |
+//! | round | the transfer of one btrfs snapshot from the writer to the standby |
+//! | order | the leader's instruction for a unit: its epoch, writer, standby and phase |
+//! | lease | the time until which the writer's tasks may run, so that there are never two writers |
+//!
+//! This file is the interface for the worker. It keeps tasks and volume jobs (such as backups) away from a
+//! volume while its data is copied into a store or out of it, and delays that copy while a job runs.
+//!
+//! * `unit`: durable record and lease of a unit; `leader`: fetches the orders; `duties`: carries them out
+//! * `store`: the btrfs; `size_limit`: its quota; `placement`: moves volumes into a store and out of it
+//! * `sender`: the writer's side of rounds; `receiver`: the standby's side; `link`: their connection;
+//!   `stream`: validates what a writer sends
 
 mod duties;
 mod leader;
@@ -52,18 +63,18 @@ pub(crate) struct Standbys {
     leases: PathBuf,
     units: Mutex<BTreeMap<String, Arc<Unit>>>,
     access: Mutex<Access>,
-    /// Held while a volume is removed, and from the check of a marker to the end of the short change that
-    /// relies on it.
+    /// Serializes the removal of a volume with changes that rely on its marker, the file that names its unit
+    /// (`placement`).
     markers: Mutex<()>,
     leader: Mutex<Option<Channel>>,
-    /// Notified when the leader has news, or has to get some.
+    /// Triggers an immediate exchange of reports and orders with the leader.
     news: Notify,
 }
 
 /// Returns the tasks that may have mounted a volume.
 pub(crate) type ListUsers = Box<dyn Fn(&str) -> Vec<TaskId> + Send + Sync>;
 
-/// What the background work needs of the agent.
+/// Parts of the agent that the background tasks need.
 struct Services {
     standbys: Arc<Standbys>,
     node: NodeId,
@@ -74,7 +85,9 @@ struct Services {
 /// Keeps tasks and jobs away from volumes whose data is being moved, and the other way round.
 #[derive(Default)]
 struct Access {
+    /// Volumes whose data is being moved into a store or out of it. No task or job may start to use them.
     closed: Claims,
+    /// Volumes that a job is using. Their data must not be moved.
     jobs: Claims,
     /// Volumes for which tasks wait, although they are in no unit yet.
     awaited: BTreeSet<String>,
@@ -82,7 +95,7 @@ struct Access {
     plain: BTreeSet<String>,
 }
 
-/// Lasts until it is dropped.
+/// Guard of a reservation, which ends when the guard and all its clones are dropped.
 #[derive(Clone, Default)]
 pub(crate) struct Claim(Arc<()>);
 
@@ -92,6 +105,7 @@ impl Claim {
     }
 }
 
+/// Reservations by volume name. An entry is in force while its `Claim` exists.
 #[derive(Default)]
 struct Claims(Vec<(String, Weak<()>)>);
 
@@ -164,9 +178,11 @@ impl Standbys {
         self.units.lock().values().cloned().collect()
     }
 
-    /// Returns the files with the leases that a container with these volumes needs, or why it has to wait.
-    /// `expected` are the volumes that should be in a unit. The answer holds for a task that counts as a user
-    /// of the volumes before this call.
+    /// Checks that a container may start with these volumes, and returns the lease files that its shim has to
+    /// enforce. An error says why the container has to wait.
+    ///
+    /// `expected` are the volumes that should be in a unit. The task must be registered as a user of the
+    /// volumes before this call, or their data could be moved right after it.
     pub(crate) fn admit<'a>(
         &self,
         names: impl Iterator<Item = &'a str>,
@@ -190,7 +206,9 @@ impl Standbys {
         Ok(leases.into_iter().collect())
     }
 
-    /// Checks that a task may use a volume that should be in a unit, but is not.
+    /// Checks whether a task may use a volume that should be in a unit, but is not. It may if the copy into
+    /// the store has failed, or if the leader plans no unit for the volume. Otherwise, the leader is asked,
+    /// and the task waits.
     fn check_plain(&self, name: &str) -> Result<()> {
         let units = self.list_units();
         if units.iter().any(|unit| unit.status.lock().left_out.contains(name)) {
@@ -203,8 +221,9 @@ impl Standbys {
         access.awaited.insert(name.to_owned());
         drop(access);
         self.news.notify_one();
-        let own = units.iter().filter(|unit| unit.read().volumes.iter().any(|member| member == name));
-        match own.map(|unit| unit.status.lock().error.clone()).find(|error| !error.is_empty()) {
+        let containing_units =
+            units.iter().filter(|unit| unit.read().volumes.iter().any(|member| member == name));
+        match containing_units.map(|unit| unit.status.lock().error.clone()).find(|error| !error.is_empty()) {
             Some(error) => bail!("volume {name}: {error}"),
             None => bail!("volume {name} is being prepared for its standby"),
         }
@@ -276,12 +295,17 @@ impl Standbys {
 
     /// Returns the ages of this node's copies in milliseconds, by volume.
     pub(crate) fn list_ages(&self) -> BTreeMap<String, u64> {
-        let reports = self.list_units().into_iter().map(|unit| unit.create_report());
-        let copies = reports.filter_map(|report| Some((report.copy_age?, report.volumes)));
-        copies.flat_map(|(age, names)| names.into_iter().map(move |name| (name, age))).collect()
+        let mut ages = BTreeMap::new();
+        for unit in self.list_units() {
+            let report = unit.create_report();
+            if let Some(age) = report.copy_age {
+                ages.extend(report.volumes.into_iter().map(|name| (name, age)));
+            }
+        }
+        ages
     }
 
-    /// Waits until this node is no writer whose standby could take over.
+    /// Waits until this node has handed over each unit whose standby could take over.
     pub(crate) async fn wait_for_handovers(&self) {
         let is_pending = |unit: &Arc<Unit>| {
             let record = unit.read();

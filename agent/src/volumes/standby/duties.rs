@@ -1,5 +1,22 @@
-//! Brings the data of a unit in line with its record: mounts it, moves volumes in and out, sends rounds, and
-//! puts aside what a former writer has. Each step can be repeated after an error or a crash.
+//! Reconciliation loop of one *unit*: volumes that are replicated together from a *writer* node to a
+//! *standby* node. Their data is in a btrfs of their own, the *store*, whose subvolume `live` is what tasks
+//! use.
+//!
+//! The unit's `Record` contains the leader's latest order. Twice a second, `take_step` brings the disk in
+//! line with it:
+//!
+//! ```text
+//! role in the record        step        work
+//! just became the writer    promote     create `live` from the last received snapshot
+//! writer                    write       move volumes into the store (attach) or out of it (detach),
+//!                                       and send a snapshot (a round) to the standby
+//! standby, or no role       step_back   move out or archive what this node has written; then accept
+//!                                       rounds, or delete the unit
+//! ```
+//!
+//! Each step is idempotent, so it can be repeated after an error or a crash. In the record, `volumes` are the
+//! unit's present volumes, `known` all that it has ever had, and `own` the known volumes that no other node
+//! has.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -35,8 +52,11 @@ struct Duties {
     next_round: Instant,
     /// Time and reason of the last failed copy.
     copy_failure: Option<(Instant, String)>,
-    /// Epoch of the last step, and the volumes that were in the store in that epoch.
-    present: (u64, BTreeSet<String>),
+    /// Epoch of the last step as the writer.
+    seen_epoch: u64,
+    /// Volumes that were seen in the store during `seen_epoch`.
+    seen_volumes: BTreeSet<String>,
+    /// Set when the unit has been deleted from this node.
     is_finished: bool,
 }
 
@@ -48,7 +68,8 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
         rounds: Rounds::default(),
         next_round: Instant::now(),
         copy_failure: None,
-        present: Default::default(),
+        seen_epoch: 0,
+        seen_volumes: BTreeSet::new(),
         is_finished: false,
     };
     tokio::select! {
@@ -58,10 +79,11 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
     }
 }
 
+/// Keeps the file of the store larger than its data.
 async fn keep_growing(unit: &Arc<Unit>) -> Infallible {
     loop {
-        let own = unit.clone();
-        if let Err(error) = run_blocking(move || own.store.grow(0)).await {
+        let blocking_unit = unit.clone();
+        if let Err(error) = run_blocking(move || blocking_unit.store.grow(0)).await {
             tracing::warn!(
                 unit = unit.id,
                 error = format_error(&error),
@@ -87,13 +109,13 @@ impl Duties {
             }
             unit.note_failure(&mut unit.status.lock().error, result.as_ref().err());
             let is_urgent = record.member.order().phase == StandbyPhase::Handover;
-            // The end of the pause is as good as a change.
+            // The next step follows a change of the record or the timeout, whichever comes first.
             let _ = timeout(if is_urgent { POLL_INTERVAL } else { INTERVAL }, records.changed()).await;
         }
     }
 
-    /// Runs work on the disk.
-    async fn place<T: Send + 'static>(
+    /// Runs blocking work on the unit's store and volumes.
+    async fn run_on_disk<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(Placement<'_>) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
@@ -114,7 +136,7 @@ impl Duties {
         if record.member.is_writer() {
             self.unit.status.lock().can_receive = false;
         }
-        if self.place(|placement| Ok(placement.store.is_read_only())).await? {
+        if self.run_on_disk(|placement| Ok(placement.store.is_read_only())).await? {
             self.remount(record).await?;
         }
         if record.awaits_promotion {
@@ -132,17 +154,16 @@ impl Duties {
     async fn mount(&mut self, record: &Arc<Record>) -> Result<Vec<String>> {
         let record = record.clone();
         let mut bound = self.unit.status.lock().bound.clone();
-        let mounting = self.place(move |placement| {
+        let mounting = self.run_on_disk(move |placement| {
             let contained: Vec<String> =
                 record.known.iter().filter(|name| placement.contains(name)).cloned().collect();
             if placement.store.exists() {
                 placement.store.mount()?;
             }
             bound.retain(|name| contained.contains(name));
-            for name in
-                contained.iter().filter(|name| record.own.contains(*name) || record.is_active_writer())
-            {
-                if bound.insert(name.clone()) {
+            for name in &contained {
+                let is_used_here = record.own.contains(name) || record.is_active_writer();
+                if is_used_here && bound.insert(name.clone()) {
                     placement.bind(name)?;
                 }
             }
@@ -161,9 +182,10 @@ impl Duties {
         let names: Vec<String> = contained.cloned().collect();
         let _closed = self.close(&names).await;
         self.unit.status.lock().bound.clear();
-        // Transaction numbers that were not committed are used again.
+        // Forget the last round: after a remount, btrfs reuses the transaction numbers that it had not
+        // committed.
         self.rounds = Rounds::default();
-        let is_read_only = self.place(move |placement| {
+        let is_read_only = self.run_on_disk(move |placement| {
             names.iter().try_for_each(|name| placement.unbind(name))?;
             placement.store.unmount()?;
             placement.store.mount()?;
@@ -174,36 +196,44 @@ impl Duties {
         Ok(())
     }
 
-    /// Makes the copy the data of the volumes.
+    /// Turns the last snapshot that this node has received as the standby into the data of the volumes.
     async fn promote(&mut self, record: &Arc<Record>) -> Result<()> {
         self.unit.status.lock().bound.clear();
-        let own = record.clone();
-        self.place(move |placement| {
-            let copy = own.copy.as_deref().filter(|_| placement.store.exists());
-            let copy = copy.ok_or_else(|| io::Error::other("its copy is missing on this node"))?;
+        let step_record = record.clone();
+        self.run_on_disk(move |placement| {
+            let has_store = placement.store.exists();
+            let copy = match step_record.copy.as_deref() {
+                Some(copy) if has_store => copy,
+                _ => return Err(io::Error::other("its copy is missing on this node")),
+            };
             placement.store.mount()?;
-            // No task has written to a `live` of an interrupted attempt.
+            // An interrupted promotion may have left a `live`. No task has written to it, so it can be
+            // deleted.
             delete(&placement.store.live())?;
             placement.store.create_live(Some(copy))?;
-            own.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
-            let snapshot = name_kept_snapshot(own.written_epoch);
-            own.volumes.iter().try_for_each(|name| placement.adopt(name, &snapshot))
+            step_record.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
+            let snapshot = name_kept_snapshot(step_record.written_epoch);
+            step_record.volumes.iter().try_for_each(|name| placement.adopt(name, &snapshot))
         })
         .await?;
         tracing::info!(volumes = record.volumes.join(", "), "this node has become the writer of volumes");
         self.unit.change(|record| record.awaits_promotion = false).await
     }
 
+    /// Takes one step as the writer. `contained` are the volumes whose data is in the store.
     async fn write(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
         let order = record.member.order();
-        if self.present.0 != order.epoch {
-            self.present = (order.epoch, BTreeSet::new());
+        if self.seen_epoch != order.epoch {
+            self.seen_epoch = order.epoch;
+            self.seen_volumes.clear();
         }
-        self.present.1.extend(contained.iter().cloned());
+        self.seen_volumes.extend(contained.iter().cloned());
         let missing: Vec<String> =
             record.volumes.iter().filter(|name| !contained.contains(name)).cloned().collect();
-        // An empty volume would replace the good copy of the standby.
-        if let Some(name) = missing.iter().find(|name| record.was_copied || self.present.1.contains(*name)) {
+        // A volume that has vanished from the store must not be created again: the next round would replace
+        // the standby's good copy by an empty volume.
+        if let Some(name) = missing.iter().find(|name| record.was_copied || self.seen_volumes.contains(*name))
+        {
             bail!(
                 "the data of volume {name} is missing on this node; to use its standby: wharf volume use {name} --node NODE"
             );
@@ -216,30 +246,34 @@ impl Duties {
         let detached = self.detach(leaving).await;
         self.delete_unused(record).await?;
         let limit = self.unit.find_limit();
-        let limited = self.place(move |placement| placement.store.set_limit(limit)).await;
+        let limited = self.run_on_disk(move |placement| placement.store.set_limit(limit)).await;
         self.send_round(record).await?;
         detached.and(limited)
     }
 
     /// Deletes the directories in the store that belong to no volume any more.
     async fn delete_unused(&mut self, record: &Arc<Record>) -> Result<()> {
-        let own = record.clone();
-        self.place(move |placement| {
-            let mut unused =
-                own.known.iter().filter(|name| !own.volumes.contains(name) && !placement.contains(name));
-            own.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
+        let record = record.clone();
+        self.run_on_disk(move |placement| {
+            let mut unused = record
+                .known
+                .iter()
+                .filter(|name| !record.volumes.contains(name) && !placement.contains(name));
+            record.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
             unused.try_for_each(|name| delete(&placement.store.live().join(name)))?;
             placement.delete_scratch()
         })
         .await
     }
 
+    /// Sends a round if it is due. The last round of a handover *seals* the writer: the standby then has all
+    /// data, and this node writes no more.
     async fn send_round(&mut self, record: &Arc<Record>) -> Result<()> {
         let order = record.member.order();
         if order.standby.is_none() || record.member.is_sealed() {
             return Ok(());
         }
-        // The phase keeps new tasks away.
+        // No task can start during a handover, so a round that begins without tasks contains the final data.
         let is_last = order.phase == StandbyPhase::Handover && self.report_users(&record.volumes).is_empty();
         if !is_last && Instant::now() < self.next_round {
             return Ok(());
@@ -254,7 +288,8 @@ impl Duties {
         Ok(())
     }
 
-    /// Returns the tasks that use some volumes, and asks the leader to stop them.
+    /// Returns the tasks that use these volumes, and lists them in the next report, so that the leader stops
+    /// them.
     fn report_users(&self, names: &[String]) -> Vec<TaskId> {
         let tasks: BTreeSet<TaskId> =
             names.iter().flat_map(|name| (self.services.list_users)(name)).collect();
@@ -263,7 +298,7 @@ impl Duties {
         tasks
     }
 
-    /// Waits until no job and no task uses some volumes. None can begin to, until the result is dropped.
+    /// Waits until no job and no task uses these volumes. New ones are blocked until the result is dropped.
     async fn close(&mut self, names: &[String]) -> Claim {
         let claim = loop {
             if let Some(claim) = self.services.standbys.close(names) {
@@ -292,15 +327,18 @@ impl Duties {
             bail!("{reason}");
         }
         let work = async {
-            let own = names.to_vec();
+            let owned_names = names.to_vec();
             let copies: Vec<(String, TreeCopy)> = self
-                .place(move |placement| {
+                .run_on_disk(move |placement| {
                     placement.store.mount()?;
-                    own.into_iter().map(|name| begin(placement, &name).map(|copy| (name, copy))).collect()
+                    owned_names
+                        .into_iter()
+                        .map(|name| begin(placement, &name).map(|copy| (name, copy)))
+                        .collect()
                 })
                 .await?;
             let _closed = self.close(names).await;
-            self.place(move |placement| {
+            self.run_on_disk(move |placement| {
                 copies.into_iter().try_for_each(|(name, copy)| finish(placement, &name, copy))
             })
             .await
@@ -313,6 +351,7 @@ impl Duties {
         result
     }
 
+    /// Moves plain volumes into the store.
     async fn attach(&mut self, names: Vec<String>) -> Result<()> {
         let volumes = &self.services.standbys.volumes;
         ensure!(
@@ -322,10 +361,11 @@ impl Duties {
         let begin = |placement: Placement<'_>, name: &str| placement.begin_attach(name);
         let finish = |placement: Placement<'_>, name: &str, copy: TreeCopy| placement.attach(name, copy);
         let result = self.relocate(&names, begin, finish).await;
-        // If only the store can limit a volume, its tasks wait and show this error.
+        // After a failure, tasks may use the volumes without a standby ("left out"), unless only the store
+        // could enforce a volume's size limit. Then its tasks wait and show this error.
         let failed = if result.is_err() { names } else { Vec::new() };
         let left_out: BTreeSet<String> = self
-            .place(move |placement| {
+            .run_on_disk(move |placement| {
                 Ok(failed.into_iter().filter(|name| placement.limit_outside(name)).collect())
             })
             .await?;
@@ -333,6 +373,7 @@ impl Duties {
         result
     }
 
+    /// Moves volumes out of the store, so that they become plain volumes.
     async fn detach(&mut self, names: Vec<String>) -> Result<()> {
         if names.is_empty() {
             return Ok(());
@@ -342,8 +383,9 @@ impl Duties {
         self.relocate(&names, begin, finish).await
     }
 
-    /// Leaves nothing in the store that this node has written, and then serves as the standby, or removes the
-    /// unit.
+    /// Takes one step on a node that is not the writer. First empties `live`: volumes that no other node has
+    /// become plain volumes, and the others are saved as volume snapshots. Then the node is ready to receive
+    /// rounds, or removes the unit if it has no role in it.
     async fn step_back(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
         self.unit.status.lock().left_out.clear();
         let (own, foreign): (Vec<String>, Vec<String>) =
@@ -352,9 +394,10 @@ impl Duties {
         if !foreign.is_empty() {
             let _closed = self.close(&foreign).await;
             let record = record.clone();
-            self.place(move |placement| {
+            self.run_on_disk(move |placement| {
                 for name in &foreign {
-                    if !(record.member.is_sealed() && record.volumes.contains(name)) {
+                    let was_handed_over = record.member.is_sealed() && record.volumes.contains(name);
+                    if !was_handed_over {
                         let snapshot = name_kept_snapshot(record.written_epoch);
                         placement.save(name, &placement.store.live().join(name), &snapshot)?;
                     }
@@ -367,7 +410,7 @@ impl Duties {
         if record.leftover.is_some() {
             return self.remove(record).await;
         }
-        self.place(|placement| {
+        self.run_on_disk(|placement| {
             placement.store.mount()?;
             placement.store.set_limit(None)?;
             delete(&placement.store.live())?;
@@ -378,14 +421,17 @@ impl Duties {
         Ok(())
     }
 
+    /// Deletes a unit in which this node has no role any more. The leader's verdict (`Leftover`) can require
+    /// keeping the replicated copy, or saving it as volume snapshots first.
     async fn remove(&mut self, record: &Arc<Record>) -> Result<()> {
         // The data of a writer is in its volumes or in snapshots by now, unless it has handed them over.
         let is_needed = !record.member.is_writer() || record.member.is_sealed();
-        match (record.leftover, record.copy.clone().filter(|_| is_needed)) {
+        let needed_copy = if is_needed { record.copy.clone() } else { None };
+        match (record.leftover, needed_copy) {
             (Some(Leftover::Keep), Some(_)) => return Ok(()),
             (Some(Leftover::Save), Some(copy)) => {
                 let record = record.clone();
-                self.place(move |placement| {
+                self.run_on_disk(move |placement| {
                     let source = placement.store.locate_snapshot(&copy);
                     let snapshot = name_kept_snapshot(record.member.order().epoch);
                     record

@@ -1,5 +1,15 @@
-//! Sends the reports of the units to the leader, and stores its orders. A node without units calls only when
-//! it is asked to.
+//! Synchronizes the node's replicated volumes with the leader. A *unit* is a group of volumes that is
+//! replicated from a writer node to a standby node.
+//!
+//! Twice a second, the node sends a report for each of its units. The leader's response contains
+//!
+//! * an *order* for each unit in which the node has a role: epoch, writer, standby and phase. It can also
+//!   renew the writer's lease;
+//! * a *leftover* verdict for each unit in which the node has no role any more: what to do with its data;
+//! * the volumes that belong to this node alone (`own_volumes`), and that need no unit (`plain_volumes`).
+//!
+//! This module stores orders and verdicts in the unit's `Record`, and `duties` carries them out. A node
+//! without units calls the leader only when `Standbys::news` is notified.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +37,7 @@ pub(super) async fn run(services: Arc<Services>) {
     let standbys = &services.standbys;
     loop {
         let pause = if standbys.list_units().is_empty() { Duration::MAX } else { INTERVAL };
-        // The end of the pause is as good as news.
+        // The next call follows a notification or the timeout, whichever comes first.
         let _ = timeout(pause, standbys.news.notified()).await;
         if let Err(error) = sync(&services).await {
             tracing::debug!(error = format_error(&error), "the leader has not answered about standbys");
@@ -38,7 +48,8 @@ pub(super) async fn run(services: Arc<Services>) {
 
 async fn sync(services: &Arc<Services>) -> Result<()> {
     let standbys = &services.standbys;
-    let sent = read_clock();
+    // A lease counts from the time at which its request was sent.
+    let sent_at = read_clock();
     let channel = standbys.leader.lock().clone().context("there is no session")?;
     let units = standbys.list_units();
     let mut volumes = std::mem::take(&mut standbys.access.lock().awaited);
@@ -52,19 +63,20 @@ async fn sync(services: &Arc<Services>) -> Result<()> {
     let response = timeout(TIMEOUT, client.sync_standbys(request)).await??.into_inner();
     update_plain_volumes(services, &volumes, &response);
     let own: BTreeSet<&String> = response.own_volumes.iter().collect();
-    // One slow or failing disk write must not delay the leases of the other units.
+    // Renew all leases first, so that a slow or failing write of one record does not delay the leases of
+    // other units.
     for order in response.orders.iter().filter(|order| order.grants_lease) {
         if let Some(unit) = standbys.find(&order.unit) {
-            log_failure(&unit.id, unit.update_lease(Some(sent)));
+            log_failure(&unit.id, unit.update_lease(Some(sent_at)));
         }
     }
     for order in &response.orders {
-        log_failure(&order.unit, follow(services, order, &own).await);
+        log_failure(&order.unit, apply_order(services, order, &own).await);
     }
     for unit in &units {
         let Some(number) = response.leftovers.get(&unit.id) else { continue };
         let leftover = Leftover::from(v1::StandbyLeftover::try_from(*number).unwrap_or_default());
-        log_failure(&unit.id, unit.change(|record| retire(record, leftover, &own)).await);
+        log_failure(&unit.id, unit.change(|record| store_leftover(record, leftover, &own)).await);
     }
     Ok(())
 }
@@ -82,7 +94,12 @@ fn update_plain_volumes(services: &Services, asked: &BTreeSet<String>, response:
     plain.extend(response.plain_volumes.iter().cloned());
 }
 
-async fn follow(services: &Arc<Services>, message: &v1::StandbyOrder, own: &BTreeSet<&String>) -> Result<()> {
+/// Stores an order. For a unit that is new on this node, also starts its reconciliation loop.
+async fn apply_order(
+    services: &Arc<Services>,
+    message: &v1::StandbyOrder,
+    own: &BTreeSet<&String>,
+) -> Result<()> {
     let standbys = &services.standbys;
     let order = StandbyOrder::try_from(message)?;
     let unit = standbys.find(&message.unit);
@@ -96,7 +113,7 @@ async fn follow(services: &Arc<Services>, message: &v1::StandbyOrder, own: &BTre
         ),
     };
     let version = unit.read().member.order().version;
-    unit.change(|record| adopt(record, services.node, &order, message, own)).await?;
+    unit.change(|record| store_order(record, services.node, &order, message, own)).await?;
     if version < order.version {
         let StandbyOrder { epoch, writer, standby, phase, .. } = order;
         tracing::info!(volumes = message.volumes.join(", "), epoch, %writer, ?standby, ?phase, "new order for a standby");
@@ -110,23 +127,26 @@ async fn follow(services: &Arc<Services>, message: &v1::StandbyOrder, own: &BTre
     Ok(())
 }
 
-fn adopt(
+fn store_order(
     record: &mut Record,
     node: NodeId,
     order: &StandbyOrder,
     message: &v1::StandbyOrder,
     own: &BTreeSet<&String>,
 ) {
-    let known = record.member.order();
-    if order.version < known.version {
+    let stored_order = record.member.order();
+    if order.version < stored_order.version {
         return;
     }
-    // A new leader may not have heard from the standby yet.
-    if !message.address.is_empty() || known.standby != order.standby {
+    // Keep the standby's address if a new leader does not know it yet.
+    if !message.address.is_empty() || stored_order.standby != order.standby {
         record.address.clone_from(&message.address);
     }
-    record.awaits_promotion |= order.writer == node && known.version > 0 && !record.member.is_writer();
-    record.member.follow(node, order);
+    let had_order = stored_order.version > 0;
+    let becomes_writer = order.writer == node && !record.member.is_writer();
+    // The first writer of a unit has no copy to promote.
+    record.awaits_promotion |= had_order && becomes_writer;
+    record.member.apply_order(node, order);
     if record.member.is_writer() {
         record.written_epoch = order.epoch;
     }
@@ -139,8 +159,9 @@ fn adopt(
     update_own(record, own);
 }
 
-fn retire(record: &mut Record, leftover: Leftover, own: &BTreeSet<&String>) {
-    // A volume that starts again without its data does not make the copy worthless.
+fn store_leftover(record: &mut Record, leftover: Leftover, own: &BTreeSet<&String>) {
+    // `Save` is final: the copy remains valuable even if the volume has started again elsewhere without its
+    // data.
     if record.leftover != Some(Leftover::Save) {
         record.leftover = Some(leftover);
     }

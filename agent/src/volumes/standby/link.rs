@@ -1,4 +1,9 @@
-//! Connection between a writer and its standby: direct, or else through the leader.
+//! Connection (link) on which the writer node of replicated volumes sends `StandbyFrame`s to its standby
+//! node.
+//!
+//! The writer connects directly to the standby's port. If that fails, the leader relays the frames through
+//! gRPC calls to both nodes. A relayed link expires after `RELAY_TIME`, so that the direct way is tried
+//! again. A *unit* is the group of volumes that a link is for.
 
 use std::future::ready;
 use std::io;
@@ -33,7 +38,7 @@ const RELAY_TIME: Duration = Duration::from_secs(30);
 /// Number of messages that wait to be sent to the leader.
 const QUEUE_LENGTH: usize = 8;
 
-/// Failure of the connection. If the other node has caused it, that one knows the reason.
+/// Failure of the connection, as opposed to an error of this node's own work.
 #[derive(Debug, Error)]
 #[error("the connection to the other node has failed: {0}")]
 pub(super) struct LinkError(String);
@@ -78,7 +83,10 @@ impl WriterLink {
         let order = record.member.order();
         let target = (order.epoch, record.address.clone());
         let is_usable = self.target == target && self.expiry.is_none_or(|expiry| Instant::now() < expiry);
-        if let Some(link) = self.link.take().filter(|_| is_usable) {
+        // A link that is no longer usable is closed here.
+        if let Some(link) = self.link.take()
+            && is_usable
+        {
             return Ok(self.link.insert(link));
         }
         let standby = order.standby.context("no node is the standby")?;
@@ -88,11 +96,11 @@ impl WriterLink {
         let (link, expiry) = match direct {
             Ok(link) => (link, None),
             Err(error) => {
-                let relayed = open_relay(&services.standbys, &order.unit).await.map_err(|second| {
+                let relayed = open_relay(&services.standbys, &order.unit).await.map_err(|relay_error| {
                     let address = &record.address;
-                    let second = format_error(&second);
+                    let relay_error = format_error(&relay_error);
                     anyhow::anyhow!(
-                        "cannot reach the standby at {address} ({error}) or through the leader ({second})"
+                        "cannot reach the standby at {address} ({error}) or through the leader ({relay_error})"
                     )
                 })?;
                 (relayed, Some(Instant::now() + RELAY_TIME))
@@ -127,6 +135,7 @@ fn join_call<T: Send + 'static>(
 async fn open_relay(standbys: &Standbys, unit: &str) -> Result<NodeLink> {
     let channel = standbys.leader.lock().clone().context("there is no session")?;
     let (sender, queue) = mpsc::channel(QUEUE_LENGTH);
+    // The first message names the unit.
     sender.send(BlobChunk { data: unit.to_owned().into() }).await?;
     let mut client = NeighbourApiClient::new(channel);
     let response = timeout(CONNECT_TIMEOUT, client.relay_standby(ReceiverStream::new(queue))).await??;
@@ -134,7 +143,8 @@ async fn open_relay(standbys: &Standbys, unit: &str) -> Result<NodeLink> {
 }
 
 impl Standbys {
-    /// Serves a stream that the leader has requested.
+    /// Serves a stream that the leader has requested, to relay a writer's link to this standby. If the unit
+    /// is unknown here, asks the leader for orders instead.
     pub(crate) async fn answer_leader(
         &self,
         request: OpenStandby,

@@ -1,8 +1,16 @@
-//! Moves the data of a volume into the store of a unit, and out of it. All functions block.
+//! Moves the data of a volume between the node's own disk and the *store*: the btrfs of a *unit*, a group of
+//! volumes that is replicated to a standby node. All functions block.
 //!
-//! A volume is in a unit exactly if its directory has the marker, a file with the id of the unit. Its `_data`
-//! is then only a mount point for `live/NAME`. The marker changes after the new place is durable, so a crash
-//! leaves the data in one of both places.
+//! ```text
+//! plain volume:       VOLUMES/NAME/_data          the data
+//! volume in a unit:   VOLUMES/NAME/_data          bind mount of STORE/live/NAME
+//!                     VOLUMES/NAME/standby-unit   the marker: a file with the id of the unit
+//! ```
+//!
+//! To *attach* a volume is to move it into the store, and to *detach* it is to move it out. Both have two
+//! phases: `begin_…` copies the data while tasks still run, and the second phase copies the remaining changes
+//! after the tasks have stopped. The marker alone decides where the data is. It changes only after the new
+//! copy is durable, so a crash leaves complete data in the place that the marker indicates.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -102,7 +110,7 @@ fn is_same_directory(first: &Path, second: &Path) -> bool {
 }
 
 fn bind(source: &Path, data: &Path) -> io::Result<()> {
-    // The stream of another node may have made it a link.
+    // The store's content may come from another node, which could have made `source` a symbolic link.
     if !fs::symlink_metadata(source).is_ok_and(|found| found.is_dir()) {
         return Err(io::Error::other(format!("{} is missing", source.display())));
     }
@@ -136,7 +144,7 @@ fn exchange(first: &Path, second: &Path) -> io::Result<()> {
 #[derive(Clone, Copy)]
 pub(super) struct Placement<'a> {
     pub(super) volumes: &'a Path,
-    /// Keeps removals of volumes away.
+    /// Lock that prevents the concurrent removal of a volume.
     pub(super) markers: &'a Mutex<()>,
     pub(super) store: &'a Store,
     pub(super) unit: &'a str,
@@ -196,8 +204,10 @@ impl Placement<'_> {
 
     /// Sets the size limit of a volume on the node's own disk. Returns false if that disk cannot enforce it.
     pub(super) fn limit_outside(self, name: &str) -> bool {
-        let limit = self.size_limits.get(name).filter(|_| !self.contains(name));
-        limit.is_none_or(|bytes| quota::apply_limit(&self.data(name), *bytes).is_ok())
+        match self.size_limits.get(name) {
+            Some(bytes) if !self.contains(name) => quota::apply_limit(&self.data(name), *bytes).is_ok(),
+            _ => true,
+        }
     }
 
     /// Begins to copy a volume into the store. One that does not exist is created.
@@ -212,12 +222,13 @@ impl Placement<'_> {
         TreeCopy::begin_into_store(self.store, &self.data(name), self.store.live().join(name))
     }
 
-    /// Makes the copy the data of a volume that nothing uses.
+    /// Completes the copy into the store, and mounts it as the volume's data. Nothing may use the volume.
     pub(super) fn attach(self, name: &str, copy: TreeCopy) -> io::Result<()> {
         copy.finish()?;
         let empty = self.create_scratch(name)?;
         self.mark(name)?;
-        // `_data` exists at any moment. Otherwise the node would report that the volume has lost its data.
+        // Swap instead of deleting, so that `_data` always exists. Otherwise the node would report that the
+        // volume has lost its data.
         exchange(&empty, &self.data(name))?;
         self.bind(name)
     }
@@ -234,7 +245,7 @@ impl Placement<'_> {
         TreeCopy::begin_out_of_store(&self.store.live().join(name), target)
     }
 
-    /// Makes the copy the data of a volume that nothing uses.
+    /// Completes the copy out of the store, and makes it the volume's data. Nothing may use the volume.
     pub(super) fn detach(self, name: &str, copy: TreeCopy) -> io::Result<()> {
         let copy = copy.finish()?;
         let data = self.data(name);
@@ -265,7 +276,7 @@ impl Placement<'_> {
         Ok(())
     }
 
-    /// Takes a volume that nothing uses from this node. Its snapshots stay.
+    /// Removes a volume from this node, because another node has it. Nothing may use it. Its snapshots stay.
     pub(super) fn give_up(self, name: &str) -> io::Result<()> {
         self.change_contained(name, || {
             unbind(&self.data(name))?;
@@ -277,8 +288,8 @@ impl Placement<'_> {
         })
     }
 
-    /// Gives a volume of which this node was the standby its place. Other data under its name becomes a
-    /// snapshot.
+    /// Creates the directory and the marker of a volume after this node was promoted from standby to writer.
+    /// If a plain volume with the same name has data, that data becomes the volume snapshot `snapshot`.
     pub(super) fn adopt(self, name: &str, snapshot: &str) -> io::Result<()> {
         match find_unit(self.volumes, name) {
             Some(id) if id == self.unit => return Ok(()),
@@ -302,7 +313,8 @@ impl Placement<'_> {
     }
 }
 
-/// New data for a volume in a unit. It is deleted on drop, and so is the previous data that it has replaced.
+/// New data for a volume in a unit, for example from a restore. Dropping it deletes the staging directory:
+/// the new data before `commit`, and the replaced data after it.
 pub(crate) struct Replacement {
     staged: PathBuf,
     present: PathBuf,

@@ -1,5 +1,18 @@
-//! The standby's side: stores the rounds of the writer, and renews its lease. A round counts only when it is
-//! complete and durable.
+//! The standby node's side of the replication of a *unit*, a group of volumes. It answers two requests of the
+//! writer node: `Ask` renews the writer's lease, and `Start` begins a *round*, which transfers one btrfs
+//! snapshot.
+//!
+//! ```text
+//! writer                                standby
+//! Start(epoch)                  ->
+//!                               <-      Offer(snapshot that the standby has, or "")
+//! Unchanged, or
+//! Begin(name), Data..., End     ->      validates the stream, and runs `btrfs receive`
+//!                               <-      Done, or Error
+//! ```
+//!
+//! A round counts only when it is complete and durable. The unit's record then names the snapshot as its
+//! `copy`. A record with `leftover` means that this node has no role in the unit any more.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -23,7 +36,8 @@ use crate::tasks::task::now_millis;
 
 /// Largest number of bytes of the errors of `btrfs receive` that are read.
 const MAX_ERROR_BYTES: u64 = 4096;
-/// Milliseconds after which the times of a copy that has not changed, and of a contact, are stored again.
+/// Interval in milliseconds at which the times of the last contact, and of an unchanged copy, are written to
+/// disk.
 const STORE_INTERVAL: u64 = 10_000;
 /// Longest wait for `btrfs receive`. A stream can block it for ever, by letting it open a named pipe.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,19 +63,21 @@ pub(super) async fn answer_writer(unit: Arc<Unit>, caller: NodeId, mut link: Nod
     }
 }
 
+/// Renews the writer's lease by returning `Ok`, if this node is still its standby.
 fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
     let record = unit.read();
     if record.member.order().writer == caller {
         unit.status.lock().observations.note_contact(read_clock(), Duration::ZERO);
     }
-    // A dismissed standby keeps its last order, and a link keeps the unit even after its removal.
+    // The order alone is not enough: a dismissed standby keeps its last order, and an open link keeps the
+    // `Unit` alive after its removal.
     ensure!(record.leftover.is_none() && record.member.confirms(caller), NOT_STANDBY);
-    // After a restart, this node must still know that the writer has outlived the copy. The lease cannot wait
-    // for the disk.
+    // Store the time of this contact, so that this node knows after a restart that the writer was alive later
+    // than the copy was made. This runs in the background, because the lease must not wait for the disk.
     let unit = unit.clone();
     let now = now_millis();
     if record.contacted_at.is_none_or(|time| now.abs_diff(time) > STORE_INTERVAL) {
-        // The next request repeats this.
+        // If this fails, the next request retries it.
         tokio::spawn(async move { drop(unit.change(|record| record.contacted_at = Some(now)).await) });
     }
     Ok(())
@@ -74,12 +90,14 @@ async fn receive_round(unit: &Arc<Unit>, caller: NodeId, epoch: u64, link: &mut 
         ensure!(unit.status.lock().can_receive, "it is not ready yet");
         Ok(record)
     };
-    // Other nodes must not wait for the lock.
+    // The first check rejects other nodes without waiting for the lock. The second sees changes during the
+    // wait.
     check()?;
     let _disk = unit.disk.lock().await;
     let base = check()?.copy.clone();
     let result = store_round(unit, caller, epoch, base, link).await;
-    // The leader shows the error of the standby first, so it must not hide why the writer has given up.
+    // The leader prefers the standby's error to the writer's. A broken link is not reported, because it would
+    // hide the writer's reason for giving up.
     let own_error = result.as_ref().err().filter(|error| !error.is::<LinkError>());
     unit.note_failure(&mut unit.status.lock().round_error, own_error);
     result
@@ -92,13 +110,14 @@ async fn store_round(
     base: Option<String>,
     link: &mut NodeLink,
 ) -> Result<()> {
-    let own = unit.clone();
+    let blocking_unit = unit.clone();
     let base = run_blocking(move || {
-        own.store.keep_only(base.as_deref())?;
-        Ok(base.filter(|name| own.store.has_snapshot(name)))
+        blocking_unit.store.keep_only(base.as_deref())?;
+        Ok(base.filter(|name| blocking_unit.store.has_snapshot(name)))
     })
     .await?;
-    // The writer makes its snapshot after it has got the offer.
+    // The age of the copy counts from now, because the writer makes its snapshot only after it has received
+    // the offer.
     let offered = read_clock();
     let offered_at = now_millis();
     send(link, Frame::Offer(base.clone().unwrap_or_default())).await?;
@@ -106,17 +125,17 @@ async fn store_round(
         Frame::Unchanged(_) => base.context("there is no copy yet")?,
         Frame::Begin(name) if is_snapshot_name(&name) && base.as_ref() != Some(&name) => {
             let received = receive_stream(unit, epoch, &name, link).await;
-            let own = unit.clone();
+            let blocking_unit = unit.clone();
             let expected = name.clone();
             let has_failed = received.is_err();
             let is_complete = run_blocking(move || {
                 if has_failed {
                     // The next round, or the tasks after a failover, may need the space.
-                    own.store.keep_only(base.as_deref())?;
-                    own.store.reclaim_space()?;
+                    blocking_unit.store.keep_only(base.as_deref())?;
+                    blocking_unit.store.reclaim_space()?;
                 }
-                own.store.sync()?;
-                Ok(own.store.has_snapshot(&expected))
+                blocking_unit.store.sync()?;
+                Ok(blocking_unit.store.has_snapshot(&expected))
             });
             let is_complete = is_complete.await;
             received?;
@@ -128,9 +147,8 @@ async fn store_round(
     let is_stored = unit.change(|record| {
         let is_accepted = record.leftover.is_none() && record.member.store_round(caller, epoch);
         let is_new = record.copy.as_ref() != Some(&name);
-        if is_accepted
-            && (is_new || record.copied_at.is_none_or(|time| offered_at.abs_diff(time) > STORE_INTERVAL))
-        {
+        let is_time_outdated = record.copied_at.is_none_or(|time| offered_at.abs_diff(time) > STORE_INTERVAL);
+        if is_accepted && (is_new || is_time_outdated) {
             record.copy = Some(name);
             record.copied_at = Some(offered_at);
             record.contacted_at = Some(now_millis());

@@ -1,4 +1,21 @@
-//! The writer's side: sends rounds to the standby, and asks it to renew the lease.
+//! The writer node's side of the replication of a *unit*, a group of volumes. It has two independent jobs.
+//!
+//! `ask_standby` asks the standby node every second to renew the lease, without which the writer's tasks are
+//! killed.
+//!
+//! `Rounds::send` transfers one btrfs snapshot (a *round*):
+//!
+//! ```text
+//! writer                                standby
+//! Start(epoch)                  ->
+//!                               <-      Offer(snapshot that the standby has, or "")
+//! Unchanged, or
+//! Begin(name), Data..., End     ->      (the output of `btrfs send`, relative to the offered snapshot)
+//!                               <-      Done
+//! ```
+//!
+//! Once the standby has a complete round, it can take over. So the writer puts itself under the lease before
+//! it sends `End`.
 
 use std::convert::Infallible;
 use std::process::Stdio;
@@ -24,14 +41,14 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest number of bytes of a stream in one message.
 const CHUNK_SIZE: usize = 64 << 10;
 /// Longest time without a message while `btrfs send` prints nothing.
-const SIGN_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Renews the lease at the standby. This has a link of its own, so that it never waits behind a round.
 pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible {
     let mut link = WriterLink::default();
     loop {
-        // The time comes first. So no request to an earlier standby is later than the first round to the next
-        // standby.
+        // Read the clock before the record. Then a request to a previous standby always has a time before the
+        // first round to the next standby, and cannot extend the lease that begins with that round.
         let sent = read_clock();
         let record = unit.read();
         if record.is_active_writer() && record.member.order().standby.is_some() {
@@ -108,21 +125,25 @@ async fn send_round(
         bail!("the standby has sent an unexpected message")
     };
     let last = last.filter(|last| last.name == offer);
-    let own = unit.clone();
+    let blocking_unit = unit.clone();
     let transaction = last.as_ref().map(|last| last.transaction);
     let (base, has_changed) = run_blocking(move || {
-        let base = Some(offer).filter(|name| own.store.has_snapshot(name));
-        own.store.keep_only(base.as_deref())?;
-        Ok((base, transaction.map_or(Ok(true), |number| own.store.has_changed_since(number))?))
+        let base = Some(offer).filter(|name| blocking_unit.store.has_snapshot(name));
+        blocking_unit.store.keep_only(base.as_deref())?;
+        let has_changed = match transaction {
+            Some(transaction) => blocking_unit.store.has_changed_since(transaction)?,
+            None => true,
+        };
+        Ok((base, has_changed))
     })
     .await?;
-    if let Some(last) = last.filter(|_| !has_changed) {
+    if !has_changed && let Some(last) = last {
         send(link, Frame::Unchanged(true)).await?;
         unit.run_in_epoch(epoch, receive_done(link)).await?;
         return Ok(last);
     }
-    let own = unit.clone();
-    let (name, transaction) = run_blocking(move || own.store.create_snapshot()).await?;
+    let blocking_unit = unit.clone();
+    let (name, transaction) = run_blocking(move || blocking_unit.store.create_snapshot()).await?;
     unit.run_in_epoch(epoch, send_stream(unit, link, &name, base.as_deref())).await?;
     unit.require_lease(epoch).await?;
     send(link, Frame::End(true)).await?;
@@ -138,10 +159,14 @@ async fn send_stream(unit: &Unit, link: &mut NodeLink, name: &str, base: Option<
     let mut child = command.spawn().context("cannot run btrfs send")?;
     let stdout = child.stdout.take().context("btrfs send has no output")?;
     let mut chunks = ReaderStream::with_capacity(stdout, CHUNK_SIZE);
-    while let Some(chunk) =
-        timeout(SIGN_INTERVAL, chunks.next()).await.unwrap_or_else(|_| Some(Ok(Default::default())))
-    {
-        send(link, Frame::Data(chunk?)).await?;
+    loop {
+        let data = match timeout(KEEPALIVE_INTERVAL, chunks.next()).await {
+            Ok(Some(chunk)) => chunk?,
+            Ok(None) => break,
+            // An empty message is a keepalive.
+            Err(_) => Default::default(),
+        };
+        send(link, Frame::Data(data)).await?;
     }
     let output = child.wait_with_output().await?;
     ensure!(output.status.success(), "btrfs send: {}", String::from_utf8_lossy(&output.stderr).trim());

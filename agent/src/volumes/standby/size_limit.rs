@@ -1,6 +1,8 @@
-//! Size limit of a unit: that of the quota group of `live`. A quota group cannot limit a directory, so the
-//! volumes of a unit share the sum of their limits. Quotas slow btrfs down, so only a writer with a limit
-//! enables them. All functions block.
+//! Size limit for a group of replicated volumes (a unit). All functions block.
+//!
+//! The volumes are directories in the btrfs subvolume `live`. A quota group can only limit a whole subvolume,
+//! so the volumes share the sum of their limits. Quotas slow btrfs down, so they are enabled only on the node
+//! that writes, and only if there is a limit.
 
 use std::io;
 use std::path::Path;
@@ -25,7 +27,7 @@ enum Setting {
 #[derive(Default)]
 pub(super) struct SizeLimit {
     setting: Setting,
-    /// Shared with the copies for which the limit is suspended.
+    /// Reference counter: the limit is suspended while a clone from `suspend` exists.
     suspensions: Claim,
     maintained: Option<Instant>,
 }
@@ -33,7 +35,10 @@ pub(super) struct SizeLimit {
 impl SizeLimit {
     /// Sets or removes the limit, unless it is suspended.
     pub(super) fn set(&mut self, live: &Path, bytes: Option<u64>) -> io::Result<()> {
-        let wanted = bytes.filter(|_| !self.is_suspended()).map_or(Setting::Disabled, Setting::Bytes);
+        let wanted = match bytes {
+            Some(bytes) if !self.is_suspended() => Setting::Bytes(bytes),
+            _ => Setting::Disabled,
+        };
         if wanted == self.setting {
             return Ok(());
         }
@@ -64,7 +69,8 @@ impl SizeLimit {
         self.suspensions.is_shared()
     }
 
-    /// Repairs from time to time what the snapshots of the rounds do to the quota groups.
+    /// Repairs the quota groups once a minute. Replication creates and deletes snapshots all the time, which
+    /// can leave the counts inconsistent, and empty groups behind.
     pub(super) fn maintain(&mut self, live: &Path) -> io::Result<()> {
         let is_due = self.maintained.is_none_or(|time| time.elapsed() > MAINTENANCE_INTERVAL);
         if !is_due || !matches!(self.setting, Setting::Bytes(_)) {
@@ -78,10 +84,11 @@ impl SizeLimit {
             let _ = run("btrfs", &["quota", "rescan"], &[live]);
         }
         // Older kernels keep the empty group of each deleted snapshot.
-        let own = format!("0/{}", run("btrfs", &["inspect-internal", "rootid"], &[live])?.trim());
+        let live_group = format!("0/{}", run("btrfs", &["inspect-internal", "rootid"], &[live])?.trim());
         for line in String::from_utf8_lossy(&groups.stdout).lines() {
+            // A line begins with the group's id and its number of referenced bytes.
             if let [group, "0", ..] = line.split_whitespace().collect::<Vec<_>>()[..]
-                && group != own
+                && group != live_group
             {
                 // Newer kernels may have deleted the group meanwhile.
                 let _ = run("btrfs", &["qgroup", "destroy", group], &[live]);

@@ -1,9 +1,15 @@
-//! File system of a unit: btrfs in a file. Its top directory has the subvolume `live` with a directory for
-//! each volume, and read-only snapshots of it. All functions block.
+//! The *store* of a unit (a group of replicated volumes): a btrfs in a file, on a loop device. All functions
+//! block.
+//!
+//! ```text
+//! UNIT/btrfs.img
+//! UNIT/mount/live/VOLUME     the data that tasks use; `live` is a subvolume
+//! UNIT/mount/<32 hex digits> read-only snapshots of `live`, for `btrfs send` and from `btrfs receive`
+//! ```
 //!
 //! The file has no holes. If a write to a hole found the node's disk full, btrfs would get an I/O error and
 //! become read-only. So the file grows ahead of the data, and a full disk is an ordinary error of the
-//! program's write.
+//! container's write.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
@@ -36,12 +42,13 @@ pub(super) const NONE: Option<&str> = None;
 const PROGRAMS: [&str; 4] = ["btrfs", "mkfs.btrfs", "losetup", "mount"];
 /// Number of the inode at the root of each subvolume.
 const SUBVOLUME_INODE: u64 = 256;
-/// Transaction that no file system reaches.
+/// Transaction number that no file system reaches. With it, `btrfs subvolume find-new` lists no files and
+/// prints only the latest transaction.
 const NO_TRANSACTION: &str = "999999999999999";
 
 const FIRST_SIZE: u64 = 256 << 20;
-/// Space that btrfs has not assigned to data or metadata after the file has grown: a quarter of the rest,
-/// within these limits.
+/// Bounds of the headroom: the unallocated space that btrfs should have after the file has grown. Between
+/// these bounds, it is a quarter of the allocated space.
 const MIN_HEADROOM: u64 = 1 << 30;
 const MAX_HEADROOM: u64 = 16 << 30;
 /// The file grows by multiples of this size.
@@ -119,7 +126,8 @@ pub(super) fn delete(path: &Path) -> io::Result<()> {
     match if_exists(fs::symlink_metadata(path))? {
         None => Ok(()),
         Some(found) if !found.is_dir() => fs::remove_file(path),
-        // This fails if a container has created subvolumes in it.
+        // `subvolume delete` is fast, but fails if a container has created nested subvolumes. The next arm
+        // handles that.
         Some(found)
             if found.ino() == SUBVOLUME_INODE && run("btrfs", &["subvolume", "delete"], &[path]).is_ok() =>
         {
@@ -304,7 +312,7 @@ impl Store {
         let name = format!("{:032x}", fastrand::u128(..));
         let path = self.locate_snapshot(&name);
         run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.live(), &path])?;
-        // A snapshot has an empty directory in the place of such a subvolume.
+        // A snapshot does not include nested subvolumes; it has an empty directory in their place.
         let nested = run("btrfs", &["subvolume", "list", "-o"], &[&self.live()])?;
         if let Some((_, inner)) = nested.lines().find_map(|line| line.split_once(" path live/")) {
             return Err(io::Error::other(format!(
@@ -341,9 +349,9 @@ impl Store {
         }
     }
 
-    /// Returns the command that reads such a stream. Its root directory is the top of this file system, so
-    /// neither paths nor links lead out of it. Below the top, the program would keep a descriptor of a
-    /// directory outside of its root.
+    /// Returns the command that reads the output of `btrfs send`. It chroots into the top of this file
+    /// system, so neither paths nor links lead out of it. With a subdirectory as its root, the program would
+    /// keep a descriptor of a directory outside of that root.
     pub(super) fn create_receiver(&self) -> Command {
         create_command("btrfs", &["-q", "receive", "--chroot", "-e"], &[&self.root()])
     }

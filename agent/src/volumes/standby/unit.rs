@@ -1,4 +1,14 @@
-//! State of this node in one unit: its durable record, its lease, and what it reports.
+//! State of this node in one *unit*: a group of volumes that is replicated from a writer node to a standby
+//! node.
+//!
+//! * `Record` is durable. It contains the leader's latest *order* (epoch, writer, standby and phase), and the
+//!   last replicated btrfs snapshot. A change takes effect only after it is on the disk.
+//! * `Status` is in memory: mounts and errors, which go into the reports to the leader.
+//! * The *lease* prevents two writers. It is a deadline in a file, which the shims of the unit's tasks
+//!   enforce by killing their containers. The leader or the standby renews it. It is unlimited until the
+//!   first round (snapshot transfer) of an epoch ends, because the standby cannot take over without a copy.
+//!
+//! The rules for the deadline are in `wharf_cluster::standby::Member`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -26,7 +36,7 @@ use crate::tasks::task::now_millis;
 
 /// Name of the record in the directory of a unit. It is stored on the disks of nodes.
 const RECORD_FILE: &str = "record.json";
-/// Shortest rest of a lease with which a task starts.
+/// Minimum remaining time of the lease for a task to start.
 const MIN_LEASE: Duration = Duration::from_secs(3);
 /// Age that a copy gets if the clock has been set back since.
 const UNKNOWN_AGE: Duration = Duration::from_secs(365 * 86_400);
@@ -40,7 +50,7 @@ pub(super) struct Record {
     pub(super) volumes: Vec<String>,
     /// Volumes of all orders so far, whose data may still be in the store.
     pub(super) known: BTreeSet<String>,
-    /// Those of `known` that no other node has.
+    /// Volumes in `known` that no other node has.
     pub(super) own: BTreeSet<String>,
     /// Size limits of the volumes in `known`, in bytes.
     pub(super) size_limits: BTreeMap<String, u64>,
@@ -68,7 +78,7 @@ impl Record {
     }
 }
 
-/// State that an agent finds out again after its start.
+/// State that is not stored. A restarted agent rebuilds it.
 #[derive(Default)]
 pub(super) struct Status {
     pub(super) observations: Observations,
@@ -79,6 +89,7 @@ pub(super) struct Status {
     pub(super) left_out: BTreeSet<String>,
     /// True if the store is mounted, and has no data that this node has written.
     pub(super) can_receive: bool,
+    /// Tasks that the leader has to stop before the node can continue.
     pub(super) blocking_tasks: Vec<TaskId>,
     /// Failure of the work on the disk, and of the last round. Each is empty after a success.
     pub(super) error: String,
@@ -90,6 +101,7 @@ struct LeaseFile {
     path: PathBuf,
     /// Latest time at which a granted request was sent.
     granted: Option<Duration>,
+    /// Deadline that this agent has last written to the file.
     written: Option<Duration>,
 }
 
@@ -135,7 +147,8 @@ impl Unit {
         if let Some(time) = record.contacted_at {
             observations.note_contact(now, find_age(time).unwrap_or_default());
         }
-        // No round is completed while the file has no limit, so no takeover can have begun.
+        // Recover the time of the last grant from the file. An unlimited deadline counts as granted now: no
+        // round can have been completed under it, so no takeover can have begun.
         let lease = unit.lease.get_mut();
         lease.granted = read_deadline(&lease.path).and_then(|deadline| {
             if deadline == Duration::MAX { Some(now) } else { deadline.checked_sub(LEASE) }
@@ -182,12 +195,12 @@ impl Unit {
         let mut lease = self.lease.lock();
         let record = self.read();
         lease.granted = lease.granted.max(granted);
-        let is_home =
+        let keeps_all_volumes =
             record.member.is_writer() && record.volumes.iter().all(|name| record.own.contains(name));
         let deadline = match record.leftover {
             None => record.member.find_deadline(lease.granted),
             // The unit has ended, and its volumes become plain ones.
-            Some(_) if is_home => Duration::MAX,
+            Some(_) if keeps_all_volumes => Duration::MAX,
             Some(_) => Duration::ZERO,
         };
         if lease.written != Some(deadline) {
@@ -199,7 +212,8 @@ impl Unit {
         Ok(())
     }
 
-    /// Limits the lease, before the standby gets the end of a round.
+    /// Makes the writer depend on the lease from now on. This must happen before the standby receives the end
+    /// of a round, because the standby can take over afterwards. Fails if the epoch has ended.
     pub(super) async fn require_lease(&self, epoch: u64) -> Result<()> {
         let now = read_clock();
         let record = self.read();
@@ -253,12 +267,12 @@ impl Unit {
     }
 
     /// Stores the failure of some work for the reports, or clears it after a success. Logs a new failure.
-    pub(super) fn note_failure(&self, known: &mut String, failure: Option<&anyhow::Error>) {
+    pub(super) fn note_failure(&self, stored_error: &mut String, failure: Option<&anyhow::Error>) {
         let error = failure.map(|error| self.describe_failure(error)).unwrap_or_default();
-        if !error.is_empty() && error != *known {
+        if !error.is_empty() && error != *stored_error {
             tracing::warn!(unit = self.id, error, "cannot keep the standby of volumes");
         }
-        *known = error;
+        *stored_error = error;
     }
 
     pub(super) fn create_report(&self) -> StandbyReport {
@@ -273,7 +287,7 @@ impl Unit {
         StandbyReport { unit: self.id.clone(), volumes: record.volumes.clone(), ..report.into() }
     }
 
-    /// Runs `work` until an epoch has ended for this node.
+    /// Runs `work`, and cancels it with an error if the epoch changes or this node loses its role.
     pub(super) async fn run_in_epoch<T>(
         &self,
         epoch: u64,
@@ -292,8 +306,8 @@ impl Unit {
         }
     }
 
-    /// Deletes all that the node has of the unit, unless it has got a role again. Returns whether it has done
-    /// that.
+    /// Deletes the unit's store, record and lease, unless the node has a role in it again. Returns whether
+    /// they were deleted.
     pub(super) async fn remove(self: &Arc<Self>) -> Result<bool> {
         let mut is_removed = self.is_removed.lock().await;
         if self.read().leftover.is_none() {
