@@ -110,7 +110,8 @@ impl std::ops::AddAssign for GarbageStats {
 #[derive(Clone)]
 pub struct Images {
     pub(crate) inner: Arc<Inner>,
-    /// Present for the users of this machine, who have no rights on the cluster.
+    /// Replaces the shared registry client for users of the node's own Docker socket, who have no permissions
+    /// in the cluster.
     user_clients: Option<UserClients>,
 }
 

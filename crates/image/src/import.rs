@@ -133,24 +133,24 @@ fn create_image(
 /// Copies an archive unchanged and checks it, so that an invalid archive fails here and not on a node.
 fn copy_archive(path: &Path, layer: &mut LayerWriter) -> Result<(), LayerError> {
     let file = File::open(path).context("open", path)?;
-    let mut failed = None;
-    let checked = check_archive(file, layer, &mut failed);
+    let mut write_error = None;
+    let checked = check_archive(file, layer, &mut write_error);
     // The archive reader cannot distinguish write errors from read errors.
-    if let Some(e) = failed {
+    if let Some(e) = write_error {
         return Err(FsError::new("write the layer of", path, e).into());
     }
     checked.map_err(|cause| LayerError::BadArchive(path.to_owned(), cause))
 }
 
 /// Copies the decompressed archive to `layer` and checks its entries. An error of `layer` is stored in
-/// `failed`.
+/// `write_error`.
 fn check_archive(
     file: File,
     layer: &mut LayerWriter,
-    failed: &mut Option<io::Error>,
+    write_error: &mut Option<io::Error>,
 ) -> Result<(), UnpackError> {
     let uncompressed = decompress(file).map_err(ArchiveError::Read)?;
-    let mut archive = ArchiveReader::new(Tee { source: uncompressed, copy: layer, size: 0, failed });
+    let mut archive = ArchiveReader::new(Tee { source: uncompressed, copy: layer, size: 0, write_error });
     while let Some(entry) = archive.next_entry()? {
         check_name(&entry.path).map_err(|reason| UnpackError::entry(&entry.path, reason))?;
     }
@@ -168,14 +168,14 @@ struct Tee<'a, R, W> {
     copy: &'a mut W,
     /// Number of bytes read so far.
     size: u64,
-    failed: &'a mut Option<io::Error>,
+    write_error: &'a mut Option<io::Error>,
 }
 
 impl<R: Read, W: Write> Read for Tee<'_, R, W> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let n = self.source.read(buf)?;
         if let Err(e) = self.copy.write_all(&buf[..n]) {
-            *self.failed = Some(e);
+            *self.write_error = Some(e);
             return Err(io::Error::other("cannot write the copy"));
         }
         self.size += n as u64;

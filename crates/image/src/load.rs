@@ -89,18 +89,19 @@ fn extract_image(
     for digest in record.blobs() {
         extract_blob(inner, archive, &digest)?;
     }
-    // Placeholders of images without a name do not count.
+    // Drop the generated names under which untagged images are saved.
     let names = image.names.into_iter().filter(|name| !is_unnamed(name)).collect();
     Ok(ExtractedImage { record, diff_ids, names })
 }
 
 /// Returns the manifest for this machine's platform, or if there is none, for any other platform.
 fn find_manifest(archive: &ContentStore, top: &Descriptor) -> Result<(Descriptor, Manifest), LayerError> {
-    let others = match search_manifest(archive, top, &Platform::host()) {
+    let other_platforms = match search_manifest(archive, top, &Platform::host()) {
         Ok(found) => return Ok(found),
-        Err(others) => others,
+        Err(other_platforms) => other_platforms,
     };
-    let mut found = others.iter().filter_map(|platform| search_manifest(archive, top, platform).ok());
+    let mut found =
+        other_platforms.iter().filter_map(|platform| search_manifest(archive, top, platform).ok());
     let missing = || BundleError::Missing(format!("an image for any platform in {}", top.digest));
     Ok(found.next().ok_or_else(missing)?)
 }
@@ -127,7 +128,7 @@ fn extract_blob(inner: &Inner, archive: &ContentStore, digest: &Digest) -> Resul
     if inner.content.contains(digest) {
         return Ok(());
     }
-    // After a power failure, the blob is verified.
+    // The blob is not synced yet. With this mark, it is verified after a power failure.
     inner.content.mark_unsynced(digest)?;
     let path = inner.content.path(digest);
     match fs::hard_link(archive.path(digest), &path) {

@@ -112,15 +112,15 @@ impl RegistryClient {
         RegistryClient { http: Arc::new(Http::new(options, Tokens::default())) }
     }
 
-    /// Returns a client for pushes of this machine's users, who have no rights on the cluster. It uses
-    /// neither the client certificate nor the logins of the cluster.
+    /// Returns a client for pushes by users of the node's own Docker socket, who have no permissions in the
+    /// cluster. It uses neither the client certificate nor the logins of the cluster.
     #[must_use]
     pub fn without_cluster_identity(&self) -> Self {
         RegistryClient { http: Arc::new(self.http.without_cluster_identity()) }
     }
 
-    /// Returns a client for pulls of this machine's users. It uses the client certificate, but not the logins
-    /// of the cluster.
+    /// Returns a client for pulls by users of the node's own Docker socket. It uses the client certificate,
+    /// but not the logins of the cluster.
     #[must_use]
     pub fn without_cluster_logins(&self) -> Self {
         RegistryClient { http: Arc::new(self.http.without_cluster_logins()) }

@@ -222,6 +222,7 @@ impl<'a> ArchiveFiles<'a> {
             }
             let Ok(bytes) = self.content.read(&digest, MAX_DOCUMENT_SIZE) else { return false };
             let Ok(document) = serde_json::from_slice::<serde_json::Value>(&bytes) else { return false };
+            // The document is read as plain JSON, because it need not be a valid image manifest.
             let list = |key: &str| document[key].as_array().into_iter().flatten();
             let parse =
                 |descriptor: &serde_json::Value| descriptor["digest"].as_str()?.parse::<Digest>().ok();
@@ -229,7 +230,9 @@ impl<'a> ArchiveFiles<'a> {
             let Some(manifests) = list("manifests").map(parse).collect::<Option<Vec<_>>>() else {
                 return false;
             };
-            if !blobs.map(parse).all(|digest| digest.is_some_and(|digest| self.content.contains(&digest))) {
+            let is_stored =
+                |digest: Option<Digest>| digest.is_some_and(|digest| self.content.contains(&digest));
+            if !blobs.map(parse).all(is_stored) {
                 return false;
             }
             remaining.extend(manifests);

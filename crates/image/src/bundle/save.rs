@@ -49,9 +49,13 @@ pub fn save(
             None => Some((0, manifest)),
         });
         if let Some((_, manifest)) = matching.max_by_key(|(score, _)| *score) {
+            let mut repo_tags = Vec::new();
+            if name.tag().is_some() {
+                repo_tags.push(name.without_digest().familiar());
+            }
             docker_images.push(DockerImage {
                 config: build_blob_path(&manifest.config.digest),
-                repo_tags: name.tag().map(|_| name.without_digest().familiar()).into_iter().collect(),
+                repo_tags,
                 layers: manifest.layers.iter().map(|layer| build_blob_path(&layer.digest)).collect(),
             });
         }

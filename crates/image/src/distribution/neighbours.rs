@@ -1,5 +1,12 @@
-//! Peer-to-peer distribution of images. The caller finds the neighbours and transfers the bytes. This crate
-//! trusts no neighbour, and decides which blobs this machine serves.
+//! This crate's part of the peer-to-peer distribution of images. A *neighbour* is another node that has a
+//! blob. The agent finds neighbours and does the networking.
+//!
+//! * Downloading: a pull requests blobs through the agent's implementation of [`Neighbours`]. It trusts no
+//!   neighbour, and verifies each digest.
+//! * Serving: the agent calls [`Images::read_offered`] for each request. This serves the blobs of *offered*
+//!   images (those that other nodes may download), and layers that a running pull is still downloading.
+//!
+//! The *target* of an image is the digest that its name resolves to: an index, or a manifest.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -40,34 +47,34 @@ pub trait Neighbours: Send + Sync {
     /// slow, and the result must be `None` after some failures.
     fn open<'a>(&'a self, request: &'a NeighbourRequest) -> BoxFuture<'a, Option<(Neighbour, BlobChunks)>>;
 
-    /// Tells the neighbour from which a blob has last come that its bytes were wrong.
+    /// Reports a digest mismatch to the neighbour that has last sent this blob.
     fn report_damage(&self, digest: Digest) -> BoxFuture<'_, ()>;
 
-    /// Learns that a layer for which [`Neighbours::open`] was called is complete.
+    /// Called when a layer for which [`Neighbours::open`] was called is complete.
     fn report_layer(&self, digest: &Digest);
 
-    /// Learns that the image is complete.
+    /// Called when the image is complete.
     fn report_image(&self, image: &ImageRecord);
 }
 
 /// Machine from which a blob comes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Neighbour {
-    /// Id.
+    /// Id of the node.
     pub id: String,
     /// Name for logs.
     pub name: String,
-    /// True if the bytes pass a third machine.
+    /// True if a third machine relays the bytes.
     pub is_relayed: bool,
 }
 
-/// Neighbours that have not delivered a blob.
+/// Error messages of the neighbours that have not delivered a blob, by their names.
 #[derive(Debug, Default)]
 pub(crate) struct NeighbourFailures(BTreeMap<String, String>);
 
 impl NeighbourFailures {
-    /// Adds a failure. The first one of a neighbour tells most: it no longer has a blob that it has found
-    /// damaged.
+    /// Adds a failure. Only a neighbour's first failure is kept, because it shows the cause: after a digest
+    /// mismatch, the neighbour deletes its damaged blob, and later only reports it as missing.
     pub(crate) fn add(&mut self, neighbour: &Neighbour, error: String) {
         self.0.entry(neighbour.name.clone()).or_insert(error);
     }
@@ -106,7 +113,7 @@ pub struct NeighbourRequest {
     pub failed: Vec<Neighbour>,
 }
 
-/// Pull whose layers are passed on until this value is dropped.
+/// Running pull whose incomplete layers other nodes can read, until this value is dropped.
 pub(crate) struct SharingPull {
     pub neighbours: Arc<dyn Neighbours>,
     name: ImageName,
@@ -183,7 +190,8 @@ impl Images {
         digest: Digest,
         offset: u64,
     ) -> Option<BlobChunks> {
-        // A pull stores its record before it ends, so this order misses nothing.
+        // Check running pulls before stored images. A pull stores its record before it ends, so a pull that
+        // ends between both checks is not missed.
         let download = self.inner.sharing_pulls.find_layer(name, target, digest);
         if download.is_none() && !self.is_offered(name, target, digest) {
             return None;

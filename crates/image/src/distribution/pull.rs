@@ -1,5 +1,13 @@
-//! Pulls an image: resolves its name, selects the platform, downloads missing content, and unpacks it layer
-//! by layer.
+//! Pulls an image:
+//!
+//! 1. Chooses the source: each mirror in turn, and then the registry itself. If the registry is unreachable,
+//!    *neighbours* (other nodes that have the image) can supply everything.
+//! 2. Resolves the name to its *target*, the digest of an index or a manifest, and selects the manifest for
+//!    the platform (`documents`). If a local image has this manifest, the pull only adds the name.
+//! 3. Downloads the missing layers (`download`), and unpacks them while they arrive (`layers`).
+//! 4. Stores the image's record. Until then, *pins* protect the content from garbage collection.
+//!
+//! Concurrent requests for the same image share one pull (`active`).
 
 mod active;
 mod documents;
@@ -174,6 +182,7 @@ struct Pull {
     platform: Platform,
     credentials: Option<Credentials>,
     listeners: Listeners,
+    /// Present if this pull downloads from neighbours, and serves them in turn.
     sharing: Option<Arc<SharingPull>>,
     /// Digest that the name refers to, once it is known.
     target: Mutex<Option<Digest>>,
@@ -190,7 +199,7 @@ impl Pull {
         let _permit = images.inner.pull_permits.acquire().await.map_err(|_| PullError::Stopped)?;
         let mut sources = images.registry().list_sources(&self.name).into_iter().peekable();
         let credentials = self.credentials.take();
-        let mut is_refused = false;
+        let mut has_mirror_denied_access = false;
         while let Some(source) = sources.next() {
             let is_mirror = source.registry() != self.name.registry();
             // The caller's credentials are only for the registry itself, not for its mirrors.
@@ -203,15 +212,17 @@ impl Pull {
                 Err(PullError::Registry(error)) if sources.peek().is_some() => {
                     let mirror = self.source.registry();
                     tracing::info!(mirror, image = self.name.familiar(), %error, "mirror failed, trying the next source");
-                    is_refused |= matches!(error, RegistryError::Unauthorized { .. });
+                    has_mirror_denied_access |= matches!(error, RegistryError::Unauthorized { .. });
                 }
-                Err(PullError::Registry(error @ RegistryError::Unreachable { .. })) if !is_refused => {
+                Err(PullError::Registry(error @ RegistryError::Unreachable { .. }))
+                    if !has_mirror_denied_access =>
+                {
                     return self.pull_without_registry(error, check_tag).boxed().await;
                 }
-                // A registry that has lost its data must not be worse than none. A digest means the same
-                // image everywhere.
+                // A registry that has lost its data is treated like an unreachable one. This is safe for a
+                // name with a digest, which means the same image everywhere.
                 Err(PullError::Registry(error @ RegistryError::NotFound { .. }))
-                    if !is_refused && self.name.digest().is_some() =>
+                    if !has_mirror_denied_access && self.name.digest().is_some() =>
                 {
                     return self.pull_without_registry(error, check_tag).boxed().await;
                 }
@@ -226,7 +237,8 @@ impl Pull {
     async fn pull_without_registry(mut self, error: RegistryError, check_tag: bool) -> PullResult {
         let Some(sharing) = self.sharing.clone() else { return Err(error.into()) };
         let mut target = *self.target.lock();
-        // Only the registry knows what a tag refers to now.
+        // The cluster may know a digest for the tag. It cannot be used if the tag has to be checked, because
+        // only the registry knows what the tag refers to now.
         if target.is_none() && !check_tag {
             target = sharing.neighbours.find_pinned_digest().await;
         }
@@ -241,7 +253,8 @@ impl Pull {
     async fn pull_from_source(&self, check_tag: bool) -> PullResult {
         let mut name = self.source.clone();
         if let Some(digest) = self.source.digest() {
-            // Only the registry can tell that an image of another repository is in this repository, too.
+            // Reuse only a local image of the same repository. For an image of another repository, the
+            // registry has to confirm that this repository contains it, too.
             let is_related = |record: &ImageRecord| record.name.is_same_repository(&self.name);
             if let Some(image) = self.store_existing_if(digest, digest, is_related).await? {
                 return Ok(image);

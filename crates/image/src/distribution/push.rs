@@ -84,7 +84,9 @@ impl Images {
             return Err(PushError::BadManifest(ManifestError::Malformed("it is an index".into())));
         };
         let listeners = Listeners::default();
-        options.progress.iter().for_each(|listener| listeners.add(listener.clone()));
+        if let Some(listener) = &options.progress {
+            listeners.add(listener.clone());
+        }
         let mut blobs: Vec<&Descriptor> = manifest.layers.iter().chain([&manifest.config]).collect();
         blobs.sort_by_key(|b| b.digest);
         blobs.dedup_by_key(|b| b.digest);

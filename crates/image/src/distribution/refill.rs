@@ -1,5 +1,5 @@
-//! Pushes a pulled image to a registry that replaces the image's original registry. The digest stays the
-//! same.
+//! Refills a new, empty registry from the images that nodes have pulled from the registry that it replaces.
+//! The digests stay the same, so services that are pinned to a digest keep working.
 
 use bytes::Bytes;
 
@@ -11,10 +11,12 @@ use crate::registry::RegistryError;
 use crate::storage::store::ImageRecord;
 
 impl Images {
-    /// Pushes the offered image `name` to the repository of `target`. If `target` has a tag that does not
-    /// exist there, the image gets it. An existing tag may be newer.
+    /// Pushes the local image `name` to the repository of `target`. Only an image that this node offers to
+    /// other nodes is used. If `target` has a tag, it is created, but never overwritten, because an existing
+    /// tag may be newer.
     ///
-    /// An image for several platforms is complete only when machines have pushed each of them.
+    /// A node has only its own platform, so a multi-platform image is complete only after a node of each
+    /// platform has pushed it.
     pub async fn refill(&self, name: &ImageName, target: &ImageName) -> Result<(), PushError> {
         let is_usable = |image: &ImageRecord| image.is_offered && image.name.is_same_repository(name);
         let image = match name.digest() {
@@ -28,8 +30,11 @@ impl Images {
         let digest = image.target;
         let credentials = client.stored_credentials(target.registry()).await;
         let options = PushOptions { credentials: credentials.clone(), ..PushOptions::default() };
+
+        // Push the blobs and the manifest of this node's platform, by digest.
         self.push_as(&image.name, &target.with_digest(image.manifest.digest).without_tag(), &options).await?;
 
+        // Push the top document (the index, or the same manifest again), under the tag if the tag is free.
         let mut destination = target.with_digest(digest).without_tag();
         if let Some(tagged) = target.tag().and_then(|tag| target.with_tag(tag).ok()) {
             match client.resolve(&tagged, credentials.as_ref()).await {

@@ -84,7 +84,7 @@ struct References {
     manifests: Vec<Descriptor>,
 }
 
-/// Step of collecting the manifests of an image.
+/// Item on the stack of the post-order traversal in `collect_manifests`.
 enum Step {
     /// Read a manifest and visit it.
     Read(Descriptor),
@@ -122,7 +122,9 @@ impl Transfer {
     /// manifests.
     pub fn new(client: RegistryClient, content: ContentStore, progress: Option<Arc<dyn Progress>>) -> Self {
         let listeners = Listeners::default();
-        progress.into_iter().for_each(|p| listeners.add(p));
+        if let Some(listener) = progress {
+            listeners.add(listener);
+        }
         Transfer { client, content, listeners }
     }
 

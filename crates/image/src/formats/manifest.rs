@@ -244,7 +244,7 @@ fn parse_index(bytes: &[u8]) -> Result<Document, ManifestError> {
 /// Returns whether this is the media type of a tar layer, with any compression. Docker's foreign layers (of
 /// Windows images) are not supported, because registries do not serve them.
 fn is_layer_type(media_type: &str) -> bool {
-    let Some((base, _)) = media_type.split_once('+').or(Some((media_type, ""))) else { return false };
+    let base = media_type.split_once('+').map_or(media_type, |(base, _compression)| base);
     matches!(
         base,
         "application/vnd.oci.image.layer.v1.tar"

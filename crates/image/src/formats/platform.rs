@@ -113,7 +113,8 @@ impl Platform {
 /// Returns the numbers of a variant: 7 and 0 for `v7`, 8 and 2 for `v8.2`. Numbers beyond the real variants
 /// are rejected, so that the list of fallbacks stays short.
 fn parse_version(variant: &str) -> Option<(u8, u8)> {
-    let (major, minor) = variant.strip_prefix('v')?.split_once('.').unwrap_or((variant.get(1..)?, "0"));
+    let numbers = variant.strip_prefix('v')?;
+    let (major, minor) = numbers.split_once('.').unwrap_or((numbers, "0"));
     Some((major.parse().ok().filter(|n| *n < 32)?, minor.parse().ok().filter(|n| *n < 32)?))
 }
 

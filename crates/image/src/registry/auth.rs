@@ -91,7 +91,7 @@ impl Access {
             // Checking credentials needs no scope. If the challenge contains one, it is only an example.
             Access::Login => return Vec::new(),
         };
-        let requested = challenge.into_iter().flat_map(str::split_whitespace);
+        let requested = challenge.unwrap_or_default().split_whitespace();
         merge_scopes(needed.iter().map(String::as_str).chain(requested))
     }
 }
@@ -220,7 +220,8 @@ async fn fetch_token(
     let mut url =
         Url::parse(&realm).map_err(|_| protocol_error("its token challenge has an invalid realm"))?;
     let loopback = url.host_str().is_some_and(|h| matches!(h, "localhost" | "127.0.0.1" | "[::1]"));
-    if credentials.is_some() && url.scheme() != "https" && !loopback && !allow_plain_http {
+    let may_send_credentials = url.scheme() == "https" || loopback || allow_plain_http;
+    if credentials.is_some() && !may_send_credentials {
         return Err(protocol_error("it requests credentials over plain HTTP"));
     }
     let service = parameter("service");
@@ -228,8 +229,9 @@ async fn fetch_token(
     let request = match credentials.and_then(Credentials::identity_token) {
         Some(token) => build_refresh_request(client, url, token, service.as_deref(), &scopes),
         None => {
-            let service = service.iter().map(|service| ("service", service));
-            url.query_pairs_mut().extend_pairs(service.chain(scopes.iter().map(|scope| ("scope", scope))));
+            let service_parameter = service.iter().map(|service| ("service", service));
+            let scope_parameters = scopes.iter().map(|scope| ("scope", scope));
+            url.query_pairs_mut().extend_pairs(service_parameter.chain(scope_parameters));
             let request = client.get(url);
             match credentials {
                 Some(c) => request.basic_auth(&c.username, Some(&c.password)),

@@ -154,7 +154,9 @@ impl RegistryClient {
         let mut all: Vec<String> = Vec::new();
         let mut next = Some(list_url.to_owned());
         let mut requested = HashSet::new();
-        while let Some(url) = next.filter(|_| all.len() < MAX_NAMES) {
+        while let Some(url) = next
+            && all.len() < MAX_NAMES
+        {
             if requested.len() >= MAX_PAGES || !requested.insert(url.clone()) {
                 return Err(protocol_error("it sent a list of names without end".to_owned()));
             }
@@ -185,7 +187,7 @@ impl RegistryClient {
     }
 }
 
-/// The URL of a cache has a query already.
+/// Appends the page size to a URL. A URL for a pull-through cache already has a query (`?ns=`).
 fn add_page_size(url: &str, size: usize) -> String {
     format!("{url}{}n={size}", if url.contains('?') { '&' } else { '?' })
 }

@@ -54,12 +54,15 @@ fn create_client_builder(options: &RegistryOptions, tls: rustls::ClientConfig) -
         }
     });
     // Without `no_proxy`, the client would also use the environment's proxies for loopback addresses.
-    let builder = wharf_tls::http::prepare_client(tls).no_proxy();
-    let tunnels = options.tunnels.clone().map(|tunnels| Proxy::custom(move |url| tunnels.find_proxy(url)));
-    tunnels
-        .into_iter()
-        .chain(find_environment_proxies())
-        .fold(builder, ClientBuilder::proxy)
+    let mut builder = wharf_tls::http::prepare_client(tls).no_proxy();
+    // The first matching proxy is used, so tunnels take precedence.
+    if let Some(tunnels) = options.tunnels.clone() {
+        builder = builder.proxy(Proxy::custom(move |url| tunnels.find_proxy(url)));
+    }
+    for proxy in find_environment_proxies() {
+        builder = builder.proxy(proxy);
+    }
+    builder
         .user_agent(concat!("wharf/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(options.connect_timeout)
         .pool_idle_timeout(Duration::from_secs(15))

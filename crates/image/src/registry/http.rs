@@ -1,4 +1,11 @@
-//! Sends HTTP requests to registries, with retries and size limits, and builds their URLs.
+//! HTTP layer of the registry client.
+//!
+//! * `base_url` decides how a registry is reached: by HTTPS or plain HTTP, at another address after a
+//!   failover of the cluster's registry, or through a tunnel (a proxy for a registry that this machine cannot
+//!   reach directly).
+//! * `send_once` makes one attempt. After a 401 response, it obtains a token and repeats the request.
+//! * `send` and `with_retries` retry transient failures with exponential backoff.
+//! * `check_response` classifies a response as success, transient failure or permanent failure.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -124,7 +131,8 @@ impl Http {
             || self.settings.read().plain_http.contains(registry)
             || (is_loopback(registry) && !self.loopback_has_tls(&host).await);
         let may_need_tunnel = !uses_plain_http && !is_loopback(registry) && registry != "docker.io";
-        if let Some(tunnels) = self.options.tunnels.as_ref().filter(|_| may_need_tunnel)
+        if may_need_tunnel
+            && let Some(tunnels) = &self.options.tunnels
             && let Ok(client) = self.client().await
         {
             host = tunnels.choose_route(client, registry).boxed().await;
@@ -217,7 +225,7 @@ impl Http {
             let mut error = failure.into_error(name, failed);
             if let (RegistryError::Unreachable { registry, cause, .. }, Some(tunnels)) =
                 (&mut error, &self.options.tunnels)
-                && let Some(obstacle) = tunnels.find_obstacle(registry)
+                && let Some(obstacle) = tunnels.find_tunnel_error(registry)
             {
                 *cause = format!("{cause}; no tunnel leads there either: {obstacle}");
             }
@@ -229,6 +237,7 @@ impl Http {
         tracing::debug!(registry = name.registry(), failed, ?failure, "retrying");
         let delays =
             ExponentialBuilder::new().with_min_delay(MIN_RETRY_DELAY).with_max_delay(MAX_RETRY_DELAY);
+        // The last of `failed` growing delays is the delay for this attempt.
         let delay = delays.with_max_times(failed as usize).build().last().unwrap_or(MIN_RETRY_DELAY);
         // The delay varies by up to a quarter, so that nodes do not retry at the same time.
         tokio::time::sleep(requested_delay + delay.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
@@ -285,16 +294,18 @@ impl Http {
     ) -> Result<Response, Failure> {
         let clients = self.clients().await?;
         let client = if spec.body.is_some() { &clients.upload } else { &clients.default };
-        // Another replica may have become the registry's primary since the first attempt.
-        let url = match image.zip(spec.url.splitn(4, '/').nth(3)) {
-            Some((name, path)) => format!("{}/{path}", self.base_url(name.registry()).await),
-            None => spec.url.clone(),
+        // Rebuild `SCHEME://HOST/` for each attempt, because another replica may have become the registry's
+        // primary.
+        let path_and_query = spec.url.splitn(4, '/').nth(3);
+        let url = match (image, path_and_query) {
+            (Some(name), Some(path)) => format!("{}/{path}", self.base_url(name.registry()).await),
+            _ => spec.url.clone(),
         };
         let mut request = client.request(spec.method.clone(), &url);
         for (key, value) in &spec.headers {
             request = request.header(key, value);
         }
-        if let Some((key, value)) = image.and_then(|name| self.find_rights_header(name, &url)) {
+        if let Some((key, value)) = image.and_then(|name| self.find_permission_header(name, &url)) {
             request = request.header(key, value);
         }
         if let Some(authorization) = authorization {

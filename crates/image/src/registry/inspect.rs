@@ -54,15 +54,18 @@ impl RegistryClient {
             cause: ManifestError::Malformed(error.to_string()),
         })?;
         // Some old tools name no architecture.
-        let own = if config.architecture.is_empty() {
+        let image_platform = if config.architecture.is_empty() {
             platform.clone()
         } else {
             Platform::linux(&config.architecture)
         };
         let created = config.created.and_then(|text| text.parse::<jiff::Timestamp>().ok());
-        Ok(platform.match_score(&own).map(|_| ImageVariant {
+        if platform.match_score(&image_platform).is_none() {
+            return Ok(None);
+        }
+        Ok(Some(ImageVariant {
             id: manifest.config.digest,
-            is_native: own.architecture == platform.architecture,
+            is_native: image_platform.architecture == platform.architecture,
             created: created.and_then(|time| time.as_millisecond().try_into().ok()),
             labels: config.config.labels,
         }))

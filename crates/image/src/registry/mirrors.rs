@@ -1,5 +1,9 @@
-//! Questions about images that a registry's mirrors answer before the registry itself, which may not be
-//! reachable at all.
+//! Lookups of digests, manifests and tags that also use a registry's mirrors and the cluster's pull-through
+//! cache, because the registry itself may be unreachable from this machine.
+//!
+//! Most lookups ask the mirrors first (`ask_in_order`), as a pull does. `probe_digest` and `probe_tags` need
+//! current answers without using up a registry's rate limit for pulls, so they ask the registry first
+//! (`ask_registry_first`).
 
 use std::time::Duration;
 

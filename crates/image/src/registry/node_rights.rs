@@ -1,8 +1,12 @@
-//! Headers with which a node tells the cluster's registry which permissions apply for a request.
+//! HTTP headers that keep the cluster's private images from users of a node's own Docker socket.
 //!
-//! The registry's cache pulls private images with the cluster's logins. A node gets these images only if it
-//! proves that it has the same login. Controllers give it to a node only for the cluster's tasks and
-//! requests, and not for users of its socket.
+//! The node's client certificate alone is not enough, because these users pull with it, too:
+//!
+//! * The cluster's pull-through cache fetches private images with the cluster's logins. It serves them only
+//!   with [`LOGIN_PROOF_HEADER`], a hash that proves that the client has the same login. Requests for users
+//!   of the socket do not use these logins.
+//! * Their requests for cluster-wide images (`docker/…`) carry [`NODE_USER_HEADER`], so that the registry
+//!   refuses them.
 
 use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
@@ -30,13 +34,20 @@ impl Credentials {
 
 impl Http {
     /// Returns the header for a request to `url` about an image, if it needs one.
-    pub(super) fn find_rights_header(&self, name: &ImageName, url: &str) -> Option<(&'static str, String)> {
+    pub(super) fn find_permission_header(
+        &self,
+        name: &ImageName,
+        url: &str,
+    ) -> Option<(&'static str, String)> {
         if self.ignores_logins {
             return is_shared_repository(name.repository()).then(|| (NODE_USER_HEADER, "true".to_owned()));
         }
-        // Without TLS, the cache does not know that the client is a node, and others could try passwords
-        // against the proof.
-        let upstream = name.upstream().filter(|_| url.starts_with("https:"))?;
+        // Send the proof only over TLS. Without TLS, the cache cannot identify the node, and an eavesdropper
+        // could test passwords against the hash.
+        if !url.starts_with("https:") {
+            return None;
+        }
+        let upstream = name.upstream()?;
         Some((LOGIN_PROOF_HEADER, self.settings.read().logins.get(upstream)?.prove(name.repository())))
     }
 }
@@ -57,7 +68,7 @@ mod tests {
 
         let direct: ImageName = "r.test/app".parse().unwrap();
         let cached = direct.through_cache("cache.test").unwrap();
-        let header = |client: &RegistryClient, name, url| client.http.find_rights_header(name, url);
+        let header = |client: &RegistryClient, name, url| client.http.find_permission_header(name, url);
         assert_eq!(header(&for_tasks, &cached, "https://"), Some((LOGIN_PROOF_HEADER, login.prove("app"))));
         assert_eq!(header(&for_tasks, &cached, "http://"), None);
         assert_eq!(header(&for_tasks, &direct, "https://"), None);

@@ -60,7 +60,7 @@ impl RegistryClient {
         // Invalid host names are skipped.
         let mut sources: Vec<ImageName> = match settings.mirrors.get(name.registry()) {
             Some(mirrors) => mirrors.iter().filter_map(|host| name.in_registry(host).ok()).collect(),
-            // For the cache, a loopback address is another machine than for this client.
+            // The cache cannot be used, because a loopback address would lead it to its own machine.
             None if is_loopback(name.registry()) => Vec::new(),
             None => {
                 let cache = settings.cache.iter().filter(|cache| *cache != name.registry());
@@ -75,7 +75,7 @@ impl RegistryClient {
     pub async fn stored_credentials(&self, registry: &str) -> Option<Credentials> {
         let (stored, file) = {
             let settings = self.http.settings.read();
-            let login = settings.logins.get(registry).filter(|_| !self.http.ignores_logins);
+            let login = if self.http.ignores_logins { None } else { settings.logins.get(registry) };
             (login.cloned(), settings.docker_config.clone())
         };
         let Some(file) = file else { return stored };

@@ -112,31 +112,35 @@ struct ServerVerifier {
 impl ServerTrust for ServerVerifier {
     fn verify(
         &self,
-        first: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
         let verify = |certificate: &ParsedCertificate<'_>, roots| {
-            verify_chain(certificate, roots, others, now)?;
+            verify_chain(certificate, roots, intermediates, now)?;
             verify_server_name(certificate, name)
         };
-        let first = ParsedCertificate::try_from(first)?;
-        let own = self.certificate.0.read();
-        let Some(own) = own.as_ref() else { return verify(&first, &self.roots) };
-        // During a rotation, the server's second certificate was issued by the new authority for the same
-        // key.
-        let second = others.first().and_then(|der| ParsedCertificate::try_from(der).ok());
-        let twin =
-            second.filter(|second| second.subject_public_key_info() == first.subject_public_key_info());
-        let result = verify(&first, &own.authorities)
-            .or_else(|error| twin.map_or(Err(error), |twin| verify(&twin, &own.authorities)));
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        let client_identity = self.certificate.0.read();
+        let Some(client_identity) = client_identity.as_ref() else { return verify(&leaf, &self.roots) };
+        // Try the cluster's CAs first. During a CA rotation, the server sends a second certificate for the
+        // same key, issued by the new CA.
+        let second = intermediates.leaf().and_then(|der| ParsedCertificate::try_from(der).ok());
+        let rotated_certificate =
+            second.filter(|second| second.subject_public_key_info() == leaf.subject_public_key_info());
+        let result = verify(&leaf, &client_identity.authorities).or_else(|error| {
+            rotated_certificate.map_or(Err(error), |rotated_certificate| {
+                verify(&rotated_certificate, &client_identity.authorities)
+            })
+        });
+        // Otherwise, try the system's CAs, and report the more specific error.
         match result {
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
-            )) => verify(&first, &self.roots),
+            )) => verify(&leaf, &self.roots),
             // The error can also be about a certificate in the chain that the system's roots do not need.
-            Err(error) => verify(&first, &self.roots).or(Err(error)),
+            Err(error) => verify(&leaf, &self.roots).or(Err(error)),
             Ok(()) => Ok(()),
         }
     }

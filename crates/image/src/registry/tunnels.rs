@@ -1,5 +1,9 @@
-//! Tunnels to registries that this machine does not reach itself. Each tunnel is an HTTP proxy for one
-//! registry, so TLS and the client certificate stay between this machine and the registry.
+//! Finds a route to a registry that this machine cannot reach directly, for example from behind a firewall.
+//!
+//! The first request to a registry probes it. If it does not answer within `TUNNEL_DELAY`, or is a standby,
+//! the caller's `open` function is asked for a [`Detour`]: a tunnel, or the address of the replica that has
+//! taken over. The result is cached for later requests. A tunnel is an HTTP proxy for one registry, so TLS
+//! and the client certificate stay between this machine and the registry.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -28,7 +32,7 @@ pub enum Detour {
 /// Returns a detour to a registry, or the reason why there is none.
 type Opener = dyn Fn(String) -> BoxFuture<'static, Result<Detour, String>> + Send + Sync;
 
-/// Way to each registry, which its first request chooses. Clients that share this value share the choices.
+/// Cache of the route to each registry. Clients that share this value share the routes.
 pub struct Tunnels {
     open: Box<Opener>,
     /// Routes by the origin of the registry's URL.
@@ -63,6 +67,7 @@ impl Tunnels {
         let Some(Route::Detour(Detour::Moved(address))) = self.choose_once(client, registry).await else {
             return registry.to_owned();
         };
+        // The new address may itself need a tunnel.
         self.choose_once(client, &address).await;
         address
     }
@@ -85,19 +90,19 @@ impl Tunnels {
     async fn find_route(&self, client: &Client, registry: &str, url: Url) -> Route {
         // A TCP connection would prove nothing: a private address can belong to another machine here, and
         // some VPNs accept every connection. Any response over TLS comes from the registry.
-        let mut direct = pin!(async {
-            // A standby responds with this status.
+        let mut is_directly_reachable = pin!(async {
+            // A standby replica of the registry responds with 503.
             client
                 .get(url)
                 .send()
                 .await
                 .is_ok_and(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE)
         });
-        let opened = match tokio::time::timeout(TUNNEL_DELAY, &mut direct).await {
+        let opened = match tokio::time::timeout(TUNNEL_DELAY, &mut is_directly_reachable).await {
             Ok(true) => return Route::Direct,
             Ok(false) => (self.open)(registry.to_owned()).await,
             Err(_) => tokio::select! {
-                true = direct => return Route::Direct,
+                true = is_directly_reachable => return Route::Direct,
                 opened = (self.open)(registry.to_owned()) => opened,
             },
         };
@@ -113,7 +118,7 @@ impl Tunnels {
     }
 
     /// Returns why a registry has no tunnel, if one was tried.
-    pub(super) fn find_obstacle(&self, registry: &str) -> Option<String> {
+    pub(super) fn find_tunnel_error(&self, registry: &str) -> Option<String> {
         match self.get_route(&create_url(registry)?)? {
             Route::NoTunnel(reason) => Some(reason),
             Route::Direct | Route::Detour(_) => None,

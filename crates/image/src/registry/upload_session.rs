@@ -140,7 +140,8 @@ impl UploadSession<'_> {
         // The digest covers the whole blob, so the registry may have to read all parts again.
         // `bytes_to_verify` extends the timeout for this.
         spec.body = Some(RequestBody { content, bytes_to_verify: self.source.size });
-        self.send(&location, &spec).await.map(|_| State::Finished)
+        self.send(&location, &spec).await?;
+        Ok(State::Finished)
     }
 
     /// Requests the number of bytes that the registry has received.

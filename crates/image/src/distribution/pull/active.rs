@@ -25,7 +25,7 @@ struct PullKey {
     policy: PullPolicy,
     /// Fingerprint of the credentials, so that the key contains no password.
     credentials: Option<Digest>,
-    /// Such a pull does not use the cluster's logins.
+    /// Set for a pull through the node's own Docker socket, which must not benefit from the cluster's logins.
     is_for_machine_users: bool,
 }
 
@@ -53,11 +53,15 @@ impl Images {
         if let Some((shared, listeners)) = active_pulls.get(&key)
             && let Some(shared) = shared.upgrade()
         {
-            options.progress.iter().for_each(|listener| listeners.add(listener.clone()));
+            if let Some(listener) = &options.progress {
+                listeners.add(listener.clone());
+            }
             return shared;
         }
         let listeners = Listeners::default();
-        options.progress.iter().for_each(|listener| listeners.add(listener.clone()));
+        if let Some(listener) = &options.progress {
+            listeners.add(listener.clone());
+        }
         let pull = Pull {
             images: self.clone(),
             name: name.clone(),

@@ -1,7 +1,8 @@
-//! Gets the manifests and the configuration of an image.
+//! Downloads the manifests and the configuration of an image.
 //!
-//! They come from the registry as long as it answers, so that it decides who may have the image. Neighbours
-//! replace it only when it is unreachable, or lacks a pinned image.
+//! As long as the registry answers, these documents come from it, so that it decides who may pull the image.
+//! Neighbours (other nodes) supply them only after `Pull::registry_error` was set: the registry is
+//! unreachable, or lacks an image that is requested by its digest.
 
 use std::io;
 
@@ -50,6 +51,8 @@ impl Pull {
             .map_err(|failures| failures.into_error(error.clone()))
     }
 
+    /// Downloads the document `digest` from one neighbour after the other. `target` is the digest that the
+    /// image's name refers to, and `manifest` the manifest that the document belongs to.
     async fn ask_neighbours(
         &self,
         target: Digest,

@@ -1,4 +1,10 @@
-//! Downloads the blob of one layer, unless it exists or another pull is downloading it.
+//! Downloads the blob of one layer, unless it exists. A lock per digest lets concurrent pulls download it
+//! only once.
+//!
+//! The bytes go into an `Ingest`, a resumable partial blob of the content store. The download tries
+//! neighbours (other nodes that have the layer) first, and then the registry. Each source continues at the
+//! offset where the previous source has stopped. The digest is verified at the end; after a mismatch, the
+//! download starts again.
 
 use std::io;
 use std::sync::Arc;
@@ -52,8 +58,8 @@ impl Download {
             return Ok(());
         }
         let _permit = inner.download_permits.acquire().await.map_err(|_| PullError::Stopped)?;
-        // Neighbours learn of the download only now. So nobody waits for one that is itself waiting for a
-        // permit.
+        // Announce the download to neighbours only after taking the permit, so that no node waits for a
+        // download that is still queued.
         let ingest = self.start_ingest().await;
         self.listeners.layer(digest, LayerPhase::Downloading, ingest.received(), size);
         let _ = started.send(ingest.reader());
@@ -112,7 +118,8 @@ impl Download {
                     Err(ContentError::DigestMismatch(mismatch)) => {
                         ingest = self.start_ingest().await;
                         if request.offset > 0 && ingest.received() == 0 {
-                            // The wrong bytes may have come from an earlier source.
+                            // The wrong bytes may have come from an earlier source, so retry from the start
+                            // without blaming this neighbour.
                             continue;
                         }
                         sharing.pull.neighbours.report_damage(layer).await;
@@ -173,7 +180,8 @@ impl Download {
     async fn is_present(&self) -> PullResult<bool> {
         let Descriptor { digest, size, .. } = self.layer;
         let stored_size = self.images.run_blocking(move |inner| match inner.content.size(&digest)? {
-            // Anybody can write a manifest with the digest of another image's layer.
+            // Verify before deleting: a malicious manifest could state a wrong size for another image's
+            // layer.
             Some(stored) if stored != size && inner.content.remove_if_corrupt(&digest)? => Ok(None),
             stored => Ok(stored),
         });

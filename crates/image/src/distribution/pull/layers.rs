@@ -1,5 +1,14 @@
-//! Downloads and unpacks the layers of an image in parallel. Unpacking starts while a layer is still being
-//! downloaded. A layer is committed when it is complete and verified and all layers below it are committed.
+//! Downloads and unpacks all layers of an image in parallel. Unpacking starts while a layer is still being
+//! downloaded.
+//!
+//! Each layer publishes its `LayerStage` to the layer above it, which waits for it at two points:
+//!
+//! * It takes one of the limited unpack permits only after the layer below is `Started`. Otherwise, upper
+//!   layers could hold all permits while they wait for lower ones: a deadlock.
+//! * It is committed, or reads files of lower layers, only after the layer below is `Done`.
+//!
+//! A *diff ID* is the digest of a layer's uncompressed archive. A *chain ID* identifies a layer together with
+//! all layers below it; unpacked layers are stored under it.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -95,9 +104,9 @@ impl Pull {
                 AbortOnDropHandle::new(tokio::spawn(async move { download.run(start_sender).await }));
             let completed = async { download.await.unwrap_or(Err(PullError::Stopped)) };
             match started.await {
-                Ok(Some(growing)) if self.inner().snapshots.is_some() => {
+                Ok(Some(partial_blob)) if self.inner().snapshots.is_some() => {
                     let permit = job.acquire_permit(&stage).await?;
-                    let first_attempt = job.run(permit.clone(), LayerSource::Downloading(growing));
+                    let first_attempt = job.run(permit.clone(), LayerSource::Downloading(partial_blob));
                     let (first_attempt, completed) = futures::join!(first_attempt, completed);
                     completed?;
                     if let Err(error) = first_attempt {
@@ -234,10 +243,10 @@ impl UnpackJob {
                 let reader = ProgressReader { file, done: 0, layer: &self.layer, listeners };
                 unpack_over(reader, staged.path(), &layers, inner.unpack_limits).map_err(failed)?
             }
-            LayerSource::Downloading(mut growing) => {
-                let unpacked = unpack_over(&mut growing, staged.path(), &layers, inner.unpack_limits);
+            LayerSource::Downloading(mut partial_blob) => {
+                let unpacked = unpack_over(&mut partial_blob, staged.path(), &layers, inner.unpack_limits);
                 let unpacked = unpacked.map_err(failed)?;
-                if !growing.wait_for_commit() {
+                if !partial_blob.wait_for_commit() {
                     return Err(PullError::Stopped);
                 }
                 unpacked

@@ -252,9 +252,9 @@ pub(crate) fn read_all_attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8
 /// labels of the node's security modules and the properties of its file system are left out, because another
 /// node has its own.
 pub(crate) fn read_stored_attributes(path: &Path) -> io::Result<Vec<(OsString, Vec<u8>)>> {
-    const OF_THE_NODE: [&[u8]; 4] = [b"apparmor", b"evm", b"ima", b"selinux"];
+    const NODE_SECURITY_LABELS: [&[u8]; 4] = [b"apparmor", b"evm", b"ima", b"selinux"];
     read_raw_attributes(path, |name| match name.strip_prefix(b"security.") {
-        Some(module) => !OF_THE_NODE.contains(&module) && !module.starts_with(b"SMACK64"),
+        Some(module) => !NODE_SECURITY_LABELS.contains(&module) && !module.starts_with(b"SMACK64"),
         None => is_image_attribute(name) || name.starts_with(b"user.") || name.starts_with(b"trusted."),
     })
 }

@@ -33,7 +33,8 @@ impl<'a> ImageSearch<'a> {
     /// Returns the next entry to read.
     pub(crate) fn next_entry(&mut self) -> Option<Descriptor> {
         self.tried += 1;
-        self.entries.pop().filter(|_| self.tried <= MAX_ENTRIES)
+        let entry = self.entries.pop();
+        if self.tried <= MAX_ENTRIES { entry } else { None }
     }
 
     /// Returns the platforms in the indexes, sorted.

@@ -207,6 +207,7 @@ fn find_times(metadata: &Metadata) -> Timestamps {
 /// Maps the IDs in an extended attribute to the IDs of the container. IDs outside of its range stay as they
 /// are.
 fn map_embedded_ids(name: &str, value: &mut [u8], ids: &IdMaps) {
+    // Offset of the first ID in the value, and the distance between IDs.
     let (first, step) = match name {
         // Capabilities of a user namespace have the ID of its root user after 20 bytes.
         "security.capability" => (20, 4),
@@ -218,6 +219,7 @@ fn map_embedded_ids(name: &str, value: &mut [u8], ids: &IdMaps) {
         let Some(bytes) = part.first_chunk_mut::<4>() else { continue };
         let id = u32::from_le_bytes(*bytes);
         let mapped = ids.to_container((id, id));
+        // An unmapped ID does not survive the round trip.
         if ids.to_host(mapped) == Some((id, id)) {
             *bytes = mapped.0.to_le_bytes();
         }

@@ -58,18 +58,21 @@ fn fill(source: &FileHandle, target: &File, ids: &IdMaps) -> io::Result<()> {
     }
     let attributes = Attributes::read(source, ids)?;
     if source.list_names()?.is_empty() {
-        // The agent takes any later change of a new volume for one by a user, so a second container must not
-        // cause one.
+        // The agent treats any change of a new volume as a write by a user. So the start of a second
+        // container must not set the same attributes again.
         if attributes.are_set_on(target)? {
             return Ok(());
         }
         attributes.set_access(target)?;
         return attributes.set_times(target);
     }
-    let filled = create_complete_copy(source, target, &attributes, ids)
-        // Another process that was faster deletes this copy, which causes errors here.
-        .or_else(|error| if matches!(is_empty(target), Ok(false)) { Ok(()) } else { Err(error) })
-        .and_then(|()| move_complete_copy(target));
+    let copy_result = match create_complete_copy(source, target, &attributes, ids) {
+        Ok(()) => Ok(()),
+        // A faster process has filled the target and deleted this copy, which has caused the error.
+        Err(_) if matches!(is_empty(target), Ok(false)) => Ok(()),
+        Err(error) => Err(error),
+    };
+    let filled = copy_result.and_then(|()| move_complete_copy(target));
     // After an error, this frees the space for the next attempt.
     delete_incomplete_copies(target);
     if filled? {

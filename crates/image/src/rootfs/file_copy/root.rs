@@ -118,9 +118,10 @@ impl Root {
         let mut current = path;
         for _ in 0..MAX_LINKS {
             let Some(file) = if_exists(self.open_file(&current.path, false))? else { return Ok(current) };
-            let Some((directory, _)) = current.split().filter(|_| file.metadata().is_symlink()) else {
+            if !file.metadata().is_symlink() {
                 return Ok(current);
-            };
+            }
+            let Some((directory, _)) = current.split() else { return Ok(current) };
             let target = file.read_link()?;
             let target = target.as_os_str().as_bytes();
             let mut path = if target.starts_with(b"/") { Vec::new() } else { directory.to_vec() };

@@ -1,5 +1,10 @@
-//! Unpacks archives into a root directory. Other processes may change the directory at the same time, and
-//! both the archive and the directory may be hostile.
+//! Unpacks a tar archive into a root directory, for example for `docker cp` into a running container.
+//!
+//! Both the archive and the directory are untrusted, and other processes may change the directory meanwhile.
+//! So each entry's parent is opened through [`Root`], which cannot be escaped, and the entry is created
+//! relative to that descriptor without following links. Two properties of directories are set only after the
+//! last entry: their times, which each new file would change, and their default ACLs, which new files would
+//! inherit.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -90,8 +95,8 @@ struct Unpacker<'a> {
     times: BTreeMap<Vec<u8>, Timespec>,
     /// Default access control lists of directories. They are set at the end (see [`DEFAULT_ACL`]).
     default_acls: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Total length of the names in `times`, and of the names and lists in `default_acls` except the lists of
-    /// exact copies, in bytes.
+    /// Memory that `times` and `default_acls` use, in bytes, which is limited to `MAX_NAMES`. With
+    /// `Ownership::Exact`, ACLs are not counted, because none may be dropped.
     names_length: usize,
     buffer: Vec<u8>,
 }
@@ -137,31 +142,7 @@ impl Unpacker<'_> {
             EntryKind::Directory => self.create_directory(&target),
             EntryKind::File => self.write_file(&target, archive),
             EntryKind::HardLink => self.create_hard_link(&target),
-            EntryKind::Symlink => {
-                if entry.link.is_empty() || entry.link.contains(&0) {
-                    return Err(target.error("a symbolic link without a target"));
-                }
-                remove_existing(&target)?;
-                symlinkat(&*entry.link, &target.parent, &*target.file_name)
-                    .map_err(|e| target.system_error(e))?;
-                if let Some((uid, gid)) = self.owner(&target)? {
-                    chownat(
-                        &target.parent,
-                        &*target.file_name,
-                        Some(uid),
-                        Some(gid),
-                        AtFlags::SYMLINK_NOFOLLOW,
-                    )
-                    .map_err(|e| target.system_error(e))?;
-                }
-                utimensat(
-                    &target.parent,
-                    &*target.file_name,
-                    &build_timestamps(entry),
-                    AtFlags::SYMLINK_NOFOLLOW,
-                )
-                .map_err(|e| target.system_error(e))
-            }
+            EntryKind::Symlink => self.create_symlink(&target),
             EntryKind::CharDevice | EntryKind::BlockDevice | EntryKind::Fifo => {
                 self.create_special_file(&target)
             }
@@ -177,7 +158,7 @@ impl Unpacker<'_> {
             error => CopyError::file(entry, io::Error::from(error)),
         };
         let flags = PARENT_FLAGS;
-        // `path[..end]` is the part of the path that exists.
+        // Go up until a directory exists. `path[..end]` is then the existing part of the path.
         let mut end = path.len();
         let mut directory = loop {
             match self.root.open(&path[..end], flags) {
@@ -188,6 +169,7 @@ impl Unpacker<'_> {
                 Err(error) => return Err(convert_error(error)),
             }
         };
+        // Go down again, and create one missing component, `path[start..end]`, at a time.
         while end < path.len() {
             let start = if path[end] == b'/' { end + 1 } else { end };
             end = path[start..].iter().position(|b| *b == b'/').map_or(path.len(), |n| start + n);
@@ -293,6 +275,21 @@ impl Unpacker<'_> {
         futimens(&file, &build_timestamps(target.entry)).map_err(|e| target.system_error(e))
     }
 
+    fn create_symlink(&self, target: &TargetFile<'_>) -> CopyResult<()> {
+        let entry = target.entry;
+        if entry.link.is_empty() || entry.link.contains(&0) {
+            return Err(target.error("a symbolic link without a target"));
+        }
+        remove_existing(target)?;
+        symlinkat(&*entry.link, &target.parent, &*target.file_name).map_err(|e| target.system_error(e))?;
+        if let Some((uid, gid)) = self.owner(target)? {
+            chownat(&target.parent, &*target.file_name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
+                .map_err(|e| target.system_error(e))?;
+        }
+        utimensat(&target.parent, &*target.file_name, &build_timestamps(entry), AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(|e| target.system_error(e))
+    }
+
     fn create_hard_link(&self, target: &TargetFile<'_>) -> CopyResult<()> {
         let source = self.mapping.apply(&target.entry.link);
         let source = split_name(&source).map_err(|reason| target.error(reason))?;
@@ -396,7 +393,7 @@ impl Unpacker<'_> {
             if &**name == DEFAULT_ACL {
                 let path = join_name(&target.directory, &target.file_name);
                 let length = path.len() + value.len();
-                // Later files inherit further lists, which are set at once.
+                // Above the memory limit, the list is set immediately, although later files then inherit it.
                 if self.names_length + length <= MAX_NAMES {
                     self.names_length += length;
                     self.default_acls.push((path, value.clone()));
