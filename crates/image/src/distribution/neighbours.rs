@@ -233,7 +233,7 @@ impl Images {
 
 async fn read_next(mut blob: OfferedBlob) -> io::Result<Option<(Bytes, OfferedBlob)>> {
     if let OfferedBlob::Partial(download) = &blob
-        && timeout(WAITING_INTERVAL, download.wait_for_news()).await.is_err()
+        && timeout(WAITING_INTERVAL, download.wait_until_readable()).await.is_err()
     {
         return Ok(Some((Bytes::new(), blob)));
     }

@@ -126,7 +126,7 @@ impl ServerTrust for ServerVerifier {
         let Some(client_identity) = client_identity.as_ref() else { return verify(&leaf, &self.roots) };
         // Try the cluster's CAs first. During a CA rotation, the server sends a second certificate for the
         // same key, issued by the new CA.
-        let second = intermediates.leaf().and_then(|der| ParsedCertificate::try_from(der).ok());
+        let second = intermediates.first().and_then(|der| ParsedCertificate::try_from(der).ok());
         let rotated_certificate =
             second.filter(|second| second.subject_public_key_info() == leaf.subject_public_key_info());
         let result = verify(&leaf, &client_identity.authorities).or_else(|error| {

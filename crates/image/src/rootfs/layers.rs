@@ -1,4 +1,9 @@
 //! Creates layers from the changes in root filesystems, lists these changes, and exports root filesystems.
+//! Image builds, `docker commit` and `docker diff` use this.
+//!
+//! A *snapshot* is the writable root filesystem of a container or a build step. It is normally an overlay,
+//! whose upper directory contains exactly the changes. On a node without overlayfs it is a full copy of the
+//! image, from which no layer can be created. `Pins` protect new content from garbage collection.
 
 #[cfg(target_os = "linux")]
 mod changed_files;

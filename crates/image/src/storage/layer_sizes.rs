@@ -23,11 +23,11 @@ impl Images {
     /// # Errors
     /// If a layer is not unpacked or cannot be read.
     pub async fn layer_sizes(&self, chain_ids: &[Digest]) -> Result<Vec<u64>, ImagesError> {
-        let known: Option<Vec<u64>> = {
+        let cached_sizes: Option<Vec<u64>> = {
             let sizes = self.inner.layer_sizes.0.lock();
             chain_ids.iter().map(|id| sizes.get(id).copied()).collect()
         };
-        if let Some(sizes) = known {
+        if let Some(sizes) = cached_sizes {
             return Ok(sizes);
         }
         let chain_ids = chain_ids.to_vec();

@@ -137,6 +137,7 @@ impl Snapshots {
             unsynced.remove(&name)?;
         }
         let committed_layers = read_committed_layers(&root)?;
+        // Delete the layer directories that were never committed, and find the next free directory name.
         let mut next_id = 1;
         for id in list_directory(&root.join("layers"))? {
             if committed_layers.values().any(|used| **used == *id) {

@@ -46,7 +46,8 @@ pub struct ImageRecord {
     pub stored_at: u64,
     /// Settings for running the image.
     pub config: ImageConfig,
-    /// Set if neighbours may get the image. Images of this machine's own users are not offered.
+    /// Set if other nodes may download the image from this node. Images that users of the node's own Docker
+    /// socket have stored are not offered.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_offered: bool,
 }
@@ -126,15 +127,13 @@ impl ImageStore {
                 continue;
             }
             let size = fs::metadata(&path).context("inspect", &path)?.len();
-            let record =
-                (size <= MAX_DOCUMENT_SIZE).then(|| fs::read(&path)).transpose().context("read", &path)?;
-            match record.map(|bytes| serde_json::from_slice::<ImageRecord>(&bytes)) {
-                Some(Ok(record)) => {
-                    records.insert(record.name.clone(), Arc::new(record));
-                }
-                _ => {
-                    tracing::warn!(path = %path.display(), "ignoring an invalid image record");
-                }
+            if size <= MAX_DOCUMENT_SIZE
+                && let Ok(record) =
+                    serde_json::from_slice::<ImageRecord>(&fs::read(&path).context("read", &path)?)
+            {
+                records.insert(record.name.clone(), Arc::new(record));
+            } else {
+                tracing::warn!(path = %path.display(), "ignoring an invalid image record");
             }
         }
         Ok(ImageStore {

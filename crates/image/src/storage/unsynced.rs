@@ -12,8 +12,7 @@ use wharf_files::if_exists;
 
 use crate::filesystem::fs_error::{Context, FsError};
 
-/// Name of the journal's directory. It stays the same as in earlier versions, so that their journals are
-/// found.
+/// Name of the journal's directory. It is stored on the disks of nodes, so it must not change.
 const DIRECTORY: &str = "unsettled";
 
 /// Journal with one file per entry. The file contains the ID of the boot in which it was written.

@@ -16,8 +16,9 @@ use crate::rootfs::file_copy::{NameMapping, Ownership, Root, unpack};
 
 /// Archive with the new and changed files.
 const ARCHIVE: &str = "files.tar";
-/// Paths of the image that are in the way, each with a NUL after it. A path with a slash at its end stays if
-/// it is a directory.
+/// File that lists the paths to delete before the archive is unpacked: those that were deleted or changed.
+/// Each path is followed by a NUL. A path that ends with a slash is a changed directory, which is kept if it
+/// is a directory in the image, too.
 const REMOVED: &str = "removed-files";
 
 /// Saves the `changes` of `rootfs` in `directory`. No process may write to it meanwhile. Blocks.
@@ -31,12 +32,19 @@ pub fn save_changed_files(rootfs: &Path, changes: &[Change], directory: &Path) -
     let mut writer = TreeWriter::new(&mut archive, None, Times::NotAfter(None)).preserve_all();
     for Change { kind, path } in changes {
         let name = path.as_os_str().as_bytes();
-        let file = (*kind != ChangeKind::Deleted).then(|| root.open_file(name, false)).transpose()?;
+        let follow_link = false;
+        let file = if *kind == ChangeKind::Deleted { None } else { Some(root.open_file(name, follow_link)?) };
         if *kind != ChangeKind::Added {
             let is_directory = file.as_ref().is_some_and(|file| file.metadata().is_dir());
-            removed.extend([name, if is_directory { b"/\0" } else { b"\0" }].concat());
+            removed.extend_from_slice(name);
+            if is_directory {
+                removed.push(b'/');
+            }
+            removed.push(0);
         }
-        file.map_or(Ok(()), |file| writer.add_open_file(&file, path))?;
+        if let Some(file) = file {
+            writer.add_open_file(&file, path)?;
+        }
     }
     writer.finish()?;
     archive.flush()?;

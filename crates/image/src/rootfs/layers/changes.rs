@@ -1,4 +1,9 @@
 //! Lists the changes of a container's root filesystem compared with the layers of its image (`docker diff`).
+//!
+//! It walks the container's directory (`upper`), and looks each name up in the layers (`lowers`). In an
+//! overlay, `upper` has only changed files: a *whiteout* marks a deleted file, and an *opaque* directory
+//! hides the same directory of the layers. On a node without overlayfs, `upper` is a full copy, so metadata
+//! has to be compared, and a missing file is a deleted one.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -130,7 +135,8 @@ impl Comparison<'_> {
         // changes.
         let is_unchanged = below
             .is_some_and(|below| below.is_dir() && !owner_or_mode_differs(self.ids, child.metadata(), below));
-        if is_unchanged && found.len() == own_index + 1 {
+        let has_changed_entries = found.len() > own_index + 1;
+        if is_unchanged && !has_changed_entries {
             found.truncate(own_index);
         }
         Ok(())

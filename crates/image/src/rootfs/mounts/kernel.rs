@@ -213,8 +213,10 @@ pub fn unescape_mount_field(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((&b, tail)) = rest.split_first() {
-        let octal = tail.get(..3).filter(|d| b == b'\\' && d.iter().all(|c| (b'0'..=b'7').contains(c)));
-        if let Some(digits) = octal {
+        if b == b'\\'
+            && let Some(digits) = tail.get(..3)
+            && digits.iter().all(|digit| (b'0'..=b'7').contains(digit))
+        {
             let value = digits.iter().fold(0u32, |n, d| n * 8 + u32::from(d - b'0'));
             out.push(value as u8);
             rest = &tail[3..];

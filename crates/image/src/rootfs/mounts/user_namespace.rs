@@ -125,9 +125,11 @@ impl UserNamespace {
             // Then an owner does not show whether it was translated.
             let is_ambiguous = |id: u32| (self.first_host_id..self.count).contains(&id);
             let file = (metadata.dev(), metadata.ino());
-            if (is_ambiguous(old_uid) || is_ambiguous(old_gid))
-                && (changed_links.contains(&(file, old_uid, old_gid)) || is_in_upper(entry.path()))
-            {
+            let has_ambiguous_owner = is_ambiguous(old_uid) || is_ambiguous(old_gid);
+            // The owner was translated through another hard link, or before a reboot.
+            let is_translated =
+                || changed_links.contains(&(file, old_uid, old_gid)) || is_in_upper(entry.path());
+            if has_ambiguous_owner && is_translated() {
                 continue;
             }
             if metadata.nlink() > 1 && !metadata.is_dir() {

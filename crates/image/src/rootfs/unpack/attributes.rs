@@ -1,4 +1,9 @@
-//! Sets the owners, modes, times and extended attributes of unpacked files.
+//! Sets the owners, modes, times and extended attributes of the files in a layer that is being unpacked.
+//!
+//! Directories need two special cases. A parent directory without an entry in the archive inherits its
+//! attributes from the layers below, because overlayfs shows the attributes of the topmost layer. And times
+//! and default ACLs are only remembered, until `LayerDirectory::finish` sets them: each new file would change
+//! the time and inherit the ACL.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
@@ -54,9 +59,9 @@ impl LayerDirectory<'_> {
         Ok(())
     }
 
-    /// Stores extended attributes that a directory gets after the last entry, instead of the attributes
-    /// stored before. New files would inherit a default access control list. Attributes of the layers below
-    /// must not stay if a later entry is for the directory itself.
+    /// Remembers the extended attributes that `finish` sets on a directory. They replace the attributes
+    /// remembered before, so that the directory's own entry overrides what it has inherited from the layers
+    /// below.
     fn remember_attributes(&mut self, path: &[u8], attributes: Vec<Attribute>) -> UnpackResult<()> {
         if attributes.is_empty() {
             self.late_attributes.remove(path);

@@ -1,5 +1,13 @@
-//! Writes a blob from async code, such as a download. Others can read the blob while it is still being
-//! written.
+//! Writes a blob from async code, such as a download, while others already read it.
+//!
+//! ```text
+//! Ingest --Command--> writer thread --> temporary file --> PartialBlobReader
+//!                           +----------SharedProgress-----------^
+//! ```
+//!
+//! The writer thread hashes and writes the data. Readers, which unpack the layer or serve it to another node,
+//! wait for `SharedProgress` to learn how many bytes are in the file. A reader fails if the download restarts
+//! from the beginning, or ends without a commit.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -42,9 +50,17 @@ struct WriterProgress {
     written: u64,
     /// Number of restarts. After a restart, data that was read before may be wrong.
     restarts: u32,
-    /// True if the writer has committed the blob, and false if it has finished without a commit. `None` while
-    /// it is running.
-    committed: Option<bool>,
+    status: WriterStatus,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum WriterStatus {
+    #[default]
+    Running,
+    /// The blob is verified and in the store.
+    Committed,
+    /// The writer has finished without a commit.
+    Aborted,
 }
 
 impl SharedProgress {
@@ -61,7 +77,9 @@ struct FinishOnDrop(Arc<SharedProgress>);
 impl Drop for FinishOnDrop {
     fn drop(&mut self) {
         self.0.change(|state| {
-            state.committed.get_or_insert(false);
+            if state.status == WriterStatus::Running {
+                state.status = WriterStatus::Aborted;
+            }
         });
     }
 }
@@ -87,11 +105,14 @@ fn run_writer(
             }
             Command::Reset => {
                 writer.reset()?;
-                progress.change(|state| (state.written, state.restarts) = (0, state.restarts + 1));
+                progress.change(|state| {
+                    state.written = 0;
+                    state.restarts += 1;
+                });
             }
             Command::Commit => {
                 writer.commit(Some(digest), Some(size))?;
-                progress.change(|state| state.committed = Some(true));
+                progress.change(|state| state.status = WriterStatus::Committed);
                 return Ok(true);
             }
             Command::Discard => {
@@ -238,7 +259,7 @@ impl PartialBlobReader {
     }
 
     /// Waits until a read would not block. This occupies no thread.
-    pub(crate) async fn wait_for_news(&self) {
+    pub(crate) async fn wait_until_readable(&self) {
         loop {
             // Created before the check, so that no change in between is missed.
             let notified = self.progress.changed_async.notified();
@@ -251,16 +272,18 @@ impl PartialBlobReader {
 
     fn has_progress(&self) -> bool {
         let state = self.progress.state.lock();
-        state.restarts != self.restarts || state.written > self.offset || state.committed.is_some()
+        state.restarts != self.restarts
+            || state.written > self.offset
+            || state.status != WriterStatus::Running
     }
 
     /// Waits until the writer has finished. Returns whether the blob was committed.
     pub(crate) fn wait_for_commit(&self) -> bool {
         let mut state = self.progress.state.lock();
-        while state.committed.is_none() {
+        while state.status == WriterStatus::Running {
             self.progress.changed.wait(&mut state);
         }
-        state.committed == Some(true)
+        state.status == WriterStatus::Committed
     }
 }
 
@@ -275,10 +298,10 @@ impl Read for PartialBlobReader {
                 if state.written > self.offset {
                     break state.written - self.offset;
                 }
-                match state.committed {
-                    Some(true) => return Ok(0),
-                    Some(false) => return Err(io::Error::other("the download was interrupted")),
-                    None => self.progress.changed.wait(&mut state),
+                match state.status {
+                    WriterStatus::Committed => return Ok(0),
+                    WriterStatus::Aborted => return Err(io::Error::other("the download was interrupted")),
+                    WriterStatus::Running => self.progress.changed.wait(&mut state),
                 }
             }
         };
