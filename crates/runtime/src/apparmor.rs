@@ -1,5 +1,8 @@
-//! AppArmor profiles of containers. A process without a profile gets the machine's profile for each path that
-//! it executes, although the file at this path is the container's.
+//! Loads and queries the AppArmor profiles of containers.
+//!
+//! Containers need a profile even for compatibility: AppArmor attaches profiles by path. An unconfined
+//! container that executes its own `/usr/sbin/rsyslogd` would be confined by the host's profile for that
+//! path.
 
 use std::fs;
 use std::io::{self, Write};

@@ -1,5 +1,13 @@
-//! Agent side of the shims: starts one shim per container, sends it requests, and finds running containers
-//! after a restart of the agent. All state is in files.
+//! Agent side of the shims: [`Shims`] implements [`ContainerRuntime`] by starting one `wharf-shim` process
+//! per container.
+//!
+//! All state is in the container's directory (`layout`), so a restarted agent finds its containers again.
+//! Most calls first look for a recorded exit there, and then send a request to the shim's socket. Two faults
+//! are handled apart:
+//!
+//! * A *hung* shim holds its socket but does not reply. The agent then signals the processes itself (`hung`).
+//! * A *lost* container's shim has ended without recording an exit. The agent kills what is left, and records
+//!   the exit itself (`lost`).
 
 mod attach;
 mod bundle;

@@ -1,7 +1,11 @@
-//! Command lines of the program CRIU, and its errors.
+//! Builds command lines for CRIU, the program that saves and restores processes, and explains its errors.
 //!
-//! CRIU runs in the container's network namespace. It then leaves links, addresses and routes to the agent.
-//! It also tolerates protocols that the kernel lacks only there, such as UDP-Lite since Linux 7.1.
+//! CRIU is run inside the container's network namespace, so it does not save or restore links, addresses and
+//! routes; the agent sets these up. In this mode, CRIU also tolerates protocols that the kernel lacks, such
+//! as UDP-Lite since Linux 7.1.
+//!
+//! Bind mounts and the cgroup mount are *external* for CRIU: a checkpoint has only a key for each
+//! (`omit_mount`), and the restore supplies its source on the new node (`supply_mount`).
 
 use std::ffi::OsString;
 use std::fs::{self, File};

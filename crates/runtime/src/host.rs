@@ -218,9 +218,10 @@ fn parse_cgroup_mounts(mountinfo: &str) -> Vec<CgroupMount> {
             _ => continue,
         };
         // Named v1 hierarchies have no controllers by which they could be compared, so all of them are kept.
-        let is_known = mounts.iter().any(|m| {
-            m.v2 == mount.v2 && m.controllers == mount.controllers && (m.v2 || !m.controllers.is_empty())
-        });
+        let is_named_v1 = !mount.v2 && mount.controllers.is_empty();
+        let is_same_hierarchy =
+            |other: &CgroupMount| other.v2 == mount.v2 && other.controllers == mount.controllers;
+        let is_known = !is_named_v1 && mounts.iter().any(is_same_hierarchy);
         if root == "/" && !is_known {
             mounts.push(mount);
         }

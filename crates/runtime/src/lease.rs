@@ -1,4 +1,8 @@
-//! Leases of containers: files with a deadline, which the agent renews and the shim enforces.
+//! Leases that fence containers: a container may run only until the deadline in a file.
+//!
+//! The agent keeps moving the deadline forward while the node may write to the container's replicated
+//! volumes. The shim kills the container when the deadline passes, even if the agent has died. So the
+//! container has stopped before another node takes the volumes over.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! Shim: a small, single-threaded process per container. It runs the OCI runtime, writes the container's
 //! output to the log, records the exit status, handles requests on a socket, and exits after the container.
-//! It does not depend on the agent. Only a container with a lease has a second thread, which enforces it.
+//! It does not depend on the agent. For a container with a lease, it forks a process that enforces the lease.
 //!
 //! ```text
 //!             started.json            exit.json

@@ -58,11 +58,12 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
             // Without the host's root privileges, a container cannot create or open a device that the agent's
             // user cannot open.
             let hierarchy = host.cgroup_mounts.iter().find(|m| m.v2 && host.user_namespace.is_none());
-            settings.device_cgroup =
-                hierarchy.zip(convert_device_rules(&resources)).map(|(hierarchy, rules)| DeviceCgroup {
-                    path: super::cgroup::cgroup_dir(hierarchy, &cgroup_path),
-                    rules,
-                });
+            if let Some(hierarchy) = hierarchy
+                && let Some(rules) = convert_device_rules(&resources)
+            {
+                let path = super::cgroup::cgroup_dir(hierarchy, &cgroup_path);
+                settings.device_cgroup = Some(DeviceCgroup { path, rules });
+            }
             settings.limit_files = super::limits::list_ignored_limits(&resources, host, &cgroup_path);
         }
         CgroupMode::V1 | CgroupMode::Hybrid => {
@@ -86,18 +87,7 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
     }
 
     settings.network_sysctls = take_network_sysctls(&mut linux);
-    let mut namespaces = linux.namespaces().clone().unwrap_or_default();
-    if namespaces.iter().any(|namespace| namespace.typ() == LinuxNamespaceType::User) {
-        let is_existing_network = |namespace: &LinuxNamespace| {
-            namespace.typ() == LinuxNamespaceType::Network && namespace.path().is_some()
-        };
-        settings.netns = namespaces
-            .iter()
-            .find(|namespace| is_existing_network(namespace))
-            .and_then(|namespace| namespace.path().clone());
-        namespaces.retain(|namespace| !is_existing_network(namespace));
-        linux.set_namespaces(Some(namespaces));
-    }
+    settings.netns = take_existing_network(&mut linux);
 
     if let Some(seccomp) = linux.seccomp().clone() {
         linux.set_seccomp(None);
@@ -110,6 +100,23 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
     spec.set_linux(Some(linux));
     settings.propagations = list_propagations(spec);
     Ok(settings)
+}
+
+/// If the container has a user namespace, removes the existing network namespace that it joins from the spec,
+/// and returns its path. The shim enters it before the user namespace.
+fn take_existing_network(linux: &mut Linux) -> Option<PathBuf> {
+    let mut namespaces = linux.namespaces().clone().unwrap_or_default();
+    if !namespaces.iter().any(|namespace| namespace.typ() == LinuxNamespaceType::User) {
+        return None;
+    }
+    let is_existing_network = |namespace: &LinuxNamespace| {
+        namespace.typ() == LinuxNamespaceType::Network && namespace.path().is_some()
+    };
+    let network = namespaces.iter().find(|namespace| is_existing_network(namespace));
+    let path = network.and_then(|namespace| namespace.path().clone());
+    namespaces.retain(|namespace| !is_existing_network(namespace));
+    linux.set_namespaces(Some(namespaces));
+    path
 }
 
 /// Removes and returns the parameters of the container's own network namespace. With a user namespace they
@@ -125,9 +132,11 @@ fn take_network_sysctls(linux: &mut Linux) -> Vec<(String, String)> {
     network
 }
 
-/// Makes the kernel refuse links on the way to nested targets. libcontainer would follow one that another
-/// container has made since the check, even to the root directory. A hook allows links again before the
-/// container's root is entered.
+/// Protects *nested* mount targets, which lie inside another mount such as a shared volume, against a race.
+///
+/// Another container could replace a directory on the path by a symbolic link after the agent has checked it,
+/// and libcontainer would follow the link, even to the root directory. So the parent mounts get
+/// `nosymfollow`, and a hook (`wharf-shim allow-links`) removes the flag after all mounts are made.
 pub(crate) fn pin_nested_targets(spec: &mut Spec, nested: NestedTargets, rootfs: &Path, host: &HostFacts) {
     // The first version in which `mount_setattr` knows this flag.
     if nested.targets.is_empty() || host.kernel < (5, 14) {

@@ -32,40 +32,50 @@ pub(crate) fn oom_file(host: &HostFacts, cgroup_path: &Path) -> Option<PathBuf> 
     Some(cgroup_dir(memory, cgroup_path).join(name))
 }
 
+/// Content of a cgroup's file, whose format depends on the cgroup version.
+#[derive(Default)]
+struct CgroupFile {
+    is_v2: bool,
+    text: String,
+}
+
 /// Returns the resource usage of a cgroup. A value is 0 if its cgroup controller is not available.
 pub(crate) fn read_stats(host: &HostFacts, cgroup_path: &Path) -> Stats {
+    // Reads a controller's file, which has the name `v1` or `v2`, depending on the hierarchy.
     let read_file = |controller: &str, v1: &str, v2: &str| {
         let mount = host.controller_mount(controller)?;
         let text =
             fs::read_to_string(cgroup_dir(mount, cgroup_path).join(if mount.v2 { v2 } else { v1 })).ok()?;
-        Some((mount.v2, text))
+        Some(CgroupFile { is_v2: mount.v2, text })
     };
     let read_number = |controller, v1, v2| {
-        read_file(controller, v1, v2).and_then(|(_, text)| text.trim().parse::<u64>().ok())
+        read_file(controller, v1, v2).and_then(|file| file.text.trim().parse::<u64>().ok())
     };
     // With cgroup v2 there is no controller `cpuacct`: `cpu` counts the time.
-    let cpu_nanos = match read_file("cpuacct", "cpuacct.usage", "cpu.stat")
-        .or_else(|| read_file("cpu", "cpuacct.usage", "cpu.stat"))
-    {
-        Some((true, text)) => read_field(&text, "usage_usec").unwrap_or(0) * 1000,
-        Some((false, text)) => text.trim().parse().unwrap_or(0),
+    let cpu_usage = read_file("cpuacct", "cpuacct.usage", "cpu.stat")
+        .or_else(|| read_file("cpu", "cpuacct.usage", "cpu.stat"));
+    let cpu_nanos = match cpu_usage {
+        Some(file) if file.is_v2 => read_field(&file.text, "usage_usec").unwrap_or(0) * 1000,
+        Some(file) => file.text.trim().parse().unwrap_or(0),
         None => 0,
     };
-    let cpu_stat = read_file("cpu", "cpu.stat", "cpu.stat");
-    let cpu_details = match (cpu_stat, read_file("cpuacct", "cpuacct.stat", "")) {
-        (Some((true, text)), _) => Some(parse_cpu_details_v2(&text)),
-        (limits, Some((_, times))) => Some(parse_cpu_details_v1(&times, &limits.unwrap_or_default().1)),
-        (_, None) => None,
+    let cpu_stat = read_file("cpu", "cpu.stat", "cpu.stat").unwrap_or_default();
+    let v1_cpu_times = read_file("cpuacct", "cpuacct.stat", "");
+    let cpu_details = if cpu_stat.is_v2 {
+        Some(parse_cpu_details_v2(&cpu_stat.text))
+    } else {
+        v1_cpu_times.map(|times| parse_cpu_details_v1(&times.text, &cpu_stat.text))
     };
     let used = read_number("memory", "memory.usage_in_bytes", "memory.current").unwrap_or(0);
-    let (is_v2, details) = read_file("memory", "memory.stat", "memory.stat").unwrap_or_default();
+    let CgroupFile { is_v2, text: details } =
+        read_file("memory", "memory.stat", "memory.stat").unwrap_or_default();
     let read_detail = |v1, v2| read_field(&details, if is_v2 { v2 } else { v1 }).unwrap_or(0);
     let reclaimable = read_detail("total_inactive_file", "inactive_file");
     // The controller `blkio` of cgroup v1 is called `io` in cgroup v2.
     let (bytes_read, bytes_written) =
         read_file("blkio", "blkio.throttle.io_service_bytes_recursive", "io.stat")
             .or_else(|| read_file("io", "", "io.stat"))
-            .map_or((0, 0), |(_, text)| sum_block_io(&text));
+            .map_or((0, 0), |file| sum_block_io(&file.text));
     Stats {
         cpu_nanos,
         cpu_details,

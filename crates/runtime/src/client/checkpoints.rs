@@ -1,4 +1,10 @@
-//! Saves containers with CRIU, and prepares their restore, which the shim runs (`shim/restore.rs`).
+//! Saves the processes of containers with CRIU (`docker checkpoint`, and moves between nodes), and prepares
+//! their restore, which the shim runs (`shim/restore.rs`).
+//!
+//! A container is saved while its cgroup is frozen. CRIU inherits a lock on `CHECKPOINT_LOCK`, and resuming
+//! the container waits for this lock, so that even a restarted agent cannot thaw it during the dump. Before a
+//! move, the source node writes a *description* of itself (CPU features, cgroup version, AppArmor), which the
+//! destination compares with its own properties.
 
 use std::fs::{self, File};
 use std::io;
@@ -92,7 +98,7 @@ impl Inner {
         find_program("criu").context("the program criu is missing: install CRIU 4.2 or newer")
     }
 
-    /// Pauses or resumes a container, after a checkpoint that is being made.
+    /// Pauses or resumes a container. If CRIU is saving the container, waits for that first.
     pub(super) fn set_frozen(&self, id: &str, cgroup: &Path, frozen: bool) -> io::Result<()> {
         // The file exists only if the container was ever saved.
         if let Ok(lock) = File::open(self.config.run_dir.join(id).join(CHECKPOINT_LOCK)) {
@@ -110,6 +116,8 @@ impl Inner {
         if config.runtime.is_some() || config.has_user_namespace {
             return refuse("only containers of the built-in runtime without a user namespace can be saved");
         }
+        // Shims of version 0.1 did not record the pipes of the standard streams, which a restore has to
+        // replace.
         if started.pipes == [None; 3] {
             return refuse("an earlier version has started the container: restart it once");
         }
@@ -117,9 +125,10 @@ impl Inner {
         let prepare = || -> io::Result<Criu> {
             let lock = File::create(bundle.join(CHECKPOINT_LOCK))?;
             lock.lock()?;
-            let freezer = freezer::find_directory(host, &config.cgroup_path);
-            let freezer = freezer.filter(|_| freezer::is_frozen(host, &config.cgroup_path));
-            let freezer = freezer.ok_or_else(|| io::Error::other("it is not paused"))?;
+            let freezer = match freezer::find_directory(host, &config.cgroup_path) {
+                Some(directory) if freezer::is_frozen(host, &config.cgroup_path) => directory,
+                _ => return Err(io::Error::other("it is not paused")),
+            };
             layout::write_private_file(&directory.join(PIPES), &serde_json::to_vec(&started.pipes)?)?;
             let spec: Spec = serde_json::from_slice(&fs::read(bundle.join(CONFIG))?)?;
             let mut criu = Criu::new(&program, &["dump"], directory);
@@ -127,7 +136,7 @@ impl Inner {
             for (destination, _) in self.list_node_mounts(&spec, &config.cgroup_path) {
                 criu.omit_mount(&destination, &resolve_in_container(started.pid, &destination)?);
             }
-            // "Running" is the state that the processes had before: frozen.
+            // `--leave-running` leaves the processes in their previous state, which is frozen.
             criu.command
                 .args(["--tree", &started.pid.to_string(), "--leave-running", "--freeze-cgroup"])
                 .arg(freezer);
@@ -139,6 +148,7 @@ impl Inner {
                 "--ghost-limit",
                 MAX_DELETED_FILE,
             ]);
+            // CRIU keeps the lock for as long as it runs, even if the agent exits.
             criu.command.stdin(lock);
             Ok(criu)
         };

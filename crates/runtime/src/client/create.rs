@@ -1,5 +1,11 @@
-//! Creates containers: writes the container's files, starts its shim, and waits for the shim's report that
-//! the container runs.
+//! Creates containers:
+//!
+//! 1. Builds the OCI spec, and adapts it if the runtime is the embedded one, libcontainer (`bundle`).
+//! 2. Writes the *bundle*: the container's directory with the spec, the shim's settings and the shim's
+//!    socket.
+//! 3. Starts `wharf-shim run`, which creates the container and reports the result in one line on its stdout.
+//!
+//! If a step fails, the bundle is removed again.
 
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
@@ -75,8 +81,11 @@ impl Inner {
         config.restore =
             restore.map(|restore| self.plan_restore(restore, &oci, &config.cgroup_path)).transpose()?;
         let dir = self.config.run_dir.join(&spec.id);
-        let namespace = self.empty_namespace.as_ref().filter(|_| *runtime == Runtime::Embedded);
-        config.mount_view = namespace.and_then(|namespace| namespace.plan_view(&oci, &config, &dir));
+        if *runtime == Runtime::Embedded
+            && let Some(namespace) = &self.empty_namespace
+        {
+            config.mount_view = namespace.plan_view(&oci, &config, &dir);
+        }
         let listener = self.write_bundle(&dir, &oci, &config, filter.as_deref())?;
         cgroup::create_parent(&self.config.host, &config.cgroup_path);
         self.start_or_remove(&config, &dir, listener)

@@ -62,8 +62,9 @@ pub(crate) async fn exec(
         {
             break Some(to_exit_code(ended.map_err(|e| io_error("cannot wait for an exec in", &dir, e))?));
         }
-        match exec_timeout.add_interval(interval_start.elapsed(), files.command_pid().is_some_and(is_running))
-        {
+        let elapsed = interval_start.elapsed();
+        let is_command_running = files.command_pid().is_some_and(is_running);
+        match exec_timeout.add_interval(elapsed, is_command_running) {
             IntervalResult::Continue => {}
             IntervalResult::TimedOut => {
                 kill_exec(inner, &config, command, &files, &mut child).await;
@@ -230,8 +231,8 @@ impl Output {
             match self.pipe.try_read(&mut buffer) {
                 Ok(0) => return false,
                 Ok(count) => {
-                    let room = EXEC_OUTPUT_LIMIT - self.bytes.len();
-                    self.bytes.extend_from_slice(&buffer[..count.min(room)]);
+                    let capacity = EXEC_OUTPUT_LIMIT - self.bytes.len();
+                    self.bytes.extend_from_slice(&buffer[..count.min(capacity)]);
                 }
                 Err(error) => return error.kind() == io::ErrorKind::WouldBlock,
             }
@@ -255,7 +256,9 @@ async fn kill_exec(
 ) {
     // A health check must reap its child processes itself: if it exited first, the container's first process
     // would inherit them.
-    if let Some(pid) = files.command_pid().filter(|_| command.is_read_only) {
+    if command.is_read_only
+        && let Some(pid) = files.command_pid()
+    {
         kill_descendants(pid).await;
     }
     // The descendants of the waiting program are the command and the processes that it has started.

@@ -23,7 +23,10 @@ impl Shims {
             Ok(Some(Reply::Error { error })) => return Err(RuntimeError::Runtime(error)),
             Ok(Some(_)) => true,
             // The shim has exited. If its container still runs, this call kills it.
-            Ok(None) => return self.status_without_shim(id).await.map(|_| true),
+            Ok(None) => {
+                self.status_without_shim(id).await?;
+                return Ok(true);
+            }
             Err(RuntimeError::Hung(reason)) => {
                 // A container that has exited needs no signal.
                 if self.recorded_exit(id)?.is_some() {

@@ -62,8 +62,8 @@ impl Inner {
         if !freezer::is_frozen(host, cgroup) {
             return Ok(());
         }
-        // With cgroup v1, a paused process handles SIGKILL only when it is resumed. Without a signal of its
-        // own, it would then run until the first process has exited.
+        // With cgroup v1, a frozen process handles SIGKILL only after it is thawed. Each process is signalled
+        // before the thaw, or it would run until the container's first process has exited.
         processes::send_kill(&processes::list(host, config));
         match self.set_frozen(&config.id, cgroup, false) {
             // With cgroup v2, the processes exit at once, and their shim may have removed the cgroup.

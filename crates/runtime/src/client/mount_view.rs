@@ -86,7 +86,8 @@ fn select_paths<'a>(
     }
     paths.sort();
     paths.dedup();
-    (!paths.windows(2).any(|pair| pair[1].starts_with(&pair[0]))).then_some(paths)
+    let has_nested_paths = paths.windows(2).any(|pair| pair[1].starts_with(&pair[0]));
+    if has_nested_paths { None } else { Some(paths) }
 }
 
 #[cfg(test)]

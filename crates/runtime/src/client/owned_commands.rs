@@ -102,7 +102,8 @@ fn read_records(inner: &Inner, id: &str) -> Result<Vec<(PathBuf, Record)>, Runti
 
 /// Returns the container's processes in the session of a command, and their descendants.
 fn list_processes(inner: &Inner, id: &str, record: &Record) -> Result<BTreeSet<i32>, RuntimeError> {
-    // The kernel uses a pid again only after the end of its session.
+    // If another process has this pid now, the command's session has ended: the kernel does not reuse a pid
+    // while a session has it as its id.
     if read_start_time(record.pid).is_some_and(|started| Some(started) != record.started) {
         return Ok(BTreeSet::new());
     }

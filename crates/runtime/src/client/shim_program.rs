@@ -1,8 +1,9 @@
-//! The program `wharf-shim` on a read-only mount.
+//! Starts `wharf-shim` from a read-only mount, so that a container cannot overwrite the program (the attack
+//! of CVE-2019-5736 on runc).
 //!
-//! A container's command starts as a copy of the shim. If the command is `/proc/self/exe`, or a script with
-//! this interpreter, the container's processes can open the shim's file through `/proc`. Only the mount keeps
-//! their root from overwriting it.
+//! A container's first process begins as a fork of the shim. If its command is `/proc/self/exe`, or a script
+//! with this interpreter, the container's processes can open the shim's file through `/proc`. File
+//! permissions do not stop a root process from writing to it, but a read-only mount does.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

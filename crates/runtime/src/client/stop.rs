@@ -33,7 +33,8 @@ impl Shims {
         if self.recorded_exit(id)?.is_some() {
             return self.wait(id).await;
         }
-        // A caller that gives up must not prevent the record of a signal that was sent.
+        // The request runs in its own task, so that a cancelled caller cannot leave a signal sent but not
+        // recorded.
         let shims = self.clone();
         let owned = id.to_owned();
         let requested = tokio::spawn(async move { shims.request_stop(&owned, signal, grace).await });
@@ -42,7 +43,7 @@ impl Shims {
             // This is not fatal: processes that cannot handle the signal are killed after the grace period.
             tracing::warn!(id, %error, "a container cannot receive the signal to stop");
         }
-        // The processes are watched directly.
+        // A hung shim does not report the exit, so the processes are polled instead.
         if stopping.is_shim_hung {
             return self.stop_hung(id, stopping.remaining).await;
         }
@@ -64,14 +65,17 @@ impl Shims {
         // Two requests at the same time must not send two signals.
         let lock = self.inner.stop_lock(id);
         let _guard = lock.lock().await;
-        let known = self.inner.read_stop(id)?;
+        let earlier_request = self.inner.read_stop(id)?;
         let (StopSignal::Own(number) | StopSignal::Chosen(number)) = signal;
-        let is_new = match signal {
-            StopSignal::Own(_) => known.is_none(),
-            StopSignal::Chosen(_) => known.as_ref().is_none_or(|known| known.signal != number),
+        let sends_signal = match signal {
+            StopSignal::Own(_) => earlier_request.is_none(),
+            StopSignal::Chosen(_) => {
+                earlier_request.as_ref().is_none_or(|earlier_request| earlier_request.signal != number)
+            }
         };
-        let is_shim_hung = if is_new {
-            // A full disk must not prevent the signal. Writing the record reports it.
+        let is_shim_hung = if sends_signal {
+            // This file tells the shim of a command that the exit was requested. An error is ignored, because
+            // a full disk must not prevent the signal; `write_stop` reports it below.
             let _ = std::fs::File::create(self.inner.dir(id)?.join(STOPPING));
             !self.send_signal(id, number).await?
         } else {
@@ -79,11 +83,18 @@ impl Shims {
         };
         let now = to_nanos(SystemTime::now());
         let deadline = now.saturating_add(u64::try_from(grace.as_nanos()).unwrap_or(u64::MAX));
-        let record = StopRecord {
-            signal: known.as_ref().filter(|_| !is_new).map_or(number, |known| known.signal),
-            requested_at_nanos: known.as_ref().map_or(now, |known| known.requested_at_nanos),
-            deadline_nanos: known.as_ref().map_or(deadline, |known| known.deadline_nanos.min(deadline)),
-            killed_at_nanos: known.and_then(|known| known.killed_at_nanos),
+        let record = match earlier_request {
+            None => StopRecord {
+                signal: number,
+                requested_at_nanos: now,
+                deadline_nanos: deadline,
+                killed_at_nanos: None,
+            },
+            Some(earlier) => StopRecord {
+                signal: if sends_signal { number } else { earlier.signal },
+                deadline_nanos: earlier.deadline_nanos.min(deadline),
+                ..earlier
+            },
         };
         self.inner.write_stop(id, &record)?;
         // The clock may have been changed since the first request.

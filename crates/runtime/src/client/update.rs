@@ -46,7 +46,9 @@ fn list_limit_files(
     spec.resources = limits.clone();
     let resources = build_oci_resources(&spec, host)?;
     let mut files = Vec::new();
-    // A file name is empty if the cgroup version has no such file. `default` means "no limit".
+    // Adds a controller's file, whose name is `v1` or `v2`, depending on the cgroup version. An empty name
+    // means that the version has no such file. Without a `value`, the file gets `default`, which means "no
+    // limit".
     let mut set = |controller: &str, v1: &str, v2: &str, value: Option<String>, default: &str| {
         let Some(mount) = host.controller_mount(controller) else { return };
         let name = if mount.v2 { v2 } else { v1 };

@@ -46,6 +46,7 @@ pub fn is_rootless() -> bool {
 /// Returns `true` if root stands for the single id of a user. In a machine's container, root is the first id
 /// of a range.
 fn is_rootless_map(map: &str) -> bool {
+    // A line is `FIRST_INNER_ID FIRST_OUTER_ID COUNT`.
     map.lines().any(|line| matches!(Vec::from_iter(line.split_whitespace())[..], ["0", _, "1"]))
 }
 

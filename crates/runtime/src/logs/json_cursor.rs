@@ -1,4 +1,8 @@
 //! Reads a log of the driver `json-file`, also while the log is written and rotated.
+//!
+//! A rotation renames `json.log` to `json.log.1`, and so on, so a name does not identify a file. The cursor
+//! keeps its files open. At the end of the last one, it compares inodes to find out whether the file was
+//! rotated, and which files are newer.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -109,13 +113,13 @@ impl JsonCursor {
             self.partial.clear();
             return Ok(true);
         }
-        if std::fs::metadata(&self.path).map_or(0, |live| live.ino()) == metadata.ino() {
+        let is_still_written = std::fs::metadata(&self.path).map_or(0, |live| live.ino()) == metadata.ino();
+        if is_still_written {
             return Ok(false);
         }
         let mut files = open_files(&self.path)?;
         let inodes: Vec<u64> = files.iter().map(|f| f.metadata().map_or(0, |m| m.ino())).collect();
-        let newest = files.len().checked_sub(1).and_then(|last| inodes.get(last));
-        if newest == Some(&metadata.ino()) || files.is_empty() {
+        if inodes.last().is_none_or(|newest| *newest == metadata.ino()) {
             // A rotation is in progress, or the log is being removed.
             return Ok(false);
         }

@@ -13,7 +13,10 @@ pub fn format(out: &mut Vec<u8>, at: u64) {
 #[must_use]
 pub fn parse(text: &str) -> Option<u64> {
     // humantime would accept a fraction without digits.
-    let time = humantime::parse_rfc3339(text).ok().filter(|_| !text.ends_with(".Z"))?;
+    if text.ends_with(".Z") {
+        return None;
+    }
+    let time = humantime::parse_rfc3339(text).ok()?;
     time.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
 }
 

@@ -130,8 +130,10 @@ impl Attachment {
     pub(crate) fn poll_fds(&self, wants_input: bool) -> impl Iterator<Item = (BorrowedFd<'_>, PollFlags)> {
         let full = [&self.stdout, &self.stderr].into_iter().filter(|output| !output.buffer.is_empty());
         let full = full.filter_map(|output| Some((output.pipe.as_ref()?.as_fd(), PollFlags::POLLOUT)));
-        let input =
-            self.input.as_ref().filter(|_| wants_input).map(|input| (input.as_fd(), PollFlags::POLLIN));
+        let input = match &self.input {
+            Some(input) if wants_input => Some((input.as_fd(), PollFlags::POLLIN)),
+            _ => None,
+        };
         std::iter::once((self.connection.as_fd(), PollFlags::POLLIN)).chain(full).chain(input)
     }
 
@@ -174,6 +176,7 @@ impl Attachment {
         loop {
             match self.connection.read(&mut bytes) {
                 Ok(0) => break,
+                // Any byte on the connection announces that the client detaches.
                 Ok(_) => self.is_detaching = true,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -249,7 +252,7 @@ impl ContainerInput {
     }
 
     /// Returns `true` if a chunk can be written.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn can_accept_chunk(&self) -> bool {
         self.writer.is_some() && self.buffer.is_empty() && !self.is_closing
     }
 
@@ -286,7 +289,10 @@ impl ContainerInput {
 
     /// Returns the descriptor to poll.
     pub(crate) fn poll_fd(&self) -> Option<(BorrowedFd<'_>, PollFlags)> {
-        let writer = self.writer.as_ref().filter(|_| !self.buffer.is_empty())?;
+        if self.buffer.is_empty() {
+            return None;
+        }
+        let writer = self.writer.as_ref()?;
         Some((writer.as_fd(), PollFlags::POLLOUT))
     }
 }

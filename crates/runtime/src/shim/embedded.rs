@@ -1,6 +1,14 @@
 //! Embedded OCI runtime: creates containers with the library libcontainer, in short-lived child processes of
 //! the shim. A fork without exec avoids loading and linking a program for every container, and memory that
 //! libcontainer allocates is never part of the shim.
+//!
+//! 1. The shim forks a child, in which libcontainer creates the container. The container's first process
+//!    waits.
+//! 2. The child applies the settings that libcontainer ignores (`start_created`), and starts the container.
+//! 3. The first process executes the command (`executor`). The child exits, and the shim, which is a
+//!    subreaper, becomes the parent of the first process.
+//!
+//! All these processes write the pid or their errors to one pipe, the *report* (`report`). It closes on exec.
 
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};

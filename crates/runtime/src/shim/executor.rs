@@ -94,8 +94,10 @@ fn describe_exec_error(error: Errno) -> &'static str {
 
 /// Sets the size of a new terminal, which libcontainer does not do.
 fn set_window_size(process: &Process) {
-    let size = process.console_size().filter(|_| process.terminal() == Some(true));
-    let Some(size) = size else { return };
+    if process.terminal() != Some(true) {
+        return;
+    }
+    let Some(size) = process.console_size() else { return };
     let clamp = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
     let ws_row = clamp(size.height());
     let ws_col = clamp(size.width());
@@ -134,12 +136,14 @@ fn find_program(process: &Process) -> Result<PathBuf> {
     }
     let path = process.env().iter().flatten().rev().find_map(|e| e.strip_prefix("PATH=")).unwrap_or("");
     let mut is_not_executable = false;
-    for directory in path.split(':').filter(|_| !name.is_empty()) {
-        let candidate = Path::new(if directory.is_empty() { "." } else { directory }).join(name);
-        match check_program(&candidate) {
-            ProgramState::Executable => return Ok(candidate),
-            ProgramState::NotExecutable => is_not_executable = true,
-            ProgramState::Missing => {}
+    if !name.is_empty() {
+        for directory in path.split(':') {
+            let candidate = Path::new(if directory.is_empty() { "." } else { directory }).join(name);
+            match check_program(&candidate) {
+                ProgramState::Executable => return Ok(candidate),
+                ProgramState::NotExecutable => is_not_executable = true,
+                ProgramState::Missing => {}
+            }
         }
     }
     let reason = if is_not_executable { "permission denied" } else { "executable file not found in $PATH" };

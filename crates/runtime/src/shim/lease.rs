@@ -1,5 +1,8 @@
-//! Ends a container whose lease has expired. The shim does that, because the container outlives the agent
-//! that renews the lease.
+//! Fences a container: kills it when its lease expires.
+//!
+//! A container with replicated volumes may run only until the deadlines in its lease files (`crate::lease`),
+//! because another node may take the volumes over afterwards. The agent renews the deadlines. The shim
+//! enforces them, because the container outlives the agent.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -13,8 +16,8 @@ use rustix::process::{Signal, pidfd_send_signal};
 use super::process::{close_stdio, fork_child, open_pidfd, wait_for};
 use crate::lease::{Lease, read_clock, read_deadline};
 
-/// Longest time between two checks. A timeout of the kernel would not count the time in which the machine
-/// sleeps.
+/// Interval between two checks, in milliseconds. The fence polls instead of sleeping until the deadline,
+/// because a timeout of `poll` does not count the time in which the machine is suspended.
 const CHECK_MILLIS: u16 = 250;
 
 /// Lease of a container, and its last known deadlines.
@@ -58,6 +61,7 @@ impl Fence {
         let process = fork_child(|| {
             close_other_descriptors(&container);
             let mut watch = LeaseWatch::new(lease);
+            // The pidfd becomes readable when the container's first process exits.
             while poll(&mut [PollFd::new(container.as_fd(), PollFlags::POLLIN)], CHECK_MILLIS) != Ok(1) {
                 if watch.check_expired() {
                     kill(&container);

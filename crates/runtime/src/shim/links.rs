@@ -1,4 +1,8 @@
-//! Hook that ends the protection of nested mount targets (`pin_nested_targets`), after all mounts are made.
+//! OCI hook `wharf-shim allow-links`, which runs after all mounts of a new container are made.
+//!
+//! If a mount target lies inside another mount, the agent sets `nosymfollow` on the outer mount, so that
+//! nobody can redirect the inner one with a symbolic link (`pin_nested_targets`). This hook removes the flag
+//! again.
 
 use std::fs::File;
 use std::os::fd::AsFd;

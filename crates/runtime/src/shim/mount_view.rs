@@ -1,5 +1,9 @@
-//! Moves the process that creates a container to a mount namespace with only the paths that it needs.
-//! `client/mount_view.rs` gives the reason.
+//! Moves the process that creates a container to a mount namespace with only the paths that it needs (the
+//! *view*).
+//!
+//! This is an optimization. The node's mount table grows with the number of containers, and creating a
+//! container copies it and reads it several times. The agent chooses the paths (`client/mount_view.rs`), and
+//! keeps an empty namespace open, from which the view is created.
 
 use std::fs::{self, File};
 use std::io;

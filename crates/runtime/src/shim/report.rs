@@ -131,9 +131,11 @@ impl Outcome {
         match (failed.first(), detail, pid) {
             (None, _, Some(pid)) => Self::Started(pid),
             (Some(&reason), ..) => {
-                // libcontainer often logs the error that it returns, after the name of the step.
-                let added = detail.unwrap_or_default().split(": ").filter(|part| !reason.contains(part));
-                Self::Failed(Vec::from_iter([reason].into_iter().chain(added)).join(": "))
+                // Append the log message, without the parts that the reason already contains: libcontainer
+                // often logs the error that it returns.
+                let mut parts = vec![reason];
+                parts.extend(detail.unwrap_or_default().split(": ").filter(|part| !reason.contains(part)));
+                Self::Failed(parts.join(": "))
             }
             (None, Some(detail), None) => Self::Failed(detail.to_owned()),
             (None, None, None) => {

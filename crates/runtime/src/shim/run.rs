@@ -70,21 +70,8 @@ fn supervise_container() -> Result<()> {
     let driver = config.log.options.driver;
     let log = Log::open(&config.log, &config.id)
         .with_context(|| format!("cannot start the log driver {driver}"))?;
-    let supervised = start(&config).and_then(|(pid, stdio)| {
-        // The socket stays in stdin until now, so that no process that creates the container inherits it. It
-        // must close when the shim exits.
-        let listener = take_listener().context("cannot use the socket")?;
-        let moved = config.restore.as_ref().and_then(|restore| restore.moved);
-        let started_at_nanos = moved.unwrap_or_else(|| to_nanos(SystemTime::now()));
-        let pipes = [stdio.stdin.as_ref(), Some(&stdio.stdout), stdio.stderr.as_ref()];
-        let pipes = pipes.map(|pipe| Some(fstat(pipe?).ok()?.st_ino));
-        let record = StartedRecord { pid, started_at_nanos, pipes };
-        // No sync is needed, because the container does not survive a power failure either.
-        write_json_atomically(Path::new(STARTED), &record, Durability::None)
-            .context("cannot write started.json")?;
-        let supervisor = Supervisor::new(&config, listener, &signals, log, stdio, record.clone())?;
-        Ok((supervisor, record))
-    });
+    let supervised =
+        start(&config).and_then(|(pid, stdio)| begin_supervision(&config, pid, stdio, &signals, log));
     let (mut supervisor, record) = match supervised {
         Ok(supervised) => supervised,
         Err(error) => {
@@ -121,6 +108,31 @@ fn supervise_container() -> Result<()> {
     update_memory_reservations(&config, reserving_group);
     std::fs::remove_file(SOCKET)?;
     Ok(())
+}
+
+/// Records the start of the container whose first process is `pid`, and prepares the main loop.
+fn begin_supervision(
+    config: &ShimConfig,
+    pid: i32,
+    stdio: Stdio,
+    signals: &SigSet,
+    log: Log,
+) -> Result<(Supervisor, StartedRecord)> {
+    // The socket stays in stdin until now, so that no process that creates the container inherits it. It
+    // must close when the shim exits.
+    let listener = take_listener().context("cannot use the socket")?;
+    // A container that has moved from another node keeps its start time.
+    let original_start = config.restore.as_ref().and_then(|restore| restore.moved);
+    let started_at_nanos = original_start.unwrap_or_else(|| to_nanos(SystemTime::now()));
+    // A checkpoint identifies the standard streams by the inodes of their pipes.
+    let pipes = [stdio.stdin.as_ref(), Some(&stdio.stdout), stdio.stderr.as_ref()];
+    let pipes = pipes.map(|pipe| Some(fstat(pipe?).ok()?.st_ino));
+    let record = StartedRecord { pid, started_at_nanos, pipes };
+    // No sync is needed, because the container does not survive a power failure either.
+    write_json_atomically(Path::new(STARTED), &record, Durability::None)
+        .context("cannot write started.json")?;
+    let supervisor = Supervisor::new(config, listener, signals, log, stdio, record.clone())?;
+    Ok((supervisor, record))
 }
 
 /// Returns the cgroup that limits the container's memory.

@@ -53,6 +53,7 @@ pub(crate) struct Supervisor {
     started: StartedRecord,
     /// Time until which output waits for the first client.
     first_client_deadline: Option<Instant>,
+    /// Process that kills the container when its lease expires, if it has a lease.
     fence: Option<Fence>,
 }
 
@@ -101,10 +102,10 @@ impl Supervisor {
             if self.first_client_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 self.first_client_deadline = None;
             }
-            // Until the first client has attached, the container counts as running, and others use the pid of
-            // its first process. If that has exited, it stays unreaped, so that no other process gets its
-            // pid. It may also have exited before its SIGCHLD could be received, so the signal is not needed
-            // here.
+            // While the output waits for the first client, the container counts as running, and its pid may
+            // still be used. So an exited first process is not reaped yet, which keeps the pid from being
+            // reused. Reaping does not wait for SIGCHLD, because the process may have exited before the
+            // signal could be received.
             if self.first_client_deadline.is_none()
                 && let Some(exit_status) = self.reap_children()?
             {
@@ -160,7 +161,7 @@ impl Supervisor {
     fn wait_for_events(&self) -> io::Result<()> {
         let read = PollFlags::POLLIN;
         let sources = self.sources.iter().filter(|source| !self.is_blocked(source.stream));
-        let wants_input = self.input.has_room();
+        let wants_input = self.input.can_accept_chunk();
         let fds = std::iter::once((self.signals.as_fd(), read))
             .chain(sources.map(|source| (source.file.as_fd(), read)))
             .chain(self.clients.poll_fds().map(|fd| (fd, read)))
@@ -194,7 +195,7 @@ impl Supervisor {
     fn handle_requests(&mut self) {
         self.clients.accept();
         let started = &self.started;
-        let terminal = self.sources.first().filter(|_| self.is_terminal);
+        let terminal = if self.is_terminal { self.sources.first() } else { None };
         let attached = self.clients.handle_requests(|request| handle_request(request, started, terminal));
         // If another client follows, the output waits for that client too.
         if attached.iter().any(|client| !client.is_followed()) {
@@ -207,7 +208,7 @@ impl Supervisor {
     fn copy_input(&mut self) {
         self.input.flush();
         for client in &mut self.attached {
-            if !self.input.has_room() {
+            if !self.input.can_accept_chunk() {
                 break;
             }
             match client.read_input() {

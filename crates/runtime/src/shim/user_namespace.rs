@@ -1,5 +1,9 @@
 //! Runs commands in running containers that have a user namespace. libcontainer would enter all namespaces of
 //! the container except the user namespace, and the command would run as the host's root.
+//!
+//! It takes two forks. The first child joins the container's cgroups and sets limits while it is still the
+//! host's root, and then enters the namespaces (`enter_container`). Its child is in the container's pid
+//! namespace, changes to the command's user, and executes the command (`exec_command`).
 
 use std::ffi::CString;
 use std::fs::{self, File};

@@ -34,11 +34,14 @@ pub(crate) fn build_oci_block_io(
         );
     }
     let mut builder = LinuxBlockIoBuilder::default();
-    if let Some(weight) = limits.weight.filter(|_| total) {
+    if total && let Some(weight) = limits.weight {
         builder = builder.weight(weight);
     }
-    let device_weights = limits.device_weights.iter().filter(|_| by_device);
-    let weights = device_weights.map(convert_weight).collect::<Result<Vec<_>, _>>()?;
+    let weights: Vec<LinuxWeightDevice> = if by_device {
+        limits.device_weights.iter().map(convert_weight).collect::<Result<_, _>>()?
+    } else {
+        Vec::new()
+    };
     builder
         .weight_device(weights)
         .throttle_read_bps_device(convert_rates(&limits.read_bps)?)

@@ -66,7 +66,7 @@ pub(crate) fn check_fields(spec: &ContainerSpec) -> Result<(), SpecError> {
 
 /// Rejects settings that need the host's root privileges if the agent does not have them.
 pub(crate) fn check_privileges(spec: &ContainerSpec, host: &HostFacts) -> Result<(), SpecError> {
-    let lack = match host.user_namespace {
+    let missing_privilege = match host.user_namespace {
         Some(namespace) if namespace.is_rootless => "runs without root",
         Some(_) => "runs in an unprivileged container",
         None => "does not have CAP_SYS_RESOURCE",
@@ -78,15 +78,21 @@ pub(crate) fn check_privileges(spec: &ContainerSpec, host: &HostFacts) -> Result
         return Err(SpecError::Host(reason.to_owned()));
     }
     if host.user_namespace.is_some() && spec.domainname.is_some() {
-        return Err(SpecError::Host(format!("cannot set a NIS domain name (domainname): its agent {lack}")));
+        return Err(SpecError::Host(format!(
+            "cannot set a NIS domain name (domainname): its agent {missing_privilege}"
+        )));
     }
-    for ulimit in spec.ulimits.iter().filter(|_| is_unprivileged) {
+    if !is_unprivileged {
+        return Ok(());
+    }
+    for ulimit in &spec.ulimits {
         let resource = find_kernel_resource(&format!("RLIMIT_{}", ulimit.name.to_ascii_uppercase()));
         let limit = resource.and_then(|resource| Some(getrlimit(resource).ok()?.1));
         if let Some(limit) = limit.filter(|limit| ulimit.hard > *limit) {
             let name = &ulimit.name;
-            let reason =
-                format!("cannot raise ulimit {name} above {limit}, the limit of its agent, which {lack}");
+            let reason = format!(
+                "cannot raise ulimit {name} above {limit}, the limit of its agent, which {missing_privilege}"
+            );
             return Err(SpecError::Host(reason));
         }
     }

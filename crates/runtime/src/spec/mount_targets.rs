@@ -1,8 +1,12 @@
-//! Checks where the mounts of a container end up, when links of its image and of earlier mounts are followed.
+//! Checks where the mounts of a container end up, when symbolic links of its image and of earlier mounts are
+//! followed. It replays the mounts in order, and resolves each target as the kernel would.
 //!
-//! After the mounts, OCI runtimes create files in `ROOTFS/dev` as root of the node, and follow a link at this
-//! path. So `/dev` must be no link, and no mount may replace the root filesystem, with which it could bring
-//! one. Mounts in `/proc` could present other files to the runtime as files of the kernel.
+//! Three cases are rejected, because an image or a volume could use them against the node:
+//!
+//! * `/dev` is a link. After the mounts, OCI runtimes create files in `ROOTFS/dev` as root of the node, and
+//!   would follow it.
+//! * A target resolves to `/`. That mount would replace the root filesystem, and could bring such a link.
+//! * A target is in `/proc`. That mount could present other files to the runtime as files of the kernel.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -47,7 +51,8 @@ pub(crate) fn check_mount_targets(rootfs: &Path, mounts: &[OciMount]) -> Result<
     if rootfs.join("dev").is_symlink() {
         return Err(SpecError::field("image", "/dev is a symbolic link: make it a directory, or remove it"));
     }
-    let mut tree = MountTree(vec![(PathBuf::from("/"), Some(rootfs))]);
+    let mut tree =
+        MountTree(vec![MountPoint { path: PathBuf::from("/"), source: Some(rootfs), index: None }]);
     let mut nested = NestedTargets::default();
     for (index, mount) in mounts.iter().enumerate() {
         let target = mount.destination();
@@ -75,14 +80,32 @@ pub(crate) fn check_mount_targets(rootfs: &Path, mounts: &[OciMount]) -> Result<
             nested.targets.push((index, place.clone()));
             nested.parents.append(&mut parents);
         }
-        tree.0.push((place, source));
+        tree.0.push(MountPoint { path: place, source, index: Some(index) });
     }
     Ok(nested)
 }
 
-/// Mount points in a container, each with its directory on the node. A new file system has none, and no
-/// links.
-struct MountTree<'a>(Vec<(PathBuf, Option<&'a Path>)>);
+/// Mounts that a container has so far, in the order in which they are made.
+struct MountTree<'a>(Vec<MountPoint<'a>>);
+
+struct MountPoint<'a> {
+    /// Path in the container, without links.
+    path: PathBuf,
+    /// Directory on the node; `None` for a new file system, which contains no links.
+    source: Option<&'a Path>,
+    /// Index in the spec's mounts; `None` for the root filesystem.
+    index: Option<usize>,
+}
+
+/// Location on the node of a file in the container.
+struct NodeFile<'a> {
+    /// Index of the mount that contains the file; `None` for the root filesystem.
+    mount_index: Option<usize>,
+    /// Directory of that mount on the node.
+    source: &'a Path,
+    /// Path of the file below `source`.
+    relative_path: &'a Path,
+}
 
 impl MountTree<'_> {
     /// Follows the links in a path of the container. Returns `None` if there are too many. Adds the indexes
@@ -93,6 +116,7 @@ impl MountTree<'_> {
             names.rev().map(|component| component.as_os_str().to_owned()).collect()
         };
         let mut resolved = PathBuf::from("/");
+        // Stack of the remaining components, the next one last.
         let mut rest = list_names(path);
         let mut links = 0;
         while let Some(name) = rest.pop() {
@@ -102,10 +126,14 @@ impl MountTree<'_> {
             }
             // The name `/` replaces the path.
             resolved.push(name);
-            let Some((position, source, below)) = self.find_source(&resolved) else { continue };
-            // The first entry is the root filesystem. Only the kernel makes links in `/sys`.
-            parents.extend(position.checked_sub(1).filter(|_| source != Path::new("/sys")));
-            if let Ok(target) = fs::read_link(source.join(below)) {
+            let Some(file) = self.locate_on_node(&resolved) else { continue };
+            // `/sys` needs no protection, because only the kernel makes links there.
+            if let Some(index) = file.mount_index
+                && file.source != Path::new("/sys")
+            {
+                parents.insert(index);
+            }
+            if let Ok(target) = fs::read_link(file.source.join(file.relative_path)) {
                 links += 1;
                 if links > MAX_LINKS {
                     return None;
@@ -117,13 +145,16 @@ impl MountTree<'_> {
         Some(resolved)
     }
 
-    /// Returns the position and the source of the mount that contains a path whose parents are not links, and
-    /// the rest of the path. Returns `None` for mount points and in new file systems.
-    fn find_source<'a>(&self, path: &'a Path) -> Option<(usize, &Path, &'a Path)> {
-        let mut mounts = self.0.iter().enumerate().rev();
-        let (position, source, below) = mounts.find_map(|(position, (place, source))| {
-            Some((position, *source, path.strip_prefix(place).ok()?))
-        })?;
-        Some((position, source.filter(|_| below != Path::new(""))?, below))
+    /// Finds a path of the container on the node. Its parents must not be links. Returns `None` for mount
+    /// points, and for paths in new file systems.
+    fn locate_on_node<'a>(&'a self, path: &'a Path) -> Option<NodeFile<'a>> {
+        // A later mount covers earlier ones.
+        let mut mounts = self.0.iter().rev();
+        let (mount, relative_path) =
+            mounts.find_map(|mount| Some((mount, path.strip_prefix(&mount.path).ok()?)))?;
+        if relative_path == Path::new("") {
+            return None;
+        }
+        Some(NodeFile { mount_index: mount.index, source: mount.source?, relative_path })
     }
 }

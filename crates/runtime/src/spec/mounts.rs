@@ -36,7 +36,9 @@ pub(crate) fn build_oci_mounts(
             custom.push(new_bind_mount(source, target, &["rbind", "rprivate"]));
         }
     }
-    if let Some(init) = init.filter(|_| spec.init) {
+    if spec.init
+        && let Some(init) = init
+    {
         custom.push(new_bind_mount(init, INIT_TARGET, &["bind", "ro", "nosuid", "nodev"]));
     }
     for mount in &spec.mounts {

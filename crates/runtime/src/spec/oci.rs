@@ -74,7 +74,9 @@ pub fn build_oci_spec(
     let mut limits = build_oci_resources(spec, host)?;
     limits.set_devices(Some(build_oci_rules(spec, &devices)?));
     let protected_paths = |paths: &[&str], more: &[String]| {
-        let (paths, more) = if spec.privileged || spec.unmasked { (&[][..], &[][..]) } else { (paths, more) };
+        if spec.privileged || spec.unmasked {
+            return Some(Vec::new());
+        }
         Some(paths.iter().map(|path| (*path).to_owned()).chain(more.iter().cloned()).collect())
     };
     let mut linux = Linux::default();
@@ -162,7 +164,9 @@ fn build_env(spec: &ContainerSpec) -> Vec<String> {
     if !has("PATH") {
         env.push(DEFAULT_PATH.to_owned());
     }
-    if let Some(hostname) = spec.hostname.as_ref().filter(|_| !has("HOSTNAME")) {
+    if let Some(hostname) = &spec.hostname
+        && !has("HOSTNAME")
+    {
         env.push(format!("HOSTNAME={hostname}"));
     }
     if spec.tty && !has("TERM") {

@@ -150,11 +150,14 @@ pub(crate) fn build_oci_resources(
 /// Returns cgroup v2 files for settings that OCI runtimes convert differently.
 fn list_v2_files(limits: &Resources, host: &HostFacts) -> Result<HashMap<String, String>, SpecError> {
     let mut files = HashMap::new();
-    if let Some(shares) = limits.cpu_shares.filter(|_| host.has_controller("cpu")) {
+    if let Some(shares) = limits.cpu_shares
+        && host.has_controller("cpu")
+    {
         files.insert("cpu.weight".to_owned(), convert_shares_to_weight(shares).to_string());
     }
-    if let Some(swap) =
-        convert_swap_limit(limits)?.filter(|_| host.swap_accounting && host.has_controller("memory"))
+    if let Some(swap) = convert_swap_limit(limits)?
+        && host.swap_accounting
+        && host.has_controller("memory")
     {
         files.insert("memory.swap.max".to_owned(), swap);
     }
@@ -184,6 +187,7 @@ fn convert_swap_limit(limits: &Resources) -> Result<Option<String>, SpecError> {
     // As in Docker, 0 means not set.
     let total = limits.memory_swap.filter(|total| *total != 0);
     let swap_error = |reason: &str| Err(SpecError::field("memswap_limit", reason));
+    // A negative total, for which `try_from` fails, means unlimited swap.
     match (limits.memory, total.map(u64::try_from)) {
         (None, None | Some(Err(_))) => Ok(None),
         // Without a limit for memory and swap together, the container may use as much swap as memory.
@@ -217,10 +221,12 @@ fn convert_cpu_limits(limits: &Resources, host: &HostFacts) -> Result<Option<Lin
     let mut is_limited = false;
     let has_time_limit =
         limits.nano_cpus.is_some() || limits.cpu_period.is_some() || limits.cpu_quota.is_some();
-    // Shares also stand for a reservation, which the scheduler keeps without the kernel.
+    // Shares alone do not require the controller: they also represent a CPU reservation, which the cluster's
+    // scheduler honours without the kernel.
     if has_time_limit || (limits.cpu_shares.is_some() && host.has_controller("cpu")) {
         require_controller(host, "cpu", "cpus")?;
-        let shares = limits.cpu_shares.filter(|_| host.cgroup_mode != CgroupMode::V2);
+        // With cgroup v2, `list_v2_files` converts the shares to a weight.
+        let shares = if host.cgroup_mode == CgroupMode::V2 { None } else { limits.cpu_shares };
         cpu.set_shares(shares).set_quota(limits.cpu_quota).set_period(limits.cpu_period);
         if let Some(nano_cpus) = limits.nano_cpus {
             // The kernel accepts no quota below a millisecond.
@@ -275,9 +281,10 @@ fn convert_memory_limits(limits: &Resources, host: &HostFacts) -> Result<Option<
         is_tuned = false;
     }
     // Raspberry Pi OS turns the controller off. As in Docker, containers run nevertheless, and the agent
-    // reports that. The scheduler keeps a reservation without the kernel.
+    // reports that. The cluster's scheduler honours a reservation without the kernel.
     let has_reservation = limits.memory_reservation.is_some() && host.has_controller("memory");
-    if host.ignores_memory_limits() || (!has_limit && !has_reservation && !is_tuned) {
+    let has_memory_settings = has_limit || has_reservation || is_tuned;
+    if host.ignores_memory_limits() || !has_memory_settings {
         return Ok(None);
     }
     require_controller(host, "memory", "memory")?;

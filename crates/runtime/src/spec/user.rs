@@ -68,8 +68,9 @@ pub(crate) fn resolve_group(rootfs: &Path, field: &'static str, name: &str) -> R
     find_group(field, &read_lines(rootfs, "etc/group")?, name)
 }
 
-/// Returns the supplementary groups of a program: its primary group, and then `additional`. A program with
-/// the setgid bit changes the primary group, and must not escape from files that deny access to that group.
+/// Returns the supplementary groups of a process: its primary group, and then `additional`. The primary group
+/// is included so that running a setgid program cannot drop it, which would bypass permissions that deny
+/// access to that group.
 pub(crate) fn add_primary_group(gid: u32, additional: &[u32]) -> Vec<u32> {
     let others = additional.iter().copied().filter(|other| *other != gid);
     std::iter::once(gid).chain(others).collect()

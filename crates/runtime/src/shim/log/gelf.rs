@@ -21,6 +21,8 @@ const MAX_DATAGRAM_SIZE: usize = 1420;
 /// Header of each part of a split message, in bytes: two fixed bytes, the message id, the part's index and
 /// the number of parts.
 const PART_HEADER_SIZE: usize = 12;
+/// First two bytes of each part.
+const PART_MAGIC: [u8; 2] = [0x1e, 0x0f];
 /// Largest number of parts of a message that GELF allows.
 const MAX_PARTS: usize = 128;
 
@@ -133,7 +135,8 @@ fn send_by_tcp(
 /// there would be too many parts.
 fn send_datagrams(socket: &UdpSocket, message: &[u8], id: u64) -> io::Result<bool> {
     if message.len() <= MAX_DATAGRAM_SIZE {
-        return socket.send(message).map(|_| true);
+        socket.send(message)?;
+        return Ok(true);
     }
     let parts = message.chunks(MAX_DATAGRAM_SIZE - PART_HEADER_SIZE);
     let count = parts.len();
@@ -141,7 +144,7 @@ fn send_datagrams(socket: &UdpSocket, message: &[u8], id: u64) -> io::Result<boo
         return Ok(false);
     }
     for (index, part) in (0u8..).zip(parts) {
-        let header = [&[0x1e, 0x0f][..], &id.to_le_bytes(), &[index, u8::try_from(count).unwrap_or(0)]];
+        let header = [&PART_MAGIC[..], &id.to_le_bytes(), &[index, u8::try_from(count).unwrap_or(0)]];
         socket.send(&[&header.concat(), part].concat())?;
     }
     Ok(true)

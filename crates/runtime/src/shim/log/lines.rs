@@ -16,11 +16,11 @@ impl LineSplitter {
     /// rest.
     pub(crate) fn push(&mut self, mut bytes: &[u8], mut each: impl FnMut(&[u8])) {
         while !bytes.is_empty() {
-            let room = MAX_LINE - self.partial.len();
-            let head = &bytes[..bytes.len().min(room)];
+            let free_bytes = MAX_LINE - self.partial.len();
+            let head = &bytes[..bytes.len().min(free_bytes)];
             let newline = head.iter().position(|b| *b == b'\n');
             let taken = newline.map_or(head.len(), |n| n + 1);
-            let is_complete = newline.is_some() || taken == room;
+            let is_complete = newline.is_some() || taken == free_bytes;
             if is_complete && self.partial.is_empty() {
                 each(&head[..taken]);
             } else {

@@ -119,7 +119,10 @@ impl Loki {
         let mut response = Vec::new();
         let read = connection.take(MAX_RESPONSE).read_to_end(&mut response);
         // Some servers reset the connection after a complete response.
-        if response.is_empty() { read.map(|_| response) } else { Ok(response) }
+        if response.is_empty() {
+            read?;
+        }
+        Ok(response)
     }
 
     /// Sends the batch, and drops it if Loki does not accept it.
