@@ -237,7 +237,6 @@ pub(super) async fn open_task_root(task_handle: &TaskHandle<'_>) -> Result<Conta
 async fn open_running(task_handle: &TaskHandle<'_>) -> Result<ContainerRoot, RuntimeError> {
     let runtime = task_handle.worker.runtime();
     let container = runtime.inspect(&task_handle.container_id).await?;
-
     let directory = Root::open_process(container.pid);
     let mounts = list_mount_points(container.pid);
     // The kernel may reuse the id of a process that has ended. If the container still has the same process

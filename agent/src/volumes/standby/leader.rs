@@ -146,7 +146,7 @@ fn store_order(
     let becomes_writer = order.writer == node && !record.member.is_writer();
     // The first writer of a unit has no copy to promote.
     record.awaits_promotion |= had_order && becomes_writer;
-    record.member.apply_order(node, order);
+    record.member.follow(node, order);
     if record.member.is_writer() {
         record.written_epoch = order.epoch;
     }
